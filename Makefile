@@ -53,7 +53,7 @@ test bench: export PATH := $(PATH):$(CURDIR)/$(BIN)
 # tests/judges.sh puts docker's plugins there, if it can.
 test test-compose: export KNARR_TEST_PLUGINS ?= $(CURDIR)/$(VENV)/docker/bin
 
-# FILE="ctl/main.py ctl/parsing/cli.py" looks at these.
+# FILE="ctl/main.py ctl/lib/parsing/cli.py" looks at these.
 FILE ?=
 check: $(VENV)/tests
 	@$(BIN)/python -m tests.check $(FILE)

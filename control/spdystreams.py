@@ -13,8 +13,8 @@ from typing import Any
 
 from control.relay import StreamFailed, exit_of
 from knarr.streams.spdy.codec import Data, GoneAway, Reset
+from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
-from knarr.streams.spdy.opening import UpgradeRefused, connect
 from protos.knarr import stream_pb2 as pb
 
 COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"

@@ -18,13 +18,13 @@ from cri_runtime.daemon import Config, lock_root, make_network, prepare
 from cri_runtime.images.errors import ImageNotFound
 from cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from cri_runtime.network.types import Network
-from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.extensions import is_restartable
 from cri_runtime.pod.records import Records
 from cri_runtime.pod.recovery import recover
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import RuntimeState
+from cri_runtime.pod.shim_client import Zygote
+from cri_runtime.pod.state import RuntimeState
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.rights import may_isolate
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 
 
 class NoImages:
-    """An image store without images: a teardown starts no containers. See :class:`cri_runtime.pod.world.Images`."""
+    """An image store without images: a teardown starts no containers. See :class:`cri_runtime.pod.state.Images`."""
 
     def get(self, reference: str, removed: bool = False) -> Any:
         """Raises ImageNotFound."""

@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import sys
 
-from ctl.connecting.context import Context
-from ctl.parsing.cli import Group, Ignored, at_least, echo, option
-from ctl.parsing.words import HelpRequested, UsageError, read
+from ctl.client.context import Context
+from ctl.lib.parsing.cli import Group, Ignored, at_least, echo, option
+from ctl.lib.parsing.parser import HelpRequested, UsageError, read
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,34 +20,34 @@ if TYPE_CHECKING:
 
 SECTIONS = {
     "Local cluster": {
-        "up": ("ctl.local.up:up", "Start the cluster, or any of its components that are stopped"),
-        "down": ("ctl.local.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
-        "token": ("ctl.verbs.token:token", "Manage the tokens with which other hosts join the cluster"),
-        "join": ("ctl.local.join:join", "Join this host to a cluster, as a node or control plane"),
-        "leave": ("ctl.local.leave:leave", "Remove this host from its cluster"),
+        "up": ("ctl.admin.up:up", "Start the cluster, or any of its components that are stopped"),
+        "down": ("ctl.admin.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
+        "token": ("ctl.admin.token:token", "Manage the tokens with which other hosts join the cluster"),
+        "join": ("ctl.admin.join:join", "Join this host to a cluster, as a node or control plane"),
+        "leave": ("ctl.admin.leave:leave", "Remove this host from its cluster"),
         "ui": ("ctl.ui.command:ui", "Open the web UI, or show a cluster overview in the terminal"),
-        "status": ("ctl.local.status:status", "Show the health, uptime and memory of all components"),
-        "upgrade": ("ctl.local.rolling:upgrade", "Restart this host's components with the installed version"),
-        "recover": ("ctl.local.recover:recover", "Make this host the only control plane, after a loss or key leak"),
-        "backup": ("ctl.local.backup:backup", "Save the whole cluster to a file, or restore it from one"),
+        "status": ("ctl.admin.status:status", "Show the health, uptime and memory of all components"),
+        "upgrade": ("ctl.admin.upgrade:upgrade", "Restart this host's components with the installed version"),
+        "recover": ("ctl.admin.recover:recover", "Make this host the only control plane, after a loss or key leak"),
+        "backup": ("ctl.admin.backup:backup", "Save the whole cluster to a file, or restore it from one"),
         "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
-        "enter": ("ctl.local.rootless.enter:enter", "Run a command in the network of a rootless cluster"),
-        "doctor": ("ctl.doctor.command:doctor", "Check whether this host can run a cluster"),
-        "env": ("ctl.verbs.env:env", "Print the endpoints as environment variables for other tools"),
+        "enter": ("ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
+        "doctor": ("ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
+        "env": ("ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
         "example": ("ctl.verbs.example:example", "Print the directory of the example that comes with ctl"),
         "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
         "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
         "lab": ("ctl.lab.commands:lab", "Simulate machines on this host, and partition, kill or pause them"),
     },
     "Objects": {
-        "get": ("ctl.quick.get:get", "Display one or many resources"),
-        "describe": ("ctl.quick.describe:describe", "Show details of resources, with their events"),
+        "get": ("ctl.verbs.fastpath.get:get", "Display one or many resources"),
+        "describe": ("ctl.verbs.fastpath.describe:describe", "Show details of resources, with their events"),
         "create": ("ctl.verbs.create:create", "Create a resource from a file or from flags"),
-        "apply": ("ctl.quick.apply:apply", "Apply a configuration to a resource by file name"),
+        "apply": ("ctl.verbs.fastpath.apply:apply", "Apply a configuration to a resource by file name"),
         "diff": ("ctl.verbs.diff:diff", "Show what 'apply' would change, or what has changed"),
         "kustomize": ("ctl.verbs.kustomize:kustomize", "Build a kustomization from a directory"),
         "replace": ("ctl.verbs.replace:replace", "Replace a resource by file name"),
-        "delete": ("ctl.quick.delete:delete", "Delete resources by file names, names or label selector"),
+        "delete": ("ctl.verbs.fastpath.delete:delete", "Delete resources by file names, names or label selector"),
         "edit": ("ctl.verbs.edit:edit", "Edit a resource in an editor"),
         "patch": ("ctl.verbs.patch:patch", "Update fields of a resource"),
         "label": ("ctl.verbs.label:label", "Update the labels of a resource"),
@@ -77,7 +77,7 @@ SECTIONS = {
         "set": ("ctl.verbs.set:set_", "Update the images, environment or resources of a workload"),
         "autoscale": ("ctl.verbs.autoscale:autoscale", "Scale a workload automatically by resource usage"),
         "rollout": ("ctl.verbs.rollout:rollout", "Manage the rollout of a workload"),
-        "logs": ("ctl.quick.logs:logs", "Print the logs of a container"),
+        "logs": ("ctl.verbs.fastpath.logs:logs", "Print the logs of a container"),
         "exec": ("ctl.verbs.exec:exec_", "Execute a command in a container"),
         "cp": ("ctl.verbs.cp:cp", "Copy files to and from containers"),
         "debug": ("ctl.verbs.debug:debug", "Add a debugging container to a pod, or debug a node"),
@@ -94,12 +94,12 @@ SECTIONS = {
         "container": ("ctl.container:container", "Run containers on this node, with docker's commands"),
         "compose": ("ctl.compose.group:compose", "Run the services of a compose.yaml on this node, or convert them"),
         "image": ("ctl.image:image", "Build, pull, push and inspect images"),
-        "store": ("ctl.verbs.store:store", "Read and write the etcd store"),
+        "store": ("ctl.admin.store:store", "Read and write the etcd store"),
         "version": ("ctl.verbs.version:version", "Print the versions of ctl and of the server"),
-        "completion": ("ctl.verbs.completion:completion", "Print the shell's completion script"),
+        "completion": ("ctl.client.completion:completion", "Print the shell's completion script"),
         "plugin": ("ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
-        "options": ("ctl.verbs.help:options", "List the options that all commands accept"),
-        "help": ("ctl.verbs.help:help_", "Show the help of a command"),
+        "options": ("ctl.help:options", "List the options that all commands accept"),
+        "help": ("ctl.help:help_", "Show the help of a command"),
     },
 }
 """The help text of ``ctl``: below each heading the commands, with their location and a one-line description."""
@@ -152,7 +152,7 @@ ROOT = Group(
     "A Kubernetes you can read: a complete container cluster, from one command.",
     {
         **{name: location for commands in SECTIONS.values() for name, (location, _) in commands.items()},
-        "__complete": "ctl.completion.answer:complete",  # called by the completion scripts
+        "__complete": "ctl.complete:complete",  # called by the completion scripts
     },
     parameters=FLAGS,
 )
@@ -161,7 +161,7 @@ ROOT = Group(
 def run(words: Sequence[str]) -> Any:
     """Run a command line and return the result of its command. Raises every error."""
     if "_CTL_COMPLETE" in os.environ:
-        from ctl.completion.stored import complete_legacy
+        from ctl.completion.legacy import complete_legacy
 
         return echo(complete_legacy(ROOT, SECTIONS), nl=False)
     try:
@@ -182,14 +182,14 @@ def run(words: Sequence[str]) -> Any:
 
 def help_of(path: Sequence[str]) -> str:
     """The help page of the command that ``path`` leads to."""
-    from ctl.parsing.helptext import help_page
+    from ctl.lib.parsing.helptext import help_page
 
     return help_page(ROOT, path, SECTIONS)
 
 
 def main() -> None:
     """Entry point of the console script."""
-    from ctl.errors import report
+    from ctl.lib.errors import report
 
     try:
         code = run(_utf8_arguments())

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

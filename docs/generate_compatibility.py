@@ -9,17 +9,17 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
-from control.api import ingressaccess
 from control.api.kinds import SERVED
+from control.api.networking import ingress_annotations as ingressaccess
 from control.api.support.check import classify_fields
 from control.api.support.unsupported import GAPS, LIMITS, Gap
 from cri_runtime.engine.build.buildkit import support as buildkit
-from cri_runtime.engine.containers import support as containers
+from cri_runtime.engine.model import support as containers
 from cri_runtime.engine.networks import definition as networks
-from ctl.compose import support as compose
+from ctl.compose import supported_keys as compose
 from ctl.compose.project import RESOURCES
+from ctl.lib.parsing import cli
 from ctl.main import ROOT
-from ctl.parsing import cli
 
 PAGE = Path(__file__).with_name("compatibility.md")
 WIDTH = 120

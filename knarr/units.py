@@ -1,6 +1,6 @@
 """Parse and format Go-style durations and Docker-style sizes. Pure.
 
-Kubernetes' quantities (``500m``, ``1Gi``) are in ``control/api/quantity.py``.
+Kubernetes' quantities (``500m``, ``1Gi``) are in ``control/api/formats/quantity.py``.
 """
 
 import re

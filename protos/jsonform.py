@@ -25,7 +25,7 @@ SPECIALS = ("either", *ENCODINGS)
 
 @dataclass(frozen=True)
 class Form:
-    """The columns of fields.tsv after the name of the field. control/api/fields.py explains them."""
+    """The columns of fields.tsv after the name of the field. control/api/serialization/fields.py explains them."""
 
     json: str
     written: str = ""

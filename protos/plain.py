@@ -1,4 +1,4 @@
-"""Write the tables with which ``knarr/rpc/plain.py`` encodes and decodes messages: ``NAME_plain_pb2.py``.
+"""Write the tables with which ``knarr/rpc/lite_protobuf.py`` encodes and decodes messages: ``NAME_plain_pb2.py``.
 
 They exist for the .proto files whose clients are short commands, which would wait for google.protobuf to load.
 """
@@ -60,7 +60,7 @@ def _module(file: FileDescriptorProto) -> str:
         },
     }
     code = "\n".join(f"{name} = {pformat(table, width=120, sort_dicts=False)}" for name, table in tables.items())
-    return f'"""Generated from {file.name} by protos/plain.py. knarr/rpc/plain.py explains the tables."""\n\n{code}\n'
+    return f'"""Generated from {file.name} by protos/plain.py. knarr/rpc/lite_protobuf.py explains the tables."""\n\n{code}\n'
 
 
 def _with_nested(scope: str, messages: Any) -> Iterator[tuple[str, DescriptorProto]]:
@@ -79,7 +79,7 @@ def _field(file: FileDescriptorProto, field: FieldDescriptorProto, entries: set[
     else:
         kind = SCALARS.get(field.type, "")
     if not kind or (repeated and kind in ("bool", "int64")):
-        raise SystemExit(f"{file.name}: knarr/rpc/plain.py does not support the type of the field {field.name}")
+        raise SystemExit(f"{file.name}: knarr/rpc/lite_protobuf.py does not support the type of the field {field.name}")
     if repeated:
         return field.name, kind, "map" if field.type_name in entries else "repeated"
     return field.name, kind, "oneof" if field.HasField("oneof_index") else ""

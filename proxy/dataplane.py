@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from knarr.linux.conntrack import End
+from proxy import ranges
 from proxy.kernelpath import Counts
-from proxy.policy import ranges
 from proxy.policy.ruleset import PROTOCOLS
 from proxy.services import Listener
 from proxy.workers import Workers

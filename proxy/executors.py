@@ -11,10 +11,10 @@ from dataclasses import fields, replace
 from typing import Any, Protocol
 
 from knarr.linux.netlink import NetlinkError
+from proxy import ranges
 from proxy.balancer import Backend, Policy
 from proxy.kerneltable import KernelTable
-from proxy.policy import ranges
-from proxy.policy.ranges import Ranges
+from proxy.ranges import Ranges
 from proxy.services import ANY_IPV4, Listener
 
 log = logging.getLogger(__name__)

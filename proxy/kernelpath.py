@@ -67,9 +67,9 @@ from typing import Any
 from knarr.linux import nft
 from knarr.linux.netlink import Request
 from knarr.linux.rights import RIGHTS
+from proxy import ranges
 from proxy.balancer import Backend, Policy
 from proxy.lan import owner_of
-from proxy.policy import ranges
 from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
 from proxy.services import Listener
 

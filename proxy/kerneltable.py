@@ -18,8 +18,8 @@ from knarr.linux import conntrack, nft
 from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
-from proxy.kernelnews import FirstConnection, NoResponse, parse_packet
 from proxy.kernelpath import COUNTS, FRESH, Counts, ListenerRules, add, create, decode_count_key, log_group, remove
+from proxy.nflog import FirstConnection, NoResponse, parse_packet
 from proxy.services import Listener
 
 log = logging.getLogger(__name__)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 
 from proxy import arp
-from proxy.neighbours import INTERVAL_S, SILENCE_S, Heartbeats
+from proxy.heartbeats import INTERVAL_S, SILENCE_S, Heartbeats
 from proxy.routes import AnyIPRoutes, RouteError
 
 log = logging.getLogger(__name__)

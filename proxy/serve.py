@@ -11,7 +11,7 @@ from grpc_health.v1 import health_pb2
 
 from control.client import Client
 from knarr.dns.upstream import Upstream
-from knarr.rpc.measured import metrics_server
+from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import TLS
 from knarr.rpc.serving import running as running_server
 from protos.knarr import proxy_pb2_grpc
@@ -20,10 +20,10 @@ from proxy.dataplane import DataPlane
 from proxy.dns.server import Resolver
 from proxy.dns.server import serve as serve_dns
 from proxy.executors import Executors
-from proxy.filters import ServiceFilter, table_of
+from proxy.firewall import ServiceFilter, table_of
 from proxy.kerneltable import KernelTable
 from proxy.lan import LanAddresses
-from proxy.machines import NodeRoutes, is_local
+from proxy.nodes import NodeRoutes, is_local
 from proxy.policy.enforcer import Enforcer
 from proxy.routes import AnyIPRoutes
 from proxy.routes import follow as follow_routes

@@ -78,7 +78,7 @@ class Listener:
     policy: Policy = Policy.ROUND_ROBIN
     affinity_s: int = 0
     sources: tuple[str, ...] = ()  # CIDRs of the clients that may connect; empty: all
-    differs: bool = False  # the nodes of this host have different backends (sites.py)
+    differs: bool = False  # the nodes of this host have different backends (multinode.py)
     from_outside: bool = False  # for external clients, whose source addresses must be preserved
     by_kernel: bool = False  # the kernel executes it; only executors.py sets this
 

@@ -28,7 +28,7 @@ def family_of(address: str) -> socket.AddressFamily:
 
 
 def mark_for_firewall(sock: Any) -> None:
-    """Let packets for this listening socket pass the firewalls of other programs, see ``filters.py``."""
+    """Let packets for this listening socket pass the firewalls of other programs, see ``firewall.py``."""
     with suppress(PermissionError):  # without the permission to change firewalls
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
 

@@ -22,9 +22,9 @@ from collections.abc import Callable
 from typing import Any
 
 from proxy.balancer import Balancer, Slot
-from proxy.bulk import Pipe, PipePool
 from proxy.reactor import Reactor, Timer
 from proxy.sockets import IP_FREEBIND, Networks, admits, family_of, keep_alive, mark_for_firewall
+from proxy.splice import Pipe, PipePool
 
 BUFFER_BYTES = 64 << 10
 """The size of one read. All connections share the buffer: it is empty again before the next event is handled."""

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Any
 
 from control.api import meta
-from control.api.events import REFUSED
+from control.api.cluster.events import REFUSED
 from control.api.gateway.names import is_gateway_service
 from control.client import Client, Informer
 from control.client.events import EventRecorder
@@ -20,15 +20,16 @@ from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy import routes
 from proxy.dataplane import DataPlane
+from proxy.dns.handover import Handover
 from proxy.dns.records import addresses_of_name
-from proxy.dns.turn import Handover
 from proxy.executors import Executors
-from proxy.firsts import FirstConnections
+from proxy.first_connection import FirstConnections
 from proxy.healthports import HealthPorts
 from proxy.ingress.plan import is_http_service
 from proxy.ingress.watch import IngressWatch
 from proxy.kerneltable import bridge_filtering
 from proxy.lan import LanAddresses
+from proxy.multinode import LocalNode, plan_local_listeners
 from proxy.policy.enforcer import Enforcer
 from proxy.services import (
     Listener,
@@ -41,7 +42,6 @@ from proxy.services import (
     service_of,
     without_silent,
 )
-from proxy.sites import LocalNode, plan_local_listeners
 
 log = logging.getLogger(__name__)
 

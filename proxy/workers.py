@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from knarr.programs import Process, start, wait_for_exit
+from knarr.subprocesses import Process, start, wait_for_exit
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from raftstore.errors import EtcdError
 from raftstore.leaseclock import LeaseClock
 from raftstore.membership import proposer_of
 from raftstore.mvcc.store import Event
-from raftstore.neighbours import PeerTracker
+from raftstore.peer_tracker import PeerTracker
 from raftstore.proposals import Proposals, Waiter
 from raftstore.raft.confchange import ConfChange
 from raftstore.raft.node import Node, Role

@@ -12,7 +12,7 @@ from struct import Struct
 from typing import Any, NamedTuple
 
 from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.identity import ANONYMOUS, Identity
+from raftstore.identity import ANONYMOUS, Identity
 
 _HEAD = Struct("<BQ")
 _IDENTITY = Struct("<qH")

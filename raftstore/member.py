@@ -28,18 +28,18 @@ from protos.etcd import rpc_pb2 as pb
 from protos.knarr import raft_pb2
 from raftstore import command, limits
 from raftstore.applier import Applier
-from raftstore.auth.identity import ANONYMOUS, CLUSTER, Identity
 from raftstore.checkpoints import Checkpoints, DiskFullRetrier
 from raftstore.command import Kind
 from raftstore.config import Config
 from raftstore.driver import Driver
 from raftstore.errors import EtcdError, NotLeader, RequestTimeout, Stopped
-from raftstore.joining import find_identity, find_members
+from raftstore.identity import ANONYMOUS, CLUSTER, Identity
+from raftstore.join import find_identity, find_members
 from raftstore.leaseclock import LeaseClock
 from raftstore.logwriter import LogWriter
 from raftstore.membership import encode_context
 from raftstore.mvcc.backend import Backend
-from raftstore.neighbours import PeerTracker
+from raftstore.peer_tracker import PeerTracker
 from raftstore.proposals import Proposals, ResultCallback, complete
 from raftstore.raft.confchange import ConfChange
 from raftstore.raft.message import Message, MsgProp, MsgSnap

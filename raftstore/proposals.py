@@ -13,10 +13,10 @@ from functools import partial
 from typing import Any
 
 from raftstore import command, limits
-from raftstore.auth.identity import CLUSTER, Identity
 from raftstore.command import Kind
 from raftstore.config import Config
 from raftstore.errors import EtcdError, LeaderChanged, RequestTimeout, Stopped, TooLarge, TooManyRequests
+from raftstore.identity import CLUSTER, Identity
 from raftstore.raft.errors import ProposalDropped
 from raftstore.raft.message import MsgProp
 from raftstore.raft.node import Node

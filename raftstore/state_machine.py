@@ -8,11 +8,11 @@ from typing import Any
 from protos.etcd import rpc_pb2 as pb
 from raftstore.auth.commands import AuthCommands
 from raftstore.auth.guard import Guard
-from raftstore.auth.identity import ANONYMOUS, Identity
 from raftstore.auth.store import AuthStore
 from raftstore.auth.tokens import Tokens
 from raftstore.command import Kind
 from raftstore.errors import Corrupt, EtcdError, NoSpace
+from raftstore.identity import ANONYMOUS, Identity
 from raftstore.lease import Lessor
 from raftstore.membership import Membership
 from raftstore.mvcc.backend import Backend

@@ -7,8 +7,8 @@ from routing import certificate
 
 from control.api import meta
 from control.api.codec import from_json
-from control.api.custom.messages import message_class, message_name, set_content
 from control.api.gateway import names
+from control.api.serialization.custom_objects import message_class, message_name, set_content
 
 VERSION = f"{names.GROUP}/v1"
 PLURALS = {

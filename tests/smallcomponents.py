@@ -5,7 +5,7 @@ import select
 import signal
 import sys
 
-from ctl.local.running import processes
+from ctl.local.host import processes
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.settings import Settings
 

@@ -11,7 +11,8 @@ from typing import Any
 
 import grpc
 
-from control.api import claims, meta
+from control.api import meta
+from control.api.storage import claims
 from control.client import Client, Informer, errors
 from control.client.events import reference_to
 from control.kubelet.storage.mounts import bind, unmount

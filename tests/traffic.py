@@ -10,7 +10,7 @@ WRITER = """
 import asyncio, json, os, sys, time
 from pathlib import Path
 from control.client import errors
-from ctl.connecting.context import Context
+from ctl.client.context import Context
 from protos.k8s import core_v1_pb2 as core
 
 async def main(name, end):

@@ -7,8 +7,8 @@ from typing import Any
 
 from control.api.kind import Kind, load
 from control.api.kinds import by_message
-from control.api.qos import RESOURCES
-from control.api.resources import HUGE_PAGES, container_total, text_of
+from control.api.pods.qos import RESOURCES
+from control.api.pods.resources import HUGE_PAGES, container_total, text_of
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core

@@ -101,7 +101,7 @@ class Kind:
     expires: bool = field(default=False, compare=False)
     deprecated: str = field(default="", compare=False)
     defaults: str = field(default="", compare=False)
-    names: str = field(default="control.api.validation.names:dns_subdomain", compare=False)
+    names: str = field(default="control.api.checks.names:dns_subdomain", compare=False)
     validation: str = field(default="", compare=False)
     create_validation: str = field(default="", compare=False)
     update_validation: str = field(default="", compare=False)
@@ -116,7 +116,7 @@ class Kind:
     warnings: str = field(default="", compare=False)
     fields: str = field(default="", compare=False)
     columns: str = field(default="NAME|AGE", compare=False)
-    cells: str = field(default="control.api.printers.parts:no_cells", compare=False)
+    cells: str = field(default="control.api.printers.common:no_cells", compare=False)
     description: str = field(default="control.api.describers.generic:describe_object", compare=False)
 
     @property

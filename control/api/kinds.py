@@ -10,8 +10,8 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.addons import missing_crd_hint
 from control.api.groups import SERVED
+from control.api.groups.addons import missing_crd_hint
 from control.api.kind import ANSWERED, Kind, message_class
 from control.api.kind import MEASURED as _MEASURED
 from control.api.kind import STORED as _STORED

@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from control.api import times
-from control.api.encode import encode
-from control.api.fields import Field, fields_of
+from control.api.formats import times
 from control.api.kinds import by_message
+from control.api.serialization.encode import encode
+from control.api.serialization.fields import Field, fields_of
 from protos.k8s.meta_v1_pb2 import ObjectMeta, OwnerReference
 
 

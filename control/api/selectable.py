@@ -3,10 +3,10 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from control.api import claims
-from control.api.encode import to_json
+from control.api.formats.selectors import FieldSelector, SelectorError, parse_fields
 from control.api.kind import Kind, load
-from control.api.selectors import FieldSelector, SelectorError, parse_fields
+from control.api.serialization.encode import to_json
+from control.api.storage import claims
 
 Fields = Mapping[str, Callable[[Any], str]]
 """The value of each field that a selector may name."""
@@ -76,7 +76,7 @@ def _selectable_fields(kind: Kind) -> Fields:
 
 
 def _path_getter(path: str) -> Callable[[Any], str]:
-    from control.api import jsonpath
+    from control.api.formats import jsonpath
 
     def value(obj: Any) -> str:
         try:

@@ -16,46 +16,47 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api import errors, quantity
+from control.api import errors
+from control.api.formats import quantity
 from control.apiserver.auth.authorization import authorize_path
 from control.apiserver.auth.issuer import read_issuer
-from control.apiserver.auth.revoked import require_not_revoked
-from control.apiserver.jobs.aggregatedroles import run_role_aggregation
-from control.apiserver.jobs.bootstrap import bootstrap
-from control.apiserver.jobs.definitions import run_definition_lifecycle
-from control.apiserver.jobs.exporting import run_export
-from control.apiserver.jobs.flowstatus import run_flow_status
-from control.apiserver.jobs.givens import run_namespace_defaults
-from control.apiserver.jobs.namespaces import run_namespace_lifecycle
-from control.apiserver.jobs.policystatus import run_policy_status
-from control.apiserver.jobs.presence import EndpointReconciler
-from control.apiserver.jobs.quotas import run_quota_counting
-from control.apiserver.jobs.ranges import run_ranges
-from control.apiserver.jobs.tokensecrets import run_token_secrets
-from control.apiserver.jobs.unsupported import run_unsupported_events
+from control.apiserver.auth.revocation import require_not_revoked
+from control.apiserver.background.bootstrap import bootstrap
+from control.apiserver.background.crd_finalizer import run_definition_lifecycle
+from control.apiserver.background.endpoint_reconciler import EndpointReconciler
+from control.apiserver.background.flow_schema_status import run_flow_status
+from control.apiserver.background.namespace_defaults import run_namespace_defaults
+from control.apiserver.background.namespace_deletion import run_namespace_lifecycle
+from control.apiserver.background.policy_status import run_policy_status
+from control.apiserver.background.quotas import run_quota_counting
+from control.apiserver.background.role_aggregation import run_role_aggregation
+from control.apiserver.background.service_cidrs import run_ranges
+from control.apiserver.background.token_secrets import run_token_secrets
+from control.apiserver.background.trace_export import run_export
+from control.apiserver.background.unsupported_events import run_unsupported_events
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.nodes.usage import Usage
-from control.apiserver.objects.addresses import Allocator
-from control.apiserver.objects.events import EventLeases
+from control.apiserver.objects.event_leases import EventLeases
 from control.apiserver.objects.registry import Registry
+from control.apiserver.objects.service_allocator import Allocator
 from control.apiserver.objects.versions import VersionedRegistry
 from control.apiserver.requests.audit import Auditor, PolicyError, log_file, read_policy
-from control.apiserver.requests.fairness import SEATS, Fairness
-from control.apiserver.requests.measures import write_objects
-from control.apiserver.rpc.handling import SERVICE
+from control.apiserver.requests.flow_control import SEATS, Fairness
+from control.apiserver.requests.metrics import write_objects
+from control.apiserver.rpc.decorators import SERVICE
 from control.apiserver.rpc.service import Cluster
-from control.apiserver.rpc.storestatus import StoreStatus
+from control.apiserver.rpc.store_status import StoreStatus
 from control.apiserver.store.compaction import INTERVAL_S, Retention, run_compaction
 from control.apiserver.store.conversion import ConvertingStorage
+from control.apiserver.store.encryption import read_encryptor
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import user_of_der
-from control.apiserver.store.sealing import read_encryptor
 from control.apiserver.store.storage import NO_ENCRYPTION
-from control.apiserver.store.webhookline import WebhookClient
-from control.apiserver.ui.serving import Authenticate, WebUI
+from control.apiserver.store.webhook_client import WebhookClient
+from control.apiserver.ui.server import Authenticate, WebUI
 from knarr.metrics import Text
-from knarr.rpc.measured import metrics_server
-from knarr.rpc.measured import render_page as page_of
+from knarr.rpc.metrics_server import metrics_server
+from knarr.rpc.metrics_server import render_page as page_of
 from knarr.rpc.serving import TLS, running
 from knarr.rpc.tls import Reloading
 from knarr.units import duration_s

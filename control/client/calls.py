@@ -5,7 +5,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.client.wire import ApiErrors
+from control.client.grpc_errors import ApiErrors
 
 
 class Calls:

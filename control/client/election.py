@@ -19,7 +19,8 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
-from control.api import errors, meta, times
+from control.api import errors, meta
+from control.api.formats import times
 from control.client.client import Client
 from protos.k8s.coordination_v1_pb2 import Lease
 

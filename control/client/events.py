@@ -12,8 +12,9 @@ from collections import OrderedDict, deque
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from control.api import errors, times
-from control.api.events import new_event, reference_to
+from control.api import errors
+from control.api.cluster.events import new_event, reference_to
+from control.api.formats import times
 from control.client.client import Client
 from knarr.redaction import redact
 from protos.k8s import core_v1_pb2 as core

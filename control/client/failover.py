@@ -9,9 +9,9 @@ from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from control.client.wire import DETAILS
-from knarr.rpc.calls import CallFailed, Service, failure_of
-from knarr.rpc.plain import Method
+from control.client.grpc_errors import DETAILS
+from knarr.rpc.blocking_client import CallFailed, Service, failure_of
+from knarr.rpc.lite_protobuf import Method
 from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
 from protos.knarr import cluster_pb2 as pb

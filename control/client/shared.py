@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 
 from control.api import meta
 from control.client.informer import Handler, Informer
-from control.client.turns import Turn
+from control.client.watchdog import Turn
 
 log = logging.getLogger(__name__)
 

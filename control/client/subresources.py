@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any
 from google.protobuf.message import Message
 
 from control.client.calls import Calls
+from control.client.grpc_errors import to_api_error
 from control.client.messages import delete_options, pack, type_of, unpack
-from control.client.wire import to_api_error
-from knarr.rpc.calls import failure_of
+from knarr.rpc.blocking_client import failure_of
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.knarr import cluster_pb2 as pb
 from protos.knarr.stream_pb2 import LogChunk, LogRequest

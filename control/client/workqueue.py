@@ -3,7 +3,7 @@
 - Keys are processed in order of arrival, and a key that is added twice is processed once.
 - Only one worker at a time processes a key. A key that is added meanwhile is processed again afterwards.
 - Other tasks on the event loop can run between two keys, and a key that is added repeatedly is rate limited
-  (``pace.py``).
+  (``rate_limiter.py``).
 
 Source: client-go util/workqueue. *dirty* keys must be processed, *processing* keys are held by a worker.
 """
@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections import deque
 
-from control.client.pace import KeyRateLimiter
+from control.client.rate_limiter import KeyRateLimiter
 
 BASE_DELAY_S, MAX_DELAY_S = 0.005, 60.0
 """The delay after a key's first failure, and the maximum delay, in seconds. The delay doubles with each failure."""

@@ -5,7 +5,7 @@ current state and does what is missing. It may be called at any time and any num
 for the same key.
 
 All controllers share one event loop, so a failure must not spread beyond the object that caused it: exceptions from
-``sync`` and from handlers are logged, and a step that uses too much CPU time is aborted (``control.client.turns``).
+``sync`` and from handlers are logged, and a step that uses too much CPU time is aborted (``control.client.watchdog``).
 """
 
 import asyncio
@@ -19,13 +19,13 @@ from weakref import WeakSet
 from google.protobuf.message import Message
 
 from control.api import meta
-from control.api.encode import encode
-from control.api.selectors import from_labels
+from control.api.formats.selectors import from_labels
+from control.api.serialization.encode import encode
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder
 from control.client.shared import SharedInformer
-from control.client.turns import Steps
-from control.controllers.lookups import SelectorIndex
+from control.client.watchdog import Steps
+from control.controllers.indexers import SelectorIndex
 from knarr import clock
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference

@@ -9,36 +9,36 @@ from pathlib import Path
 from control.client import Client, LeaderElector
 from control.client.election import identity_of
 from control.client.flags import add_client_flags, client_of
-from control.controllers.accounts import AccountController
-from control.controllers.attachments import AttachmentController
-from control.controllers.autoscaler import AutoscalerController
-from control.controllers.certificates import CertificateController
-from control.controllers.claims import ClaimController
+from control.controllers.auth.bootstrap_tokens import JoinTokenController
+from control.controllers.auth.certificates import CertificateController
+from control.controllers.auth.csr_cleaner import CSRCleanerController
+from control.controllers.auth.service_accounts import AccountController
+from control.controllers.autoscaling.autoscaler import AutoscalerController
+from control.controllers.cleanup.garbage_collector import GarbageCollector
+from control.controllers.cleanup.pod_gc import PodGCController
 from control.controllers.controller import Controller, Environment
-from control.controllers.cronjob import CronJobController
-from control.controllers.daemonset import DaemonSetController
-from control.controllers.deployment import DeploymentController
-from control.controllers.disruption import DisruptionController
-from control.controllers.endpoints import EndpointsController
-from control.controllers.endpointslices import EndpointSliceController
-from control.controllers.ephemeral import EphemeralVolumeController
-from control.controllers.garbage import GarbageCollector
-from control.controllers.gateway import GatewayController
-from control.controllers.ingress import IngressController
-from control.controllers.job import JobController, OrphanedPodController
-from control.controllers.jointokens import JoinTokenController
-from control.controllers.mirroring import MirroringController
-from control.controllers.node import EVICTION_TIMEOUT_S, GRACE_S, NodeController
-from control.controllers.podgc import PodGCController
-from control.controllers.ranges import NodeIPAMController
-from control.controllers.replication import ReplicaSetController, ReplicationManager
-from control.controllers.requestgc import CSRCleanerController
-from control.controllers.resourceclaims import ResourceClaimController
-from control.controllers.servicelb import ServiceLBController
-from control.controllers.statefulset import StatefulSetController
-from control.controllers.volumes import VolumeController
+from control.controllers.devices.resource_claims import ResourceClaimController
+from control.controllers.jobs.cronjob import CronJobController
+from control.controllers.jobs.job import JobController, OrphanedPodController
+from control.controllers.network.endpoints import EndpointsController
+from control.controllers.network.endpointslices import EndpointSliceController
+from control.controllers.network.gateway import GatewayController
+from control.controllers.network.ingress import IngressController
+from control.controllers.network.load_balancer import ServiceLBController
+from control.controllers.network.mirroring import MirroringController
+from control.controllers.nodes.ipam import NodeIPAMController
+from control.controllers.nodes.lifecycle import EVICTION_TIMEOUT_S, GRACE_S, NodeController
+from control.controllers.storage.attachments import AttachmentController
+from control.controllers.storage.claims import ClaimController
+from control.controllers.storage.ephemeral import EphemeralVolumeController
+from control.controllers.storage.volumes import VolumeController
+from control.controllers.workloads.daemonset import DaemonSetController
+from control.controllers.workloads.deployment import DeploymentController
+from control.controllers.workloads.disruption import DisruptionController
+from control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
+from control.controllers.workloads.statefulset import StatefulSetController
 from knarr.metrics import Text
-from knarr.rpc.measured import metrics_server
+from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
 
 log = logging.getLogger(__name__)

@@ -4,13 +4,13 @@ import argparse
 import asyncio
 from typing import Any, cast
 
-from control.api.nodes import HOLLOW
+from control.api.cluster.nodes import HOLLOW
 from control.client import Client, Informer
 from control.client.events import EventRecorder
 from control.client.flags import add_client_flags, client_of
 from control.hollow.node import HollowNode, HollowReporter, ReportPacing
 from control.hollow.runtime import HollowRuntime, addresses_in
-from control.kubelet.decisions.config import Node
+from control.kubelet.decisions.cri_config import Node
 from control.kubelet.node.machine import Machine
 from control.kubelet.node.nodestatus import Identity
 from control.kubelet.services import Services

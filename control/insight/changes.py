@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from control.api.encode import without_managed_fields
+from control.api.serialization.encode import without_managed_fields
 
 CHANGES_MAX = 12
 """The maximum number of changes that are listed; the rest are counted."""

@@ -9,19 +9,10 @@ from typing import Any, NamedTuple
 from control.api import meta
 from control.api.gateway import names
 from control.api.gateway.references import Reference
-from control.api.ingress import certificate_problem
-from control.insight import serving
-from control.insight.gatewayapi import (
-    Listener,
-    Status,
-    addresses_of,
-    listeners_of,
-    name_from,
-    own_status,
-    service_key,
-    spec_of,
-)
-from control.insight.words import (
+from control.api.networking.ingress import certificate_problem
+from control.insight import services
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import (
     Step,
     ago,
     because,
@@ -33,7 +24,16 @@ from control.insight.words import (
     object_arg,
     sentence,
 )
-from control.insight.world import ClusterView
+from control.insight.gatewayapi import (
+    Listener,
+    Status,
+    addresses_of,
+    listeners_of,
+    name_from,
+    own_status,
+    service_key,
+    spec_of,
+)
 from protos.knarr import insight_pb2 as pb
 
 
@@ -187,7 +187,9 @@ def _check_class(gateway: Any, status: Status, world: ClusterView) -> Issue | No
         return None
     existing = sorted(obj.metadata.name for obj in classes)
     choices = get_close_matches(name, existing, 1) or [other for other in existing if other == names.CLASS]
-    steps = [serving.set_field(gateway, "/spec/gatewayClassName", other, f"use the class {other}") for other in choices]
+    steps = [
+        services.set_field(gateway, "/spec/gatewayClassName", other, f"use the class {other}") for other in choices
+    ]
     text = f"is not served: its class {name} does not exist" if name else "is not served: it has no gatewayClassName"
     return Issue(text, [*steps, ("ctl get gatewayclasses", "list the classes")])
 
@@ -207,7 +209,7 @@ def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener],
     elif is_programmed and not addresses_of(gateway):
         yield Issue("has no address", steps)
     if service is not None:
-        for text, steps in serving.listen_failures(service, world, [listener.port for listener in listeners]):
+        for text, steps in services.listen_failures(service, world, [listener.port for listener in listeners]):
             yield Issue(f"has a port that is not open: {text}", steps)
 
 
@@ -219,5 +221,5 @@ def _certificate_steps(gateway: Any, listener: Listener, world: ClusterView) -> 
         elif reason == "InvalidCertificateRef" and ref.full_kind == "Secret":
             secret = world.peek("secrets", ref.key)
             if secret is None or certificate_problem(secret):
-                command, _ = serving.store_certificate(ref.namespace, ref.name, replace=secret is not None)
+                command, _ = services.store_certificate(ref.namespace, ref.name, replace=secret is not None)
                 yield command, f"store a certificate and its key in {name_from(gateway, ref)}"

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.times import parse_rfc3339
+from control.api.formats.times import parse_rfc3339
 from protos.knarr import insight_pb2 as pb
 
 PATH = "/v1/traces"

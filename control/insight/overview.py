@@ -6,10 +6,10 @@ from typing import Any
 from control.api import meta
 from control.api.gateway import names as gateway_api
 from control.insight import remedies, workloads
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import because, count, join_names, kind_name
 from control.insight.tree import REPLICATED_KINDS, state_of
 from control.insight.why import explain_with_causes
-from control.insight.words import because, count, join_names, kind_name
-from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 PLURALS = (

@@ -5,13 +5,13 @@ The kubelet records its decisions in the pod's status and events, so this module
 
 import re
 
-from control.api import meta, resources, times
-from control.api.restarts import should_restart
-from control.insight import remedies, running
-from control.insight.placement import Placement
-from control.insight.serving import traffic
-from control.insight.starting import why_stuck
-from control.insight.words import (
+from control.api import meta
+from control.api.formats import times
+from control.api.pods import resources
+from control.api.pods.restarts import should_restart
+from control.insight import container_failures, remedies
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import (
     Step,
     ago,
     because,
@@ -22,7 +22,9 @@ from control.insight.words import (
     object_arg,
     sentence,
 )
-from control.insight.world import ClusterView
+from control.insight.scheduling import Placement
+from control.insight.services import traffic
+from control.insight.start_failures import why_stuck
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
@@ -132,10 +134,10 @@ def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> boo
 
 
 def _explain_exit(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> pb.WhyResponse:
-    last = running.last_termination(status)
+    last = container_failures.last_termination(status)
     if last.reason in ("StartError", "ContainerCannotRun"):
         return why_stuck(pod, status.name, last.reason, last.message, world)
-    return running.why_exited(pod, status, world)
+    return container_failures.why_exited(pod, status, world)
 
 
 def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
@@ -144,7 +146,7 @@ def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     ):
         text = f"{_name(pod)} is starting: its init container {name} is running, and the others are waiting for it."
         explanation = build_response(pod, text, steps=[remedies.logs(pod, name, "show its logs")], is_problem=False)
-        explanation.last_line = running.last_line(pod, name, world)
+        explanation.last_line = container_failures.last_line(pod, name, world)
         return explanation
     events = world.events(pod)
     if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
@@ -164,7 +166,7 @@ def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | N
             last = status.lastState.terminated
             text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
             text += f", most recently {ago(last.finishedAt, world.now)}."
-            reasons.append(because(text, [running.describe_exit(last)]))
+            reasons.append(because(text, [container_failures.describe_exit(last)]))
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     reasons += traffic(pod, world)
     if placement is not None:
@@ -172,7 +174,7 @@ def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | N
         reasons.append(because(f"It is on node {node}.", placement.choice(node)))
     text = sentence(f"{_name(pod)} is running, but {problem}") if problem else f"{_name(pod)} is running and ready."
     explanation = build_response(pod, text, reasons, steps, is_problem=bool(problem))
-    explanation.last_line = running.last_line(pod, container, world) if container else ""
+    explanation.last_line = container_failures.last_line(pod, container, world) if container else ""
     if placement is not None:
         explanation.nodes.extend(placement.verdicts(pod.spec.nodeName))
     return explanation
@@ -188,15 +190,15 @@ def _find_problem(pod: core.Pod, world: ClusterView) -> tuple[str, list[Step], s
             remedies.logs(pod, name, "show the container's logs"),
             remedies.describe(pod, "show its probes"),
         ]
-        if denial := running.missing_role(pod, name, world):
+        if denial := container_failures.missing_role(pod, name, world):
             return denial[0], [*denial[1], inspect_steps[0]], name
         if not status.ready:
             kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
-            cause, steps = running.failing_probe(pod, name, kind, world)
+            cause, steps = container_failures.failing_probe(pod, name, kind, world)
             return f"is not ready: {cause}", [*steps, *inspect_steps], name
-        event = running.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None
-        if event is not None and world.now - event.lastTimestamp.seconds < running.RECENT_S:
-            cause, steps = running.failing_probe(pod, name, "liveness", world)
+        event = container_failures.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None
+        if event is not None and world.now - event.lastTimestamp.seconds < container_failures.RECENT_S:
+            cause, steps = container_failures.failing_probe(pod, name, "liveness", world)
             if steps:  # otherwise the program may only have been slow once
                 return f"will be restarted: {cause}", [*steps, *inspect_steps], name
     if meta.pod_is_ready(pod):

@@ -5,8 +5,8 @@ from shlex import quote
 from typing import Any
 
 from control.api import meta
-from control.insight.words import Step, kind_name, namespace_flag, object_arg
-from control.insight.world import ClusterView
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Step, kind_name, namespace_flag, object_arg
 from protos.k8s import core_v1_pb2 as core
 
 OWNERS = {

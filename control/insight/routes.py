@@ -5,7 +5,9 @@ from difflib import get_close_matches
 from typing import Any
 
 from control.api.gateway import names
-from control.insight import serving
+from control.insight import services as serving
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Step, because, join_names, namespace_flag, object_arg
 from control.insight.gatewayapi import (
     Backend,
     Parent,
@@ -27,8 +29,6 @@ from control.insight.gateways import (
     grant_step,
     report,
 )
-from control.insight.words import Step, because, join_names, namespace_flag, object_arg
-from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 ROUTES_MAX = 10

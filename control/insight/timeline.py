@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 from operator import attrgetter
 
-from control.api.times import format_micros
+from control.api.formats.times import format_micros
 from protos.knarr import insight_pb2 as pb
 
 COMPONENTS = {"kube-scheduler": "scheduler", "kube-controller-manager": "controllers", "node": "kubelet"}

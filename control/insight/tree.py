@@ -9,11 +9,11 @@ from control.api.gateway import names
 from control.api.gateway.references import Reference
 from control.api.printers.pods import status_of
 from control.insight import gatewayapi, gateways, routes
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import builtin_kind, reference
 from control.insight.gatewayapi import gateway_kind
-from control.insight.serving import exclusion_reason, selected_pods, targets
-from control.insight.words import builtin_kind, reference
+from control.insight.services import exclusion_reason, selected_pods, targets
 from control.insight.workloads import count_ready, desired_pods, pods_of
-from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")

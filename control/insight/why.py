@@ -4,12 +4,12 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from control.api import meta
-from control.insight import gateways, others, routes, serving, workloads
+from control.insight import gateways, generic, routes, services, workloads
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import because, builtin_kind
 from control.insight.gatewayapi import gateway_kind
-from control.insight.placement import Placement
 from control.insight.pods import why_pod
-from control.insight.words import because, builtin_kind
-from control.insight.world import ClusterView
+from control.insight.scheduling import Placement
 from protos.knarr import insight_pb2 as pb
 
 WORKLOADS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
@@ -19,10 +19,10 @@ EXPLAINERS: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
     "Job": workloads.why_job,
     "CronJob": workloads.why_cronjob,
     "HorizontalPodAutoscaler": workloads.why_autoscaler,
-    "Service": serving.why_service,
-    "Ingress": serving.why_ingress,
-    "PersistentVolumeClaim": others.why_claim,
-    "Node": others.why_node,
+    "Service": services.why_service,
+    "Ingress": services.why_ingress,
+    "PersistentVolumeClaim": generic.why_claim,
+    "Node": generic.why_node,
 }
 GATEWAY_API: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
     "GatewayClass": gateways.why_class,
@@ -44,7 +44,7 @@ def why(
     """
     response = explain_with_causes(obj, world, then, namespaced)
     if builtin_kind(obj) == "Service":
-        response.reasons.extend(serving.recent_connections(obj, world))
+        response.reasons.extend(services.recent_connections(obj, world))
     elif gateway_kind(obj) == "Gateway":
         routes.add_routes(response, obj, world)
     return response
@@ -79,11 +79,11 @@ def _explain_object(
     if kind == "Pod":
         return why_pod(obj, world, _placement(obj, world, then))
     if kind == "Namespace":
-        return others.why_namespace(obj, world, namespaced)
+        return generic.why_namespace(obj, world, namespaced)
     explain = EXPLAINERS.get(kind) or GATEWAY_API.get(gateway_kind(obj))
     if explain is not None and not meta.is_deleting(obj):
         return explain(obj, world)
-    return others.why_generic(obj, world)
+    return generic.why_generic(obj, world)
 
 
 def _placement(pod: Any, world: ClusterView, then: ClusterView | None) -> Placement | None:

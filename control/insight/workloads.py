@@ -8,11 +8,11 @@ from typing import Any
 
 from control.api import meta
 from control.api.printers.pods import status_of
-from control.controllers.rollout import newest
+from control.controllers.workloads.deployment_plan import newest
 from control.insight import remedies
-from control.insight.pods import why_pod
-from control.insight.refusals import why_rejected
-from control.insight.words import (
+from control.insight.admission import why_rejected
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import (
     Step,
     ago,
     because,
@@ -23,7 +23,7 @@ from control.insight.words import (
     object_arg,
     sentence,
 )
-from control.insight.world import ClusterView
+from control.insight.pods import why_pod
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.knarr import insight_pb2 as pb

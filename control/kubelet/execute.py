@@ -9,10 +9,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from control.api import claims
-from control.api.resources import has_pod_level
+from control.api.pods.resources import has_pod_level
+from control.api.storage import claims
 from control.client import errors
-from control.kubelet.allocation import userns
+from control.kubelet import userns
 from control.kubelet.cri.images import Backoffs, Image, credentials
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.actions import (
@@ -28,7 +28,7 @@ from control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from control.kubelet.decisions.config import (
+from control.kubelet.decisions.cri_config import (
     Inputs,
     Node,
     container_config,
@@ -42,7 +42,7 @@ from control.kubelet.decisions.config import (
 from control.kubelet.decisions.env import ConfigError, Sources, environment
 from control.kubelet.decisions.plan import grace_of
 from control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
-from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
+from control.kubelet.logs.paths import link_log, link_name, remove_log
 from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.resizing import limit_pod, resize_container, resize_pod
 from control.kubelet.services import PodState

@@ -9,14 +9,14 @@ import logging
 from dataclasses import replace
 from pathlib import Path
 
-from control.api.staticpods import is_mirror
+from control.api.pods.staticpods import is_mirror
 from control.client import Client, Informer
+from control.kubelet.config.settings import DEFAULTS, Settings
 from control.kubelet.cri.pleg import Listener
 from control.kubelet.decisions.admission import check_supported, rejection, resize_refusal
+from control.kubelet.decisions.eviction.ranking import pressure_rejection
 from control.kubelet.decisions.resize import PendingResize
 from control.kubelet.housekeeping.housekeeper import Housekeeper
-from control.kubelet.housekeeping.ranking import pressure_rejection
-from control.kubelet.housekeeping.settings import DEFAULTS, Settings
 from control.kubelet.node.nodestatus import NodeReporter, node_allocatable
 from control.kubelet.services import Services
 from control.kubelet.staticpods import StaticPods

@@ -13,32 +13,32 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from control.api import nodecertificates
+from control.api.security import nodecertificates
 from control.client import Informer
 from control.client.events import EventRecorder
 from control.client.flags import add_client_flags, client_of, client_tls
-from control.kubelet.allocation.deviceplugins import DevicePlugins
-from control.kubelet.allocation.devices import Devices
 from control.kubelet.api.rpc import SERVICE, NodeService
+from control.kubelet.config.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
+from control.kubelet.config.thresholds import SettingError
 from control.kubelet.cri.images import Images
-from control.kubelet.cri.neighbours import PeerImages
+from control.kubelet.cri.peer_images import PeerImages
 from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
 from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.cri.workload_images import WorkloadImages
-from control.kubelet.csi.mounter import Mounter
-from control.kubelet.csi.plugins import Plugins
-from control.kubelet.decisions.config import DNS, Node, parse_resolv_conf
+from control.kubelet.decisions.cri_config import DNS, Node, parse_resolv_conf
 from control.kubelet.decisions.hugepages import limits_hugepages
-from control.kubelet.housekeeping.settings import DEFAULTS, Settings, add_housekeeping_flags, read_settings
-from control.kubelet.housekeeping.thresholds import SettingError
+from control.kubelet.devices.device_plugins import DevicePlugins
+from control.kubelet.devices.dra import Devices
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.node.apiservers import follow
+from control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
 from control.kubelet.node.machine import read_machine
 from control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
-from control.kubelet.node.rotation import NodeCertificate, run_rotation
 from control.kubelet.probing.http import Http
 from control.kubelet.services import Services
+from control.kubelet.storage.csi.mounter import Mounter
+from control.kubelet.storage.csi.plugins import Plugins
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.storage.volumes import Volumes
 from knarr.linux import resolver
@@ -150,7 +150,7 @@ def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Lo
 
     def load() -> "Callable[[], web.Server]":
         from control.kubelet.api.access import Access
-        from control.kubelet.api.configuration import configuration
+        from control.kubelet.api.configz import configuration
         from control.kubelet.api.server import http_server
 
         access = Access(kubelet.services.client, args.node_name) if secure else None

@@ -7,11 +7,11 @@ import hashlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from control.api import claims
-from control.api.decode import DecodeError, from_json
 from control.api.defaults import set_defaults
-from control.api.documents import yaml_documents
-from control.api.staticpods import HASH, SOURCE
+from control.api.pods.staticpods import HASH, SOURCE
+from control.api.serialization.decode import DecodeError, from_json
+from control.api.serialization.documents import yaml_documents
+from control.api.storage import claims
 from control.api.validation import validate
 from control.kubelet.storage.volumes import referenced_objects
 from knarr.text import decode_text

@@ -7,16 +7,16 @@ from dataclasses import dataclass, field, replace
 from control.api import meta
 from control.client import Client
 from control.client.events import EventRecorder
-from control.kubelet.allocation.deviceplugins import DevicePlugins
-from control.kubelet.allocation.devices import Devices
+from control.kubelet.config.settings import DEFAULTS, ContainerGCPolicy
 from control.kubelet.cri.images import Images
 from control.kubelet.cri.runtime import Runtime
-from control.kubelet.csi.mounter import Mounter
-from control.kubelet.decisions.config import DNS, Node
+from control.kubelet.decisions.cri_config import DNS, Node
 from control.kubelet.decisions.plan import ephemeral_specs, specs
 from control.kubelet.decisions.state import Limits, PodRuntime
-from control.kubelet.housekeeping.settings import DEFAULTS, ContainerGCPolicy
+from control.kubelet.devices.device_plugins import DevicePlugins
+from control.kubelet.devices.dra import Devices
 from control.kubelet.probing.http import Http
+from control.kubelet.storage.csi.mounter import Mounter
 from control.kubelet.storage.volumes import Volumes
 from protos.k8s import core_v1_pb2 as core
 

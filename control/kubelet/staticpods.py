@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from control.api import meta
-from control.api.staticpods import MIRROR, is_mirror
+from control.api.pods.staticpods import MIRROR, is_mirror
 from control.client import Client, errors
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core

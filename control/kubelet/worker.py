@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from control.api import claims, meta
+from control.api import meta
+from control.api.storage import claims
 from control.client import errors
 from control.kubelet.cri import cgroups
 from control.kubelet.cri.images import ImagePullError
 from control.kubelet.cri.runtime import RuntimeCallError
 from control.kubelet.cri.spans import pod_uid
-from control.kubelet.csi.mounter import DriverError
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.actions import (
     Action,
@@ -45,10 +45,11 @@ from control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod
 from control.kubelet.decisions.resize import PendingResize, requests_more
 from control.kubelet.decisions.state import Container, Limits, PodRuntime
 from control.kubelet.execute import Executor
-from control.kubelet.housekeeping.podlogs import remove_logs
-from control.kubelet.logs.logs import last_output
+from control.kubelet.logs.paths import remove_logs
+from control.kubelet.logs.reader import last_output
 from control.kubelet.probing.probes import Prober
 from control.kubelet.services import PodState, Services
+from control.kubelet.storage.csi.mounter import DriverError
 from control.kubelet.storage.volumes import referenced_objects
 from control.kubelet.tokens import required_tokens
 from protos.k8s import core_v1_pb2 as core

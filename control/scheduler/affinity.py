@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from control.api.selectors import node_selector_matches
+from control.api.formats.selectors import node_selector_matches
 from protos.k8s import core_v1_pb2 as core
 
 

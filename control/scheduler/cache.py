@@ -8,14 +8,14 @@ from collections.abc import Container, Hashable, Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api import claims
-from control.api.resources import Amounts, amounts, pod_requests, scoring_requests
-from control.scheduler.neighbours import NO_NEIGHBOURS, Neighbours, repels
+from control.api.pods.resources import Amounts, amounts, pod_requests, scoring_requests
+from control.api.storage import claims
+from control.scheduler.pod_affinity import NO_NEIGHBOURS, Neighbours, repels
 from control.scheduler.storage import NO_STORAGE, Storage
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.scheduler.devices.claimed import PodClaims
+    from control.scheduler.devices.claims import PodClaims
 
 K = TypeVar("K")
 SHAPES_MAX = 64

@@ -13,7 +13,7 @@ from operator import mul
 from control.scheduler.affinity import required_fits
 from control.scheduler.cache import NodeInfo, PodRecord
 from control.scheduler.filters import CACHEABLE_FILTERS, Filter, shape_of, uncached_filters
-from control.scheduler.neighbours import (
+from control.scheduler.pod_affinity import (
     NO_NEIGHBOURS,
     Host,
     LabelsOf,

@@ -5,10 +5,10 @@ The reasons have the wording of Kubernetes, because users and tools read them in
 
 from collections.abc import Callable, Hashable
 
-from control.api.qos import qos_class
+from control.api.pods.qos import qos_class
 from control.scheduler.affinity import required_fits
 from control.scheduler.cache import NodeInfo, PodRecord, Port
-from control.scheduler.neighbours import NO_NEIGHBOURS
+from control.scheduler.pod_affinity import NO_NEIGHBOURS
 from control.scheduler.storage import NO_STORAGE
 from control.scheduler.taints import MEMORY_PRESSURE, NOT_READY, UNREACHABLE, UNSCHEDULABLE, tolerated, untolerated
 from protos.k8s import core_v1_pb2 as core

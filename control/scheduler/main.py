@@ -5,9 +5,9 @@ import argparse
 from control.client import Client, LeaderElector
 from control.client.election import identity_of
 from control.client.flags import add_client_flags, client_of
-from control.scheduler.measures import SchedulerMetrics
+from control.scheduler.metrics import SchedulerMetrics
 from control.scheduler.scheduler import NAME, Scheduler
-from knarr.rpc.measured import metrics_server
+from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
 
 LEASE = "kube-scheduler"

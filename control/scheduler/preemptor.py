@@ -4,7 +4,7 @@ import logging
 from collections.abc import Sequence
 
 from control.api import meta
-from control.api.selectors import covers
+from control.api.formats.selectors import covers
 from control.client import Client, Informer, errors
 from control.client.events import EventRecorder
 from control.scheduler.cache import NodeInfo, PodRecord, record_of

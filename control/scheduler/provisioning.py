@@ -6,7 +6,8 @@ Source: Kubernetes' pages "Storage Classes" (allowed topologies) and "Storage Ca
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from control.api import claims, quantity, selectors
+from control.api.formats import quantity, selectors
+from control.api.storage import claims
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass
 

@@ -11,25 +11,27 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from control.api import devices, events, meta
+from control.api import meta
+from control.api.cluster import events
+from control.api.pods import devices
 from control.client import Client, Informer, errors
 from control.client.events import EventRecorder
 from control.client.shared import SharedInformer
-from control.client.turns import Steps
-from control.scheduler.binder import VolumeBinder
+from control.client.watchdog import Steps
 from control.scheduler.cache import Cache, is_finished, record_of
 from control.scheduler.decision import Decision, decide, inter_pod_constraints
 from control.scheduler.filters import FILTERS
-from control.scheduler.measures import SchedulerMetrics
-from control.scheduler.neighbours import NO_NEIGHBOURS, depends_on_others
+from control.scheduler.metrics import SchedulerMetrics
+from control.scheduler.pod_affinity import NO_NEIGHBOURS, depends_on_others
 from control.scheduler.preemptor import Preemptor
 from control.scheduler.queue import Queue
 from control.scheduler.storage import Storage
+from control.scheduler.volume_binder import VolumeBinder
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from control.scheduler.devices.binder import DeviceBinder
-    from control.scheduler.devices.claimed import PodClaims
+    from control.scheduler.devices.claims import PodClaims
 
 log = logging.getLogger(__name__)
 

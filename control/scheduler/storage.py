@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from control.api import claims
+from control.api.storage import claims
 from control.scheduler.provisioning import Provisioning, provisioning_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver, CSIStorageCapacity, StorageClass

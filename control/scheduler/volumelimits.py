@@ -4,7 +4,7 @@ Limits"."""
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from control.api import claims
+from control.api.storage import claims
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSINode, StorageClass
 

@@ -18,13 +18,13 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.build.mounts import RunMount
-from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.locks import KeyedLocks
-from cri_runtime.images.manifest import Descriptor, dump, parse_descriptor
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
 from knarr.files import make_directory, replace_file, sync_directory
+from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.rights import RIGHTS
-from knarr.linux.syncing import sync_tree
 from knarr.linux.trees import disk_usage, remove_tree
 
 

@@ -17,9 +17,8 @@ from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.instructions import read_triggers
 from cri_runtime.build.state import DEFAULT_PATH, StageState, apply
 from cri_runtime.images.errors import ImageInputError, InvalidArchive, UnsafeLayer
-from cri_runtime.images.image import Image
-from cri_runtime.images.layer import LayerReader, LayerWriter, WrittenLayer
-from cri_runtime.images.manifest import (
+from cri_runtime.images.layers.layer import LayerReader, LayerWriter, WrittenLayer
+from cri_runtime.images.oci.manifest import (
     EPOCH,
     Descriptor,
     HistoryEntry,
@@ -29,8 +28,9 @@ from cri_runtime.images.manifest import (
     load_json,
     parse_config,
 )
-from cri_runtime.images.reference import normalize
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.reference import normalize
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
 
 CHANGES = (
     *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),

@@ -20,7 +20,7 @@ from cri_runtime.build.parser import Heredoc
 from cri_runtime.build.state import CopyFiles
 from cri_runtime.build.walk import walk
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.tree import Rel, Stack, StackEntry, split
+from cri_runtime.images.layers.tree import Rel, Stack, StackEntry, split
 
 
 @dataclass(frozen=True)

@@ -12,10 +12,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.images.blobs import BlobStore
-from cri_runtime.images.entry import WHITEOUT_PREFIX
+from cri_runtime.images.content.blobs import BlobStore
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layer import (
+from cri_runtime.images.layers.layer import (
     LayerWriter,
     WrittenLayer,
     directory_entry,
@@ -24,9 +23,10 @@ from cri_runtime.images.layer import (
     special_entry,
     symlink_entry,
 )
-from cri_runtime.images.tree import Rel, Stack, Tree, is_whiteout, split
-from cri_runtime.images.upper import OPAQUE_MARKER
-from cri_runtime.images.xattrs import read_xattrs
+from cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
+from cri_runtime.images.layers.upper import OPAQUE_MARKER
+from cri_runtime.images.layers.validation import WHITEOUT_PREFIX
+from cri_runtime.images.layers.xattrs import read_xattrs
 from knarr.linux.rights import RIGHTS
 
 _REDIRECT_XATTR = f"{RIGHTS.overlay_marks}redirect"

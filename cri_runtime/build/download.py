@@ -6,11 +6,11 @@ from urllib.parse import unquote, urlsplit
 
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.request import Download
-from cri_runtime.images.bodies import chunks
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.client.bodies import chunks
+from cri_runtime.images.client.remote import Session
 from cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
-from cri_runtime.images.remote import Session
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.storage.store import ImageStore
 
 _CHUNK_BYTES = 1 << 20
 _COMPRESSED_SUFFIXES = (".gz", ".tgz", ".taz", ".svgz")

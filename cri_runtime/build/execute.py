@@ -11,24 +11,24 @@ from pathlib import Path
 from cri_runtime.build import parser, plan
 from cri_runtime.build.archives import decompress
 from cri_runtime.build.cache import BuildCache, CacheMounts
+from cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.download import download
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
-from cri_runtime.build.limit import DEFAULT_BYTES, CacheLimit
 from cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
 from cri_runtime.build.runner import Runner
 from cri_runtime.build.stages import Stages
+from cri_runtime.images.client.hosts import Auth
+from cri_runtime.images.client.remote import Session
 from cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
-from cri_runtime.images.hosts import Auth
-from cri_runtime.images.image import Image
-from cri_runtime.images.layer import LayerReader
-from cri_runtime.images.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
-from cri_runtime.images.reference import Reference, normalize
-from cri_runtime.images.remote import Session
-from cri_runtime.images.store import Hold, ImageStore
-from cri_runtime.images.tree import Stack, Tree, split
-from cri_runtime.images.unpack import Limits, unpack
+from cri_runtime.images.layers.layer import LayerReader
+from cri_runtime.images.layers.tree import Stack, Tree, split
+from cri_runtime.images.layers.unpack import Limits, unpack
+from cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
+from cri_runtime.images.oci.reference import Reference, normalize
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.linux.trees import remove_tree
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]

@@ -21,7 +21,7 @@ from cri_runtime.build.items import Items, items_from_list
 from cri_runtime.build.owners import resolve_owner
 from cri_runtime.build.request import BuildServices
 from cri_runtime.build.state import CopyFiles, MakeDirectory
-from cri_runtime.images.tree import Rel, Stack, Tree, split
+from cri_runtime.images.layers.tree import Rel, Stack, Tree, split
 from knarr.linux.trees import remove_tree
 
 _URL_MODE = 0o600

@@ -10,10 +10,10 @@ from hashlib import sha256
 
 from cri_runtime.build.items import Item, hard_links, link_target, open_source
 from cri_runtime.build.walk import walk
-from cri_runtime.images.digest import Digest, Hasher
-from cri_runtime.images.layer import CHUNK_BYTES
-from cri_runtime.images.tree import Rel, Stack, StackEntry
-from cri_runtime.images.xattrs import read_xattrs
+from cri_runtime.images.layers.layer import CHUNK_BYTES
+from cri_runtime.images.layers.tree import Rel, Stack, StackEntry
+from cri_runtime.images.layers.xattrs import read_xattrs
+from cri_runtime.images.oci.digest import Digest, Hasher
 
 
 def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from urllib.parse import parse_qsl, unquote, urlsplit, urlunsplit
 
 from cri_runtime.build.errors import BuildError
-from knarr import programs
+from knarr import subprocesses
 from knarr.linux.trees import directories, remove_tree
 
 _REPOSITORY = re.compile(
@@ -165,7 +165,7 @@ class _Git:
         } | {name: value for name, value in os.environ.items() if name.lower().endswith("_proxy")}
         try:
             command = ("git", "-c", "core.hooksPath=/dev/null", "-c", "protocol.version=2", *args)
-            result = await programs.run(command, cwd=self._directory, env=environment, umask=0o022)
+            result = await subprocesses.run(command, cwd=self._directory, env=environment, umask=0o022)
         except FileNotFoundError:
             raise BuildError(0, f"{self._url}: a git repository needs git on this node: install it") from None
         if result.returncode:

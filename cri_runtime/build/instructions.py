@@ -12,9 +12,9 @@ from difflib import get_close_matches
 from typing import Any
 
 from cri_runtime.build.errors import DockerfileError
+from cri_runtime.build.expansion import WordError, split_words
 from cri_runtime.build.mounts import MountError, parse_mount, source_of
 from cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
-from cri_runtime.build.words import WordError, split_words
 from knarr.redaction import redact
 from knarr.units import parse_duration
 

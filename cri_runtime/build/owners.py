@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from cri_runtime.build.errors import StepFailed
-from cri_runtime.images.tree import Stack, split
+from cri_runtime.images.layers.tree import Stack, split
 
 _FILE_BYTES_MAX = 4 << 20
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from cri_runtime.build.errors import DockerfileError
-from cri_runtime.build.words import WordError, split_words
+from cri_runtime.build.expansion import WordError, split_words
 from knarr.text import decode_text
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")

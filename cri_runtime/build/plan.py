@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from difflib import get_close_matches
 
 from cri_runtime.build.errors import PlanError
+from cri_runtime.build.expansion import WordError, expand
 from cri_runtime.build.instructions import Arg, Copy, From, Instruction, OnBuild, Run, read_triggers
 from cri_runtime.build.state import PROXY_ARGS
-from cri_runtime.build.words import WordError, expand
-from cri_runtime.images.manifest import Platform
+from cri_runtime.images.oci.manifest import Platform
 
 SCRATCH = "scratch"
 

@@ -21,18 +21,18 @@ from cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
 from cri_runtime.build.mounts import MountSource
 from cri_runtime.build.runner import Output, RunError, RunResult, Shell
 from cri_runtime.build.state import SCRIPT_PATH, RunCommand
-from cri_runtime.finishing import shielded
-from cri_runtime.images.manifest import ImageConfig
+from cri_runtime.images.oci.manifest import ImageConfig
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import PodIdentity
 from cri_runtime.pod import files, lifecycle, spec
-from cri_runtime.pod.client import Supervisor
-from cri_runtime.pod.documents import write_spec
 from cri_runtime.pod.errors import PodError
 from cri_runtime.pod.execs import Session
 from cri_runtime.pod.sandboxes import SHM_BYTES, unmount
+from cri_runtime.pod.shim_client import Supervisor
+from cri_runtime.pod.spec_file import write_spec
+from cri_runtime.pod.state import RuntimeState
 from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
-from cri_runtime.pod.world import RuntimeState
+from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Mount, Spec
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.trees import remove_tree

@@ -6,11 +6,11 @@ from pathlib import Path
 
 from cri_runtime.build.cache import BuildCache, CacheMounts
 from cri_runtime.build.runner import OpenShell, Runner
-from cri_runtime.images.digest import Digest
-from cri_runtime.images.hosts import Auth
-from cri_runtime.images.image import Image
-from cri_runtime.images.manifest import Platform
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.client.hosts import Auth
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import Platform
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
 
 OnError = Callable[[OpenShell], Awaitable[None]]
 """Called with a function that opens a shell in the container of a failed command, which is removed on return."""

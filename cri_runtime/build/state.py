@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 
 from cri_runtime.build.errors import DockerfileError
+from cri_runtime.build.expansion import LENGTH_MAX, WordError, expand, expand_only
 from cri_runtime.build.instructions import (
     Arg,
     Command,
@@ -28,8 +29,7 @@ from cri_runtime.build.instructions import (
 from cri_runtime.build.modes import change_mode
 from cri_runtime.build.mounts import MountError, RunMount, parse_mounts
 from cri_runtime.build.parser import Heredoc
-from cri_runtime.build.words import LENGTH_MAX, WordError, expand, expand_only
-from cri_runtime.images.manifest import ImageConfig
+from cri_runtime.images.oci.manifest import ImageConfig
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.signals import number_of
 

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError, Cgroups
+from cri_runtime.cgroups.emulated import EmulatedCgroups
 from cri_runtime.cgroups.v1 import V1
 from cri_runtime.cgroups.v2 import V2
-from cri_runtime.cgroups.watched import EmulatedCgroups
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
 TOP = Path("/sys/fs/cgroup")

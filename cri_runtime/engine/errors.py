@@ -1,6 +1,6 @@
 """The engine's errors and their HTTP statuses. Clients match on the messages, so they follow Docker's if possible."""
 
-from knarr.rpc.calls import CallFailed
+from knarr.rpc.blocking_client import CallFailed
 
 
 class EngineError(Exception):

@@ -10,7 +10,7 @@ from typing import Any
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
-from knarr.rpc.calls import CallFailed, failure_of
+from knarr.rpc.blocking_client import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2, pods_pb2

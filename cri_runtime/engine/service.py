@@ -19,7 +19,7 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.stored import UnsupportedVersion
 from cri_runtime.engine.tls import Connection
-from knarr.rpc.calls import CallFailed
+from knarr.rpc.blocking_client import CallFailed
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +95,7 @@ async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext
 
 
 def _drain_activations() -> None:
-    """Discard the runtime's activation requests (``pod/aftercare.py``), which would otherwise start another engine.
+    """Discard the runtime's activation requests (``pod/engine_activation.py``), which would otherwise start another engine.
 
     The runtime's events carry the same information.
     """

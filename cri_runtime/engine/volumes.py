@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.engine import stored
-from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.filters import Filters
-from cri_runtime.finishing import shielded
+from cri_runtime.engine.model.record import Container
+from cri_runtime.shielding import shielded
 from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2

@@ -1,4 +1,4 @@
-"""A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by ``workers.py``.
+"""A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by ``storage/worker_pool.py``.
 
 It is a process rather than a thread because unpacking consists of many short system calls, around which Python threads
 compete for the interpreter lock: two threads measured slower than one. A process also releases all its memory on exit.
@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layer import LayerReader
-from cri_runtime.images.unpack import Limits, unpack
+from cri_runtime.images.layers.layer import LayerReader
+from cri_runtime.images.layers.unpack import Limits, unpack
 from cri_runtime.linux.process import prctl
 from knarr.linux.constants import PR_SET_PDEATHSIG
 

@@ -26,9 +26,9 @@ from cri_runtime.network.cni_config import (
 )
 from cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
-from knarr import programs
+from knarr import subprocesses
 from knarr.files import TEMP_SUFFIX, replace_file
-from knarr.stored import from_stored
+from knarr.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 
@@ -238,7 +238,7 @@ async def execute(
     """Run a plugin to completion. Raises PluginFailed if it cannot be run, or times out and is killed."""
     try:
         async with asyncio.timeout(PLUGIN_TIMEOUT_S):
-            result = await programs.run([program], stdin, env=environment)
+            result = await subprocesses.run([program], stdin, env=environment)
     except TimeoutError as late:
         raise PluginFailed(name, command, 11, f"timed out after {PLUGIN_TIMEOUT_S:.0f} s") from late
     except OSError as err:

@@ -23,7 +23,7 @@ from knarr.linux.conntrack import UDP, forget_pod, forget_ports
 from knarr.linux.firewall.plan import TABLE_PREFIX
 from knarr.linux.firewall.ruleset import chains
 from knarr.linux.netlink import Netlink, NetlinkError, Request
-from knarr.stored import from_stored
+from knarr.stored_records import from_stored
 
 PROTOCOLS = {0: 6, 1: 17, 2: 132}
 """CRI's numbers of protocols, and IP's: TCP, UDP, SCTP."""

@@ -11,7 +11,7 @@ import shutil
 
 from cri_runtime.linux import apparmor
 from cri_runtime.pod.errors import InvalidConfig
-from knarr import programs
+from knarr import subprocesses
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -107,7 +107,7 @@ class AppArmor:
                 return DEFAULT
             log.warning("containers run without the default AppArmor profile", extra={"cause": "no apparmor_parser"})
             return ""
-        result = await programs.run([self._parser, "--replace", "--skip-cache"], PROFILE.encode())
+        result = await subprocesses.run([self._parser, "--replace", "--skip-cache"], PROFILE.encode())
         if result.returncode == 0:
             return DEFAULT
         cause = result.stderr.decode(errors="replace").strip()[-500:]

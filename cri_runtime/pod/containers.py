@@ -9,12 +9,12 @@ from typing import Any
 
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.pod import lifecycle
-from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.reports import apply
-from cri_runtime.pod.world import Container, RuntimeState, container_name
-from cri_runtime.shim.report import write_last
+from cri_runtime.pod.shim_client import Supervisor
+from cri_runtime.pod.state import Container, RuntimeState, container_name
+from cri_runtime.shim.status_file import write_last
 
 log = logging.getLogger(__name__)
 

@@ -11,20 +11,20 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.finishing import shielded
 from cri_runtime.linux.process import start_ticks
 from cri_runtime.pod import cdi, lifecycle, signals, spec
-from cri_runtime.pod.documents import read_spec, write_durable, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.extensions import IPC, LATE, is_restartable, trusted_annotation
+from cri_runtime.pod.id_shifting import copy_with_shifted_ids
 from cri_runtime.pod.records import ContainerRecord
-from cri_runtime.pod.shifting import copy_with_shifted_ids
+from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
+from cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
 from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
 from cri_runtime.pod.validate import validate_container, validate_user_namespace_of
-from cri_runtime.pod.world import Container, ImageLike, RuntimeState, Sandbox
-from cri_runtime.shim.report import reserve_space
+from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Hook
+from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux.rights import RIGHTS
 from knarr.linux.trees import remove_tree

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from cri_runtime.pod import lifecycle
-from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorGone, WrongState
 from cri_runtime.pod.extensions import ExecOptions
+from cri_runtime.pod.shim_client import Supervisor
+from cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from cri_runtime.pod.users import UserRequest, read_from_layers, resolve
-from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from cri_runtime.session import discard
-from cri_runtime.shim.birth import set_size
+from cri_runtime.shim.spawn import set_size
 from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.netns import entered, opened
 

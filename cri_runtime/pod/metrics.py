@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cri_runtime.cgroups import Usage
-from cri_runtime.pod.layers import LayerUsage
-from cri_runtime.pod.world import Container, RuntimeState, Sandbox
+from cri_runtime.pod.layer_usage import LayerUsage
+from cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from protos.cri import runtime_pb2 as cri
 
 FILES_MAX = 20_000

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from knarr.files import make_directory, remove_durably, replace_file, sync_directory, write_all
-from knarr.stored import NewerFormat, check_version, from_stored
+from knarr.stored_records import NewerFormat, check_version, from_stored
 from protos.cri import runtime_pb2 as cri
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ class SandboxRecord:
     host_network: bool
     ips: tuple[str, ...] = ()
     aftercare: tuple[str, ...] = ()
-    """The program to run when one of its containers has exited: see ``aftercare.py``."""
+    """The program to run when one of its containers has exited: see ``engine_activation.py``."""
 
     @property
     def message(self) -> cri.PodSandboxConfig:

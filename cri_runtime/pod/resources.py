@@ -6,11 +6,11 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.pod import lifecycle, spec
-from cri_runtime.pod.documents import read_spec, write_spec
 from cri_runtime.pod.errors import InvalidConfig, ResourcesRefused
 from cri_runtime.pod.records import ContainerRecord
+from cri_runtime.pod.spec_file import read_spec, write_spec
+from cri_runtime.pod.state import Container, RuntimeState
 from cri_runtime.pod.validate import validate_resources
-from cri_runtime.pod.world import Container, RuntimeState
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -11,20 +11,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.finishing import run_all, shielded
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import HostNetwork, PodIdentity
 from cri_runtime.pod import extensions, files, lifecycle, spec
-from cri_runtime.pod.ahead import SandboxPool
-from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.creation import ipc_donor
 from cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.records import SandboxRecord
 from cri_runtime.pod.reports import finalize_containers, on_event
+from cri_runtime.pod.sandbox_pool import SandboxPool
+from cri_runtime.pod.shim_client import Supervisor
+from cri_runtime.pod.state import RuntimeState, Sandbox, sandbox_name
 from cri_runtime.pod.validate import has_user_namespace, validate_sandbox
-from cri_runtime.pod.world import RuntimeState, Sandbox, sandbox_name
+from cri_runtime.shielding import run_all, shielded
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2

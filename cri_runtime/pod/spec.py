@@ -13,8 +13,8 @@ from pathlib import Path
 
 from cri_runtime.cgroups import DeviceRule, Limits
 from cri_runtime.cgroups.base import CgroupError, Join
-from cri_runtime.images.manifest import ImageConfig
-from cri_runtime.linux import bpf, profiles
+from cri_runtime.images.oci.manifest import ImageConfig
+from cri_runtime.linux import bpf, seccomp_profiles
 from cri_runtime.pod import capabilities, extensions
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.users import User, UserRequest, exists_in_layers
@@ -213,12 +213,12 @@ def seccomp_program(security: cri.LinuxContainerSecurityContext, names: frozense
     if not security.HasField("seccomp"):
         kind, reference = _old_seccomp(security.seccomp_profile_path)
     if kind == cri.SecurityProfile.RuntimeDefault:
-        return profiles.default_program(names, machine)
+        return seccomp_profiles.default_program(names, machine)
     if kind == cri.SecurityProfile.Unconfined:
         return b""
     try:
         text = decode_text(Path(reference).read_bytes())
-        return bpf.assemble(profiles.parse_profile(text, names, machine, os.uname().release), machine)
+        return bpf.assemble(seccomp_profiles.parse_profile(text, names, machine, os.uname().release), machine)
     except (OSError, ValueError) as err:
         raise InvalidConfig(f"{SECURITY}.seccomp.localhost_ref", f'cannot use "{reference}": {reason(err)}') from err
 

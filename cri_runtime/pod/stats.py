@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from cri_runtime.cgroups import Usage
-from cri_runtime.pod.layers import LayerUsage
-from cri_runtime.pod.world import Container, RuntimeState, Sandbox
+from cri_runtime.pod.layer_usage import LayerUsage
+from cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from protos.cri import runtime_pb2 as cri
 
 

@@ -7,9 +7,9 @@ from runpy import run_path
 if __name__ == "__main__":  # check before the imports below, since another installed package may shadow ours
     run_path(str(Path(__file__).parents[2] / "knarr/ours.py"))["check"]("protos")
 
-from cri_runtime.images.hosts import load_registries
+from cri_runtime.images.client.hosts import load_registries
 from cri_runtime.registry.app import PUSHES
-from cri_runtime.registry.collect import Policy
+from cri_runtime.registry.garbage_collection import Policy
 from cri_runtime.registry.serve import Options, serve
 from knarr.process import add_flags, configure_logging, run
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidManifest
-from cri_runtime.images.manifest import (
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import (
     EMPTY_JSON,
     INDEXES,
     MANIFEST_BYTES_MAX,

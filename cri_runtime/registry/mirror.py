@@ -19,13 +19,13 @@ from typing import BinaryIO
 
 import aiohttp
 
-from cri_runtime.images.blobs import BlobWriter
-from cri_runtime.images.bodies import decompress, encoding_of
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.client.bodies import decompress, encoding_of
+from cri_runtime.images.client.hosts import Endpoint
+from cri_runtime.images.client.remote import Remote, Session, read_bounded
+from cri_runtime.images.content.blobs import BlobWriter
 from cri_runtime.images.errors import ContentMismatch, ImageError, NotInRegistry, RegistryUnavailable
-from cri_runtime.images.hosts import Endpoint
-from cri_runtime.images.manifest import INDEXES, MANIFEST_BYTES_MAX, MANIFESTS
-from cri_runtime.images.remote import Remote, Session, read_bounded
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import INDEXES, MANIFEST_BYTES_MAX, MANIFESTS
 from cri_runtime.registry.errors import RegistryRefusal
 from cri_runtime.registry.manifests import read_manifest
 from cri_runtime.registry.repositories import Repositories, Repository, is_tag

@@ -23,10 +23,10 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
-from cri_runtime.images.blobs import BlobStore
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.content.blobs import BlobStore
 from cri_runtime.images.errors import InvalidDigest
 from cri_runtime.images.locks import KeyedLocks
+from cri_runtime.images.oci.digest import Digest
 from cri_runtime.registry import errors
 from knarr.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 

@@ -11,10 +11,10 @@ from pathlib import Path
 
 from aiohttp import web
 
-from cri_runtime.images.hosts import Endpoint, Registries
-from cri_runtime.images.remote import Session
+from cri_runtime.images.client.hosts import Endpoint, Registries
+from cri_runtime.images.client.remote import Session
 from cri_runtime.registry.app import Registry
-from cri_runtime.registry.collect import Collector, Policy
+from cri_runtime.registry.garbage_collection import Collector, Policy
 from cri_runtime.registry.mirror import Mirror
 from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.users import load_users

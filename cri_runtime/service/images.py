@@ -9,14 +9,14 @@ from pathlib import Path
 import grpc
 
 from cri_runtime.build.execute import Builder
-from cri_runtime.images.hosts import load_registries
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.push import Pusher
-from cri_runtime.images.remote import Session
-from cri_runtime.images.store import ImageStore
-from cri_runtime.images.workloads import WorkloadImages
+from cri_runtime.images.client.hosts import load_registries
+from cri_runtime.images.client.remote import Session
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.storage.workloads import WorkloadImages
+from cri_runtime.images.transfer.pull import Puller
+from cri_runtime.images.transfer.push import Pusher
 from cri_runtime.service.images_cri import ImageService
-from cri_runtime.service.images_own import Images
+from cri_runtime.service.images_knarr import Images
 from cri_runtime.service.streaming import StreamingServer
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import images_pb2_grpc

@@ -9,12 +9,12 @@ import time
 import grpc
 
 from cri_runtime.build.cache import BuildCache
+from cri_runtime.images.client.hosts import Auth
 from cri_runtime.images.errors import ImageInputError, ImageNotFound
-from cri_runtime.images.hosts import Auth
-from cri_runtime.images.image import Image
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.store import ImageStore
-from cri_runtime.images.workloads import WorkloadImages
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.storage.workloads import WorkloadImages
+from cri_runtime.images.transfer.pull import Puller
 from cri_runtime.service.image_errors import translate_cri_errors
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc

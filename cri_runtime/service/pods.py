@@ -6,7 +6,7 @@ import grpc
 
 from cri_runtime.pod.resources import limit_pod
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import RuntimeState
+from cri_runtime.pod.state import RuntimeState
 from cri_runtime.service.errors import translate_errors
 from protos.knarr import pods_pb2
 from protos.knarr.pods_pb2_grpc import PodsServicer

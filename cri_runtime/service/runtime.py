@@ -14,17 +14,17 @@ import grpc
 from cri_runtime.pod import metrics
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.creation import create_container
-from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs, ExecSession
 from cri_runtime.pod.extensions import exec_options, exit_handler_args, is_at_once, terminal_size
-from cri_runtime.pod.layers import LayerUsage
+from cri_runtime.pod.layer_usage import LayerUsage
 from cri_runtime.pod.lifecycle import require_ready
 from cri_runtime.pod.resources import update_resources
 from cri_runtime.pod.sandboxes import HANDLERS, Sandboxes
+from cri_runtime.pod.spec_file import read_spec
+from cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from cri_runtime.pod.stats import Stats
-from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from cri_runtime.service import views
 from cri_runtime.service.errors import translate_errors
 from cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
 from cri_runtime.images.errors import InvalidReference
-from cri_runtime.images.reference import normalize
+from cri_runtime.images.oci.reference import normalize
 from cri_runtime.pod import signals
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from protos.cri import runtime_pb2 as cri

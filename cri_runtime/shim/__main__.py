@@ -10,7 +10,7 @@ import json
 import socket
 
 from cri_runtime.linux.calls import REPORT_FD
-from cri_runtime.shim import birth, init, reaper, zygote
+from cri_runtime.shim import init, reaper, spawn, zygote
 
 
 def serve_older_supervisor(request: dict) -> None:
@@ -18,7 +18,7 @@ def serve_older_supervisor(request: dict) -> None:
 
     That supervisor adds the volumes itself, and passes its descriptors after the status socket.
     """
-    spec = birth.read_spec(request["directory"], request.get("process"), request.get("tty", False))
+    spec = spawn.read_spec(request["directory"], request.get("process"), request.get("tty", False))
     fds, first = init.InitDescriptors((), REPORT_FD), REPORT_FD + 1
     fds.users = first if spec["userns"] else -1
     if "process" in request:

@@ -7,9 +7,12 @@ import socket
 import time
 
 from cri_runtime.linux import apparmor
-from cri_runtime.linux.members import signal_all
-from cri_runtime.shim import hooks, init, report, user
-from cri_runtime.shim.birth import (
+from cri_runtime.linux.container_pids import signal_all
+from cri_runtime.shim import hooks, init, status_file, userns
+from cri_runtime.shim.failures import Failure, complete_error
+from cri_runtime.shim.logs import Framer, LogFile
+from cri_runtime.shim.loop import Loop
+from cri_runtime.shim.spawn import (
     STOPPED,
     HostNamespaces,
     InitProcess,
@@ -21,10 +24,7 @@ from cri_runtime.shim.birth import (
     spawn_init,
     status_socket,
 )
-from cri_runtime.shim.hearing import StatusPipe
-from cri_runtime.shim.logs import Framer, LogFile
-from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.stages import Failure, complete_error
+from cri_runtime.shim.status_pipe import StatusPipe
 from cri_runtime.shim.streams import Output
 from knarr.linux.paths import Held, openat2
 
@@ -55,7 +55,7 @@ class Container:
     # --- from the supervisor's requests
 
     def prepare(self, host_namespaces: HostNamespaces, user_namespace: int, others: tuple = ()) -> None:
-        """Start the first process, which prepares and then waits for :meth:`start`; see :func:`birth.spawn_init`."""
+        """Start the first process, which prepares and then waits for :meth:`start`; see :func:`spawn.spawn_init`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
         self._host_namespaces = host_namespaces
@@ -103,7 +103,7 @@ class Container:
         spec = read_spec(self.directory, process, tty)  # again, since the OOM score may have changed
         if directory := spec["cgroup"]["directory"]:
             spec["cgroup"]["directory"] = _nested_cgroup(directory, self.pid)
-        user.chown_streams(spec, streams)
+        userns.chown_streams(spec, streams)
         supervisor_end, child_end = status_socket()
         with child_end:
             fds = init.InitDescriptors(streams, child_end.fileno())
@@ -190,7 +190,7 @@ class Container:
         """Record on disk that the container is running, just before its program starts."""
         self._running = {"state": "running", "pid": self.pid, "started_at": time.time_ns(), "warnings": self._warnings}
         try:
-            report.write(self.directory, self._running)
+            status_file.write(self.directory, self._running)
         except OSError as err:  # a restarted daemon would not know of this container, so it must not run
             self._error = Failure.of("write down that it runs", err).to_dict()
             self.kill()
@@ -247,7 +247,7 @@ class Container:
             "error": self._error,
             "warnings": self._warnings,
         }
-        report.write_last(self.directory, self.status)
+        status_file.write_last(self.directory, self.status)
         if self._error is not None:
             self._on_started({"error": self._error})
         self._on_exited(self.status)

@@ -3,10 +3,10 @@
 import os
 import signal
 
-from cri_runtime.shim.birth import kill
-from cri_runtime.shim.hearing import StatusPipe
+from cri_runtime.shim.failures import complete_error
 from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.stages import complete_error
+from cri_runtime.shim.spawn import kill
+from cri_runtime.shim.status_pipe import StatusPipe
 
 
 class Exec:

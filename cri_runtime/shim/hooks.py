@@ -11,7 +11,7 @@ import signal
 
 from cri_runtime.linux.namespace import clone3
 from cri_runtime.linux.process import IGNORED
-from cri_runtime.shim.stages import Failure
+from cri_runtime.shim.failures import Failure
 from knarr.linux import compat
 from knarr.linux.paths import Held
 

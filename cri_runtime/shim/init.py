@@ -1,6 +1,6 @@
 """Container setup: turns a process into a container. :func:`run` lists the steps in the order of their system calls.
 
-The process is a fork of the pod's supervisor (``birth.py``), so it begins as the node's root, in the pod's namespaces
+The process is a fork of the pod's supervisor (``spawn.py``), so it begins as the node's root, in the pod's namespaces
 for network, host name and IPC. Each step drops something that the steps before it need. The last one executes the
 container's program. An exec takes the same steps, but joins the existing namespaces.
 
@@ -23,7 +23,7 @@ from cri_runtime.linux import process as this
 from cri_runtime.linux.calls import REPORT_FD
 from cri_runtime.linux.namespace import fork_sibling, setns, unshare
 from cri_runtime.shim import messages, rootfs, volumes
-from cri_runtime.shim.stages import Failure, Steps
+from cri_runtime.shim.failures import Failure, Steps
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2

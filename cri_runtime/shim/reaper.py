@@ -13,7 +13,7 @@ from cri_runtime.linux import calls
 from cri_runtime.linux.calls import REPORT_FD, Call
 from cri_runtime.linux.elf import sealed_memfd
 from cri_runtime.shim import init, messages
-from cri_runtime.shim.stages import Failure
+from cri_runtime.shim.failures import Failure
 from knarr.linux.constants import F_SETFD, FD_CLOEXEC, PR_SET_PDEATHSIG, SIG_SETMASK
 
 TYPE_CHECKING = False

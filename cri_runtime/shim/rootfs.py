@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from cri_runtime.linux.namespace import setns, unshare
-from cri_runtime.shim.stages import Steps
+from cri_runtime.shim.failures import Steps
 from cri_runtime.shim.volumes import devpts_options, map_ids, taken_by
 from knarr.linux.constants import (
     CLONE_NEWCGROUP,

@@ -11,12 +11,12 @@ import socket
 
 from cri_runtime.linux.namespace import loopback_up, setdomainname, sethostname, setns, unshare
 from cri_runtime.linux.process import prctl, set_name, start_ticks, write
-from cri_runtime.shim import messages, pause, user
-from cri_runtime.shim.birth import HostNamespaces, set_size
+from cri_runtime.shim import messages, pause, userns
 from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
+from cri_runtime.shim.failures import Failure, Steps
 from cri_runtime.shim.loop import Channel, Loop, close_all
-from cri_runtime.shim.stages import Failure, Steps
+from cri_runtime.shim.spawn import HostNamespaces, set_size
 from cri_runtime.shim.volumes import ProcMount
 from knarr.linux import compat
 from knarr.linux.constants import (
@@ -124,7 +124,7 @@ class Supervisor:
         elif own_network:
             flags |= CLONE_NEWNET
         if kind["userns"]:
-            self._user_namespace = user.create_namespace(kind["userns"], flags)
+            self._user_namespace = userns.create_namespace(kind["userns"], flags)
         elif flags:
             unshare(flags)
         if flags & CLONE_NEWNET:

@@ -11,7 +11,7 @@ import os
 import stat
 
 from cri_runtime.linux.namespace import setns
-from cri_runtime.shim.stages import Steps
+from cri_runtime.shim.failures import Steps
 from knarr.linux.constants import (
     CLONE_NEWNS,
     MNT_DETACH,

@@ -9,7 +9,7 @@ import socket
 from cri_runtime.linux.namespace import setns
 from cri_runtime.linux.process import IGNORED, prctl, set_name
 from cri_runtime.shim import messages, pause, supervisor
-from cri_runtime.shim.birth import HostNamespaces
+from cri_runtime.shim.spawn import HostNamespaces
 from knarr.linux.constants import PR_SET_DUMPABLE
 
 

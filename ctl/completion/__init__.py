@@ -1,5 +1,5 @@
 """Shell completion.
 
-``scripts.py`` has the shell scripts, which call ``ctl __complete`` in ``answer.py``. ``line.py`` locates the cursor in
+``ctl/lib/parsing/completion_scripts.py`` has the shell scripts, which call ``ctl __complete`` in ``ctl/complete.py``. ``cursor.py`` locates the cursor in
 the command line, and ``values.py`` finds the candidates for that position.
 """

@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import os
 
-from ctl.parsing.cli import PATH, Choice
+from ctl.lib.parsing.cli import PATH, Choice
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from ctl.completion.line import Candidate, Cursor
-    from ctl.connecting.context import Context
+    from ctl.client.context import Context
+    from ctl.completion.cursor import Candidate, Cursor
 
     Source = Callable[[Cursor], Iterable[Candidate]]
 
@@ -73,7 +73,7 @@ def context_of(cursor: Cursor) -> Context:
     """The context with the global options that were typed so far."""
     from pathlib import Path
 
-    from ctl.connecting.context import Context
+    from ctl.client.context import Context
 
     options = {name: texts[-1] for name, texts in cursor.given.items()}
     state_dir, config = options.get("state_dir") or os.environ.get("KNARR_STATE_DIR"), options.get("config")
@@ -90,9 +90,9 @@ def context_of(cursor: Cursor) -> Context:
 def _objects(cursor: Cursor, word: str, everywhere: bool = False) -> list[object]:
     """All objects of a kind in the selected namespace."""
     from control.client import Client
-    from ctl.objects.learning import KindDiscovery
-    from ctl.objects.resources import resolve_kind
-    from knarr.rpc.calls import run_blocking
+    from ctl.client.objects.discovery import KindDiscovery
+    from ctl.client.objects.resources import resolve_kind
+    from knarr.rpc.blocking_client import run_blocking
 
     context = context_of(cursor)
     target = context.target()
@@ -166,7 +166,7 @@ def pods(cursor: Cursor) -> Iterator[Candidate]:
 
 def containers(cursor: Cursor) -> Iterator[Candidate]:
     """The containers of the typed pod; those of all pods if there is none."""
-    from ctl.objects.pods import container_names
+    from ctl.verbs.pods import container_names
 
     word = (cursor.arguments or [""])[-1 if cursor.path[0] == "set" else 0].removeprefix("pods/").removeprefix("pod/")
     pods = _objects(cursor, "pods")
@@ -194,7 +194,7 @@ def section(name: str) -> Source:
 
     def source(cursor: Cursor) -> Iterator[Candidate]:
         from control.client.kubeconfig import entries
-        from ctl.connecting.contexts import ExternalClusterError, source_of
+        from ctl.client.config_source import ExternalClusterError, source_of
 
         try:
             config = source_of(context_of(cursor)).config
@@ -214,8 +214,8 @@ def _capture_output(cursor: Cursor, *words: str) -> list[str]:
     from contextlib import redirect_stdout
     from pathlib import Path
 
-    from ctl.connecting.context import Context
-    from ctl.parsing.words import read
+    from ctl.client.context import Context
+    from ctl.lib.parsing.parser import read
 
     context = context_of(cursor)
     endpoint = context.runtime_endpoint
@@ -262,7 +262,7 @@ def node_objects(kind: str) -> Source:
 
 def _commands(cursor: Cursor) -> Iterator[Candidate]:
     """Complete names of commands, for ``ctl help``."""
-    from ctl.parsing.cli import Group
+    from ctl.lib.parsing.cli import Group
 
     command: object = cursor.root
     for word in cursor.arguments:

@@ -7,14 +7,14 @@ from functools import cache
 from graphlib import TopologicalSorter
 from typing import Any
 
-from ctl.compose.bodies import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE, project_of, variables_of
-from ctl.compose.fields import Data
+from ctl.client.docker.container_rows import name_of
+from ctl.client.docker.engine import Client
+from ctl.client.docker.streams import execute
+from ctl.compose.engine_requests import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE, project_of, variables_of
 from ctl.compose.project import Project
-from ctl.container.attached import execute
-from ctl.container.engine import Client
-from ctl.container.listing import name_of
-from ctl.errors import CtlError, fail
-from ctl.printable import printable
+from ctl.compose.schema import Data
+from ctl.lib.errors import CtlError, fail
+from ctl.lib.sanitize import printable
 
 UP = ("running", "paused", "restarting")
 

@@ -10,17 +10,17 @@ from typing import Any
 
 import yaml
 
-from control.answers.yamltext import is_plain
-from control.api.decode import DecodeError
+from control.api.admission.podsecurity import SAFE_SYSCTLS
 from control.api.defaults import set_defaults
-from control.api.documents import from_json
-from control.api.podsecurity import SAFE_SYSCTLS
+from control.api.serialization.decode import DecodeError
+from control.api.serialization.documents import from_json
 from control.api.validation import validate
-from ctl.compose.fields import Data
+from control.commands.yaml_output import is_plain
 from ctl.compose.project import RESOURCES, Project, replicas_of
-from ctl.compose.restrictions import network_policy, security_context
-from ctl.compose.support import CONVERT
-from ctl.errors import fail
+from ctl.compose.schema import Data
+from ctl.compose.security import network_policy, security_context
+from ctl.compose.supported_keys import CONVERT
+from ctl.lib.errors import fail
 from knarr.units import duration_s, parse_size
 
 FILE_BYTES_MAX = 512 << 10

@@ -7,11 +7,11 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
+from ctl.client.docker.engine import Client, connect
 from ctl.compose.containers import Container, containers_of, report_progress
 from ctl.compose.project import Project
-from ctl.container.engine import Client, connect
-from ctl.errors import fail
-from ctl.parsing import cli
+from ctl.lib.errors import fail
+from ctl.lib.parsing import cli
 
 FLAGS = (
     cli.option("-f", "--file", "files", multiple=True, metavar="FILE", help="Compose file (- for stdin); repeatable."),
@@ -38,12 +38,12 @@ compose = cli.Group(
     """,
     {
         **{
-            name: f"ctl.compose.starting:{name}"
+            name: f"ctl.compose.start_commands:{name}"
             for name in ("up", "create", "start", "restart", "run", "build", "pull")
         },
-        **{name: f"ctl.compose.stopping:{name}" for name in ("down", "stop", "kill", "rm")},
-        **{name: f"ctl.compose.inspecting:{name}" for name in ("ps", "ls", "logs", "port", "config", "convert")},
-        "exec": "ctl.compose.starting:exec_",
+        **{name: f"ctl.compose.stop_commands:{name}" for name in ("down", "stop", "kill", "rm")},
+        **{name: f"ctl.compose.inspect_commands:{name}" for name in ("ps", "ls", "logs", "port", "config", "convert")},
+        "exec": "ctl.compose.start_commands:exec_",
     },
     parameters=FLAGS,
     begin=_begin,

@@ -8,16 +8,16 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import Any
 
-from ctl.compose.bodies import PROJECT, SERVICE
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.pull import pull
 from ctl.compose.containers import report_progress, warn_unsupported_keys
+from ctl.compose.engine_requests import PROJECT, SERVICE
 from ctl.compose.project import Project
-from ctl.compose.support import UP
-from ctl.container.engine import Client
-from ctl.container.errors import DaemonError
-from ctl.container.pulling import pull
-from ctl.errors import fail
-from ctl.image.group import image
-from ctl.parsing.words import read
+from ctl.compose.supported_keys import UP
+from ctl.lib.errors import fail
+from ctl.lib.parsing.cli import Group
+from ctl.lib.parsing.parser import read
 
 
 def find(client: Client, path: str) -> Any:
@@ -56,6 +56,10 @@ def ensure_images(
 
 def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[str] = ()) -> None:
     """Build the images of the services ``names``, after those that they have as ``service:`` contexts."""
+    if not names:
+        return
+    from ctl.client.images.build import build as build_command
+
     services = project.services | project.inactive
     graph, names = {}, list(names)
     for name in names:  # the list grows during the loop
@@ -70,7 +74,7 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
         warn_unsupported_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
         with tempfile.TemporaryDirectory() as scratch:
             args = ["build", *_build_args(project, name, services[name], Path(scratch)), *flags]
-            command, _, values = read(image, args, lambda: context)
+            command, _, values = read(Group("", {"build": build_command}), args, lambda: context)
             command.run(context, **values)
 
 

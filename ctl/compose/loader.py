@@ -14,14 +14,14 @@ from typing import Any
 
 import yaml
 
-from control.api import yamltext
-from ctl.compose.fields import FILE, Data, long_form, unknown_mount_options
+from control.api.serialization import yaml_io
+from ctl.compose.interpolation import Warn, interpolate, parse_env_file
 from ctl.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
-from ctl.compose.merging import KeyPath, merge
+from ctl.compose.merge import KeyPath, merge
 from ctl.compose.project import RESOURCES, Project, apply_defaults, check
-from ctl.compose.variables import Warn, interpolate, parse_env_file
-from ctl.console.reading import read_text, text_of
-from ctl.errors import fail
+from ctl.compose.schema import FILE, Data, long_form, unknown_mount_options
+from ctl.lib.console.text_files import read_text, text_of
+from ctl.lib.errors import fail
 
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 OVERRIDES = tuple(f"{stem}.override.{suffix}" for stem in ("compose", "docker-compose") for suffix in ("yml", "yaml"))
@@ -49,12 +49,12 @@ class _Tagged:
     value: Any
 
 
-class _Yaml(yamltext.Loader):
+class _Yaml(yaml_io.Loader):
     """Reads YAML as Compose does: ``yes``, ``no``, ``on`` and ``off`` are strings."""
 
     yaml_implicit_resolvers = {  # noqa: RUF012 (the library's table)
         first: [pair for pair in pairs if pair[0] != _BOOLEAN or first in "tTfF"]
-        for first, pairs in yamltext.Loader.yaml_implicit_resolvers.items()
+        for first, pairs in yaml_io.Loader.yaml_implicit_resolvers.items()
     }
 
     def construct_override(self, node: yaml.Node) -> _Tagged:
@@ -201,7 +201,7 @@ class _Reader:
             with _error_context(file):
                 self.budget.charge_file()
                 self.budget.charge(text)
-                documents += [(file, document) for document in yamltext.load(text, _Yaml)]
+                documents += [(file, document) for document in yaml_io.load(text, _Yaml)]
         return documents or fail(f"{files[0]} is empty")
 
     def merged(self, documents: Sequence[tuple[Path, Any]]) -> Data:

@@ -7,11 +7,11 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from ctl.compose.bodies import PROJECT
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
 from ctl.compose.containers import Container
-from ctl.console.writing import write_all
-from ctl.container.engine import Client
-from ctl.container.errors import DaemonError
+from ctl.compose.engine_requests import PROJECT
+from ctl.lib.console.fd_output import write_all
 
 COLORS = (36, 33, 32, 35, 34)
 RESTART_POLL_S = 0.1

@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
-from ctl.compose.fields import Data
-from ctl.errors import fail
+from ctl.compose.schema import Data
+from ctl.lib.errors import fail
 
 RESOURCES = ("networks", "volumes", "secrets", "configs")
 

@@ -8,7 +8,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from ctl.compose import bodies
+from ctl.client.docker.engine import Client
+from ctl.compose import engine_requests
 from ctl.compose.containers import (
     Container,
     containers_of,
@@ -19,12 +20,11 @@ from ctl.compose.containers import (
     stop_container,
     warn_unsupported_keys,
 )
-from ctl.compose.fields import Data
 from ctl.compose.images import find
 from ctl.compose.project import RESOURCES, Project, replicas_of
-from ctl.console.reading import read_text
-from ctl.container.engine import Client
-from ctl.errors import CtlError, fail
+from ctl.compose.schema import Data
+from ctl.lib.console.text_files import read_text
+from ctl.lib.errors import CtlError, fail
 
 POLL_S = 0.1
 RUNNING_OR_HEALTHY = "running_or_healthy"
@@ -74,8 +74,8 @@ class Up:
         """Create the networks and volumes that are missing."""
         for section in RESOURCES:
             for key, resource in self._project.used(section).items():
-                warn_unsupported_keys(section[:-1], key, bodies.ignored_resource_keys(section, resource))
-        for kind, body_of in (("network", bodies.network_body), ("volume", bodies.volume_body)):
+                warn_unsupported_keys(section[:-1], key, engine_requests.ignored_resource_keys(section, resource))
+        for kind, body_of in (("network", engine_requests.network_body), ("volume", engine_requests.volume_body)):
             for key, resource in self._project.used(f"{kind}s").items():
                 name, body = resource["name"], body_of(self._project, key)
                 existing = find(self._client, f"/{kind}s/{name}")
@@ -114,13 +114,16 @@ class Up:
         for index, number in enumerate(numbers[:desired]):
             container_name = service.get("container_name") or f"{self._project.name}-{name}-{number}"
             body = self.body_of(name, service, [container_name, name])
-            body["Labels"][bodies.NUMBER] = str(number)
+            body["Labels"][engine_requests.NUMBER] = str(number)
             if index >= len(existing):
                 self.create_container(container_name, service, body)
                 report_progress(f"Container {container_name} Created")
                 continue
             old = existing[index]
-            has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (bodies.HASH, bodies.IMAGE))
+            has_changed = any(
+                old.labels.get(label) != body["Labels"][label]
+                for label in (engine_requests.HASH, engine_requests.IMAGE)
+            )
             if has_changed if recreates is None else recreates:
                 if not renews_volumes:
                     body["HostConfig"]["Mounts"] = _with_volumes_of(old, body)
@@ -165,9 +168,9 @@ class Up:
         ]
         service["links"] += service.get("external_links", ())
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
-        body = bodies.container_body(self._project, name, service, aliases)
-        warn_unsupported_keys("service", name, bodies.ignored_keys(self._project, service))
-        body["Labels"][bodies.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
+        body = engine_requests.container_body(self._project, name, service, aliases)
+        warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
+        body["Labels"][engine_requests.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
         return body
 
     def _with_profile(self, option: str) -> str:

@@ -1,12 +1,12 @@
 """``python -m ctl.container.aftercare ENDPOINT STATE_DIR``: starts the engine, which adopts the containers that were
-created before there was an engine. The runtime runs this for such containers (``cri_runtime/pod/aftercare.py``)."""
+created before there was an engine. The runtime runs this for such containers (``cri_runtime/pod/engine_activation.py``)."""
 
 import os
 import sys
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.local.running.engine import ensure_engine
+from ctl.client.docker.activation import ensure_engine
 from ctl.local.state.layout import Layout
 
 if __name__ == "__main__":

@@ -14,13 +14,13 @@ import tempfile
 from pathlib import Path
 from typing import BinaryIO
 
-from ctl.console.writing import write_all
-from ctl.container.engine import CHUNK_BYTES, Client, Response, path_of
-from ctl.container.errors import DaemonError
+from ctl.client.docker.changes import changes_option
+from ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
+from ctl.client.docker.errors import DaemonError
 from ctl.container.group import engine_command
-from ctl.errors import fail
-from ctl.image.changes import changes_option
-from ctl.parsing import cli
+from ctl.lib.console.fd_output import write_all
+from ctl.lib.errors import fail
+from ctl.lib.parsing import cli
 from knarr.linux.archives import BadArchive, Owner, pack, unpack
 from knarr.linux.paths import Held
 

@@ -5,12 +5,12 @@ from operator import call
 from pathlib import Path
 from typing import Any
 
-from ctl.container.config import config_of, limits_of
-from ctl.container.engine import Client, path_of
-from ctl.container.errors import DaemonError
+from ctl.client.docker.config import config_of, limits_of
+from ctl.client.docker.engine import Client, path_of
+from ctl.client.docker.errors import DaemonError
 from ctl.container.group import engine_command, for_each_named, names_of
-from ctl.errors import Failure, fail
-from ctl.parsing import cli
+from ctl.lib.errors import Failure, fail
+from ctl.lib.parsing import cli
 
 
 def int32(text: str) -> int:
@@ -149,7 +149,7 @@ def create_container(client: Client, values: dict[str, Any], guard: Callable[[Ca
 
 
 def _pull(client: Client, values: dict[str, Any]) -> None:
-    from ctl.container.pulling import pull, with_default_tag
+    from ctl.client.docker.pull import pull, with_default_tag
 
     if values["pull"] == "missing" and not values["quiet"]:
         cli.echo(f"Unable to find image '{with_default_tag(values['image'])}' locally", err=True)

@@ -4,10 +4,10 @@ import json
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from ctl.container.engine import connect
-from ctl.container.errors import DaemonError
-from ctl.errors import CtlError, Failure, explain
-from ctl.parsing import cli
+from ctl.client.docker.engine import connect
+from ctl.client.docker.errors import DaemonError
+from ctl.lib.errors import CtlError, Failure, explain
+from ctl.lib.parsing import cli
 
 RUN_ERROR_EXIT_CODE = 125
 """The exit code of ``run`` when something other than the container's program failed."""
@@ -38,12 +38,12 @@ container = cli.Group(
         "restart": "ctl.container.lifecycle:restart",
         "rm": "ctl.container.lifecycle:rm",
         "run": "ctl.container.run:run",
-        "socket": "ctl.local.running.docker:service",
+        "socket": "ctl.local.host.docker_socket:service",
         "start": "ctl.container.run:start",
-        "stats": "ctl.container.usage:stats",
+        "stats": "ctl.container.stats:stats",
         "stop": "ctl.container.lifecycle:stop",
         "system": "ctl.container.system:system",
-        "top": "ctl.container.usage:top",
+        "top": "ctl.container.stats:top",
         "unpause": "ctl.container.lifecycle:unpause",
         "update": "ctl.container.create:update",
         "volume": "ctl.container.volume:volume",
@@ -111,7 +111,7 @@ def show_documents(
 ) -> None:
     """Print the document of each name, as ``inspect`` does: a JSON list, JSON lines, or a template's text. Then print
     the errors after ``prefix``, and raise Failure(1) if there are any."""
-    from ctl.printing.template import render
+    from ctl.lib.printing.go_template import render
 
     documents, errors = [], []
     for name in names:

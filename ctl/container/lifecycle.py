@@ -1,10 +1,10 @@
 """``ctl container stop``, ``restart``, ``kill``, ``pause``, ``unpause``, ``wait``, ``rename``, ``rm`` and ``prune``."""
 
-from ctl.container.engine import Client, path_of
-from ctl.container.errors import DaemonError
+from ctl.client.docker.engine import Client, path_of
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
 from ctl.container.group import engine_command, for_each, for_each_named, names_of
-from ctl.container.prompts import confirm, parse_filters, print_prune_summary
-from ctl.parsing import cli
+from ctl.lib.parsing import cli
 
 PRUNE_FILTERS = ("label", "label!", "until")
 

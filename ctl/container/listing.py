@@ -1,19 +1,16 @@
 """``ctl container ps``, ``port`` and ``inspect``: list containers, their published ports, and their details."""
 
-import json
-from datetime import datetime
 from typing import Any
 
-from ctl.container.engine import Client, path_of
-from ctl.container.errors import DaemonError
+from ctl.client.docker.container_rows import format_address, row_of
+from ctl.client.docker.engine import Client, path_of
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.prompts import parse_filters
 from ctl.container.group import engine_command, names_of, show_documents
-from ctl.container.prompts import parse_filters
-from ctl.cri.show import ago, human_size
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
-from ctl.printing import rows
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from ctl.lib.printing import docker_format
 
-COMMAND_CHARACTERS = 20
 COLUMNS = {
     "ID": "CONTAINER ID",
     "Image": "IMAGE",
@@ -53,52 +50,7 @@ def ps(client: Client, filters: tuple[str, ...], form: str, sizes: bool, **given
     containers = client.get("/containers/json", all=every, size=sizes or "Size" in form, filters=parsed)
     records = [row_of(container, given["no_trunc"]) for container in (containers[:last] if last >= 0 else containers)]
     columns = {**COLUMNS, "Size": "SIZE"} if sizes else COLUMNS
-    cli.echo(rows.format_rows(records, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
-
-
-def row_of(container: dict[str, Any], full: bool = False) -> dict[str, Any]:
-    """Pure, except for the clock: the row of a listed container, with docker's field names."""
-    command, mounts = container["Command"], container["Mounts"] or []
-    if not full and len(command) > COMMAND_CHARACTERS:
-        command = command[: COMMAND_CHARACTERS - 1] + "…"
-    size = human_size(container.get("SizeRw") or 0, 3)
-    if container.get("SizeRootFs"):
-        size += f" (virtual {human_size(container['SizeRootFs'], 3)})"
-    return {
-        "ID": container["Id"] if full else container["Id"][:12],
-        "Image": container["Image"],
-        "Command": json.dumps(command, ensure_ascii=False),
-        "CreatedAt": f"{datetime.fromtimestamp(container['Created']).astimezone():%Y-%m-%d %H:%M:%S %z %Z}",
-        "RunningFor": ago(container["Created"] * 10**9),
-        "Ports": ports_text(container["Ports"] or []),
-        "State": container["State"],
-        "Status": container["Status"],
-        "Size": size,
-        "Names": name_of(container),
-        "Labels": ",".join(f"{key}={value}" for key, value in sorted((container["Labels"] or {}).items())),
-        "Mounts": ",".join(mount.get("Name") or mount["Source"] for mount in mounts if mount["Type"] != "tmpfs"),
-        "LocalVolumes": str(sum(mount["Type"] == "volume" for mount in mounts)),
-        "Networks": ",".join(container["NetworkSettings"]["Networks"] or ()),
-        "Platform": None,
-    }
-
-
-def name_of(container: dict[str, Any]) -> str:
-    """Pure: the name of a listed container. Its other names are those of links to it."""
-    return str(min(container["Names"], key=lambda name: name.count("/"))[1:])
-
-
-def ports_text(ports: list[dict[str, Any]]) -> str:
-    """Pure: ``0.0.0.0:8080->8080/tcp, 9000/tcp``."""
-    ports = sorted(ports, key=lambda p: (not p.get("PublicPort"), p["Type"], p["PrivatePort"], p.get("IP", "")))
-    return ", ".join(
-        (f"{_address(p['IP'], p['PublicPort'])}->" if p.get("PublicPort") else "") + f"{p['PrivatePort']}/{p['Type']}"
-        for p in ports
-    )
-
-
-def _address(ip: str, number: int | str) -> str:
-    return f"[{ip}]:{number}" if ":" in ip else f"{ip}:{number}"
+    cli.echo(docker_format.format_rows(records, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
 
 
 @engine_command("port")
@@ -112,7 +64,7 @@ def port(client: Client, name: str, inside: str) -> None:
         raise DaemonError(f"No public port '{requested}' published for {name}")
     for key in [requested] if requested else ports:
         for binding in ports[key] or ():
-            address = _address(binding["HostIp"], binding["HostPort"])
+            address = format_address(binding["HostIp"], binding["HostPort"])
             cli.echo(address if requested else f"{key} -> {address}")
 
 

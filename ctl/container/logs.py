@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from ctl.console.writing import write_all
-from ctl.container.engine import Client, path_of
+from ctl.client.docker.engine import Client, path_of
+from ctl.client.docker.prompts import parse_filters, parse_time
 from ctl.container.group import engine_command
-from ctl.container.prompts import parse_filters, parse_time
-from ctl.errors import fail
-from ctl.parsing import cli
-from ctl.printing import template
+from ctl.lib.console.fd_output import write_all
+from ctl.lib.errors import fail
+from ctl.lib.parsing import cli
+from ctl.lib.printing import go_template
 
 FILTERS = ("container", "event", "image", "label", "network", "type", "volume")
 GO_NAMES = {"Status": "status", "ID": "id", "From": "from", "Scope": "scope", "Time": "time", "TimeNano": "timeNano"}
@@ -64,7 +64,7 @@ def event_text(event: Mapping[str, Any], form: str) -> str:
     if form in ("json", "{{json .}}"):
         return json.dumps(event, ensure_ascii=False, separators=(",", ":"))
     if form:
-        return template.render(form, {**event, **{name: event.get(key, "") for name, key in GO_NAMES.items()}})
+        return go_template.render(form, {**event, **{name: event.get(key, "") for name, key in GO_NAMES.items()}})
     iso = datetime.fromtimestamp(event["time"]).astimezone().isoformat()  # 2026-01-31T12:00:00+01:00
     timestamp = f"{iso[:19]}.{event['timeNano'] % 1_000_000_000:09}{iso[19:]}"
     attributes = ", ".join(f"{name}={value}" for name, value in sorted((event["Actor"]["Attributes"] or {}).items()))

@@ -3,14 +3,14 @@
 from ipaddress import ip_network
 from typing import Any
 
-from ctl.container.engine import Client
-from ctl.container.errors import DaemonError
-from ctl.container.flags import parse_pairs
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.flags import parse_pairs
+from ctl.client.docker.prompts import confirm, parse_filters
 from ctl.container.group import engine_command, for_each, show_documents
-from ctl.container.prompts import confirm, parse_filters
-from ctl.errors import fail
-from ctl.parsing import cli
-from ctl.printing import rows
+from ctl.lib.errors import fail
+from ctl.lib.parsing import cli
+from ctl.lib.printing import docker_format
 
 COLUMNS = {"ID": "NETWORK ID", "Name": "NAME", "Driver": "DRIVER", "Scope": "SCOPE"}
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
@@ -96,7 +96,7 @@ def ls(client: Client, quiet: bool, no_trunc: bool, filters: Texts, form: str) -
         for item in client.get("/networks", filters=parse_filters(filters, FILTERS))
     ]
     records.sort(key=lambda row: row["Name"])
-    cli.echo(rows.format_rows(records, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
+    cli.echo(docker_format.format_rows(records, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
 
 
 @engine_command("inspect")

@@ -3,14 +3,15 @@ container."""
 
 from typing import Any
 
-from ctl.container import attached, flags
+from ctl.client.docker import flags
+from ctl.client.docker import streams as attached
+from ctl.client.docker.engine import Client, path_of
+from ctl.client.docker.errors import DaemonError
 from ctl.container.create import OPTIONS, create_container
-from ctl.container.engine import Client, path_of
-from ctl.container.errors import DaemonError
 from ctl.container.group import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
-from ctl.errors import Failure, fail
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
+from ctl.lib.errors import Failure, fail
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
 
 detach_keys = cli.option(
     "--detach-keys",

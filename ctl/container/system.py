@@ -3,16 +3,16 @@
 import json
 from typing import Any
 
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.prompts import confirm, parse_filters, print_deleted, print_prune_summary
 from ctl.container import listing, volume
-from ctl.container.engine import Client
-from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command
 from ctl.container.lifecycle import PRUNE_FILTERS
-from ctl.container.prompts import confirm, parse_filters, print_deleted, print_prune_summary
-from ctl.cri.show import ago, human_size
-from ctl.parsing import cli
-from ctl.printing import rows
-from ctl.printing.template import render
+from ctl.lib.parsing import cli
+from ctl.lib.printing import docker_format
+from ctl.lib.printing.formatting import ago, human_size
+from ctl.lib.printing.go_template import render
 
 COLUMNS = {"Type": "TYPE", "TotalCount": "TOTAL", "Active": "ACTIVE", "Size": "SIZE", "Reclaimable": "RECLAIMABLE"}
 KINDS = {"Images": "Images", "Containers": "Containers", "Local Volumes": "Volumes", "Build Cache": "BuildCache"}
@@ -37,13 +37,13 @@ def df(client: Client, verbose: bool, form: str) -> None:
     """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
     usage = client.get("/system/df")
     if not verbose:
-        cli.echo(rows.format_rows([_totals(kind, usage) for kind in KINDS], form, COLUMNS), nl=False)
+        cli.echo(docker_format.format_rows([_totals(kind, usage) for kind in KINDS], form, COLUMNS), nl=False)
     elif form:
         _show(usage, form)
     else:
         for kind, field in KINDS.items():
             details = [_details(kind, item) for item in usage[field] or ()]
-            cli.echo(f"{kind} space usage:\n\n{rows.table([DETAILS[kind], *details])}")
+            cli.echo(f"{kind} space usage:\n\n{docker_format.table([DETAILS[kind], *details])}")
 
 
 def _totals(kind: str, usage: dict[str, Any]) -> dict[str, str]:

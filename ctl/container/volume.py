@@ -2,13 +2,13 @@
 
 from typing import Any
 
-from ctl.container.engine import Client
-from ctl.container.flags import parse_pairs
+from ctl.client.docker.engine import Client
+from ctl.client.docker.flags import parse_pairs
+from ctl.client.docker.prompts import confirm, parse_filters, print_prune_summary
 from ctl.container.group import engine_command, for_each_named, show_documents
-from ctl.container.prompts import confirm, parse_filters, print_prune_summary
-from ctl.cri.show import human_size
-from ctl.parsing import cli
-from ctl.printing import rows
+from ctl.lib.parsing import cli
+from ctl.lib.printing import docker_format
+from ctl.lib.printing.formatting import human_size
 
 COLUMNS = {"Driver": "DRIVER", "Name": "VOLUME NAME"}
 FILTERS = ("dangling", "driver", "label", "name")
@@ -45,7 +45,7 @@ def ls(client: Client, quiet: bool, filters: tuple[str, ...], form: str) -> None
     """List volumes."""
     volumes = client.get("/volumes", filters=parse_filters(filters, FILTERS))["Volumes"] or []
     records = sorted(map(row_of, volumes), key=lambda row: row["Name"])
-    cli.echo(rows.format_rows(records, form or ("{{.Name}}" if quiet else ""), COLUMNS), nl=False)
+    cli.echo(docker_format.format_rows(records, form or ("{{.Name}}" if quiet else ""), COLUMNS), nl=False)
 
 
 def row_of(document: dict[str, Any]) -> dict[str, str]:

@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ctl.connecting.context import Context
+from ctl.client.context import Context
 from ctl.cri.group import settings_of
 from ctl.cri.options import with_template
 from ctl.cri.settings import Settings
-from ctl.errors import CtlError, unreachable
-from ctl.parsing import cli
+from ctl.lib.errors import CtlError, unreachable
+from ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
     from protos.cri.runtime_pb2_grpc import ImageServiceStub, RuntimeServiceStub

@@ -6,8 +6,8 @@ import uuid
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.console.reading import text_of
-from ctl.errors import CtlError
+from ctl.lib.console.text_files import text_of
+from ctl.lib.errors import CtlError
 
 if TYPE_CHECKING:
     from protos.cri.runtime_pb2 import ContainerConfig, PodSandboxConfig

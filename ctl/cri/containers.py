@@ -3,16 +3,17 @@
 from pathlib import Path
 from typing import Any
 
-from ctl.cri import options, show
+from ctl.cri import options
 from ctl.cri.client import Cri, cri_command, for_each
 from ctl.cri.config import SIGNAL_PREFIX, load_container_config, load_pod_config
 from ctl.cri.group import cri
 from ctl.cri.images import credentials, pull_image
 from ctl.cri.pods import run_pod
 from ctl.cri.selection import find_containers, id_of_image, namespace_of, pod_name_of
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with, warn_ignored
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.lib.printing import formatting
 
 COLUMNS = ("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
 STATES = ("Created", "Running", "Exited", "Unknown")
@@ -43,17 +44,17 @@ async def ps(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, re
     options.warn_ignored_list_flags(form, quiet, verbose)
     containers = await find_containers(cri, **filters)
     if form != "table":
-        show.print_data({"containers": [show.to_dict(container) for container in containers]}, form)
+        formatting.print_data({"containers": [formatting.to_dict(container) for container in containers]}, form)
     elif quiet:
         cli.echo("".join(f"{container.id}\n" for container in containers), nl=False)
     elif verbose:
         for container in containers:
-            show.print_fields(_fields(container))
+            formatting.print_fields(_fields(container))
             cli.echo()
     else:
         images = {c.image.image: await _repo_tag(cri, c.image.image) for c in containers} if resolve else {}
         rows = [_row(container, no_trunc, images) for container in containers]
-        cli.echo(show.table([COLUMNS, *rows]), nl=False)
+        cli.echo(formatting.table([COLUMNS, *rows]), nl=False)
 
 
 async def _repo_tag(cri: Cri, image: str) -> str:
@@ -66,13 +67,13 @@ async def _repo_tag(cri: Cri, image: str) -> str:
 
 def _row(container: Any, full: bool, images: dict[str, str]) -> tuple[str, ...]:
     def truncate(text: str) -> str:
-        return text if full else show.short_id(text)
+        return text if full else formatting.short_id(text)
 
     image = images.get(container.image.image, container.image.image)
     return (
         truncate(container.id),
         truncate(image) if image.startswith("sha256:") else image,
-        show.ago(container.created_at),
+        formatting.ago(container.created_at),
         STATES[container.state],
         container.metadata.name,
         str(container.metadata.attempt),
@@ -91,7 +92,7 @@ def _fields(container: Any) -> list[tuple[str, object]]:
         ("Attempt", container.metadata.attempt),
         ("State", STATES[container.state]),
         ("Image", container.image.image),
-        ("Created", show.ago(container.created_at)),
+        ("Created", formatting.ago(container.created_at)),
         ("Labels", container.labels),
         ("Annotations", container.annotations),
     ]
@@ -114,9 +115,9 @@ async def inspect(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **filt
         if form == "table":
             _print_status(response)
         else:
-            statuses.append({"status": _status_dict(response.status), **show.info_of(response.info)})
+            statuses.append({"status": _status_dict(response.status), **formatting.info_of(response.info)})
     if statuses:
-        show.print_statuses(statuses, form)
+        formatting.print_statuses(statuses, form)
 
 
 async def status_of(cri: Cri, container_id: str, verbose: bool = False) -> Any:
@@ -129,11 +130,11 @@ async def status_of(cri: Cri, container_id: str, verbose: bool = False) -> Any:
 
 def _status_dict(status: Any) -> dict[str, Any]:
     times = {
-        "createdAt": show.timestamp(status.created_at),
-        "startedAt": show.timestamp(status.started_at),
-        "finishedAt": show.timestamp(status.finished_at),
+        "createdAt": formatting.timestamp(status.created_at),
+        "startedAt": formatting.timestamp(status.started_at),
+        "finishedAt": formatting.timestamp(status.finished_at),
     }
-    data = show.to_dict(status)
+    data = formatting.to_dict(status)
     return {**data, **times, "stopSignal": data["stopSignal"].removeprefix(SIGNAL_PREFIX)}
 
 
@@ -146,14 +147,14 @@ def _print_status(response: Any) -> None:
         ("Name", status.metadata.name),
         *([("Attempt", status.metadata.attempt)] if status.metadata.attempt else []),
         ("State", pb.ContainerState.Name(status.state)),
-        ("Created", show.ago(status.created_at)),
+        ("Created", formatting.ago(status.created_at)),
     ]
     if status.started_at:
-        fields.append(("Started", show.ago(status.started_at)))
+        fields.append(("Started", formatting.ago(status.started_at)))
     if status.finished_at:
-        fields += [("Finished", show.ago(status.finished_at)), ("Exit Code", status.exit_code)]
+        fields += [("Finished", formatting.ago(status.finished_at)), ("Exit Code", status.exit_code)]
     fields += [("Labels", status.labels), ("Annotations", status.annotations)]
-    show.print_fields([*fields, *([("Info", dict(response.info))] if response.info else [])])
+    formatting.print_fields([*fields, *([("Info", dict(response.info))] if response.info else [])])
 
 
 pull_flags = cli.options(

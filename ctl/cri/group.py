@@ -6,11 +6,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from ctl.connecting.context import RUNTIME_VARIABLE, Context
+from ctl.client.context import RUNTIME_VARIABLE, Context
 from ctl.cri.options import duration
 from ctl.cri.settings import DEFAULT_PATH, Settings, read
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 
 
 def seconds(text: str) -> int:

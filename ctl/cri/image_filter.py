@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from itertools import takewhile
 from typing import Any
 
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 
 
 def filter_images(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]:

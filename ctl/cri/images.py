@@ -3,14 +3,15 @@
 from pathlib import Path
 from typing import Any
 
-from ctl.cri import options, show
+from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.config import load_pod_config
 from ctl.cri.group import cri
 from ctl.cri.image_filter import filter_images
 from ctl.cri.selection import find_containers
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing import formatting
 
 by_condition = cli.option(
     *("-f", "--filter", "conditions"),
@@ -44,17 +45,17 @@ async def images(
     options.warn_ignored_list_flags(form, quiet, verbose)
     matches = filter_images(await find_images(cri, repository), conditions)
     if form != "table":
-        show.print_data({"images": [show.to_dict(image) for image in matches]}, form)
+        formatting.print_data({"images": [formatting.to_dict(image) for image in matches]}, form)
     elif quiet:
         cli.echo("".join(f"{image.id}\n" for image in matches), nl=False)
     elif verbose:
         for image in matches:
-            show.print_fields(_fields(image))
+            formatting.print_fields(_fields(image))
             cli.echo()
     else:
         header = ["IMAGE", "TAG", *(["DIGEST"] if digests else []), "IMAGE ID", "SIZE", *(["PINNED"] if pinned else [])]
         rows = [row for image in matches for row in _rows(image, no_trunc, digests, pinned)]
-        cli.echo(show.table([header, *rows]), nl=False)
+        cli.echo(formatting.table([header, *rows]), nl=False)
 
 
 async def find_images(cri: Cri, repository: str = "") -> list[Any]:
@@ -68,9 +69,9 @@ async def find_images(cri: Cri, repository: str = "") -> list[Any]:
 
 def _rows(image: Any, full: bool, digests: bool, pinned: bool) -> list[list[str]]:
     name, digest = image.repo_digests[0].split("@") if image.repo_digests else ("<none>", "<none>")
-    ids = [image.id if full else show.short_id(image.id)]
-    middle = [digest if full else show.short_id(digest)] if digests else []
-    end = [show.human_size(image.size, 3), *([str(image.pinned).lower()] if pinned else [])]
+    ids = [image.id if full else formatting.short_id(image.id)]
+    middle = [digest if full else formatting.short_id(digest)] if digests else []
+    end = [formatting.human_size(image.size, 3), *([str(image.pinned).lower()] if pinned else [])]
     tags = [tag.rpartition(":") for tag in image.repo_tags] or [(name, ":", "<none>")]
     return [[repository, tag, *middle, *ids, *end] for repository, _, tag in tags]
 
@@ -107,17 +108,17 @@ async def inspecti(
         if form == "table":
             _print_status(response)
         else:
-            statuses.append({"status": show.to_dict(response.image), **show.info_of(response.info)})
+            statuses.append({"status": formatting.to_dict(response.image), **formatting.info_of(response.info)})
     if statuses:
-        show.print_statuses(statuses, form)
+        formatting.print_statuses(statuses, form)
 
 
 def _print_status(response: Any) -> None:
     image = response.image
     fields: list[tuple[str, object]] = [("ID", image.id), *(("Tag", tag) for tag in image.repo_tags)]
     fields += [("Digest", digest) for digest in image.repo_digests]
-    fields += [("Size", show.human_size(image.size, 3)), ("Info", dict(response.info))]
-    show.print_fields(fields)
+    fields += [("Size", formatting.human_size(image.size, 3)), ("Info", dict(response.info))]
+    formatting.print_fields(fields)
 
 
 async def image_status(cri: Cri, reference: str, verbose: bool = False) -> Any:
@@ -233,14 +234,14 @@ async def imagefsinfo(cri: Cri, form: str) -> None:
 
     response = await cri.call(cri.images.ImageFsInfo(pb.ImageFsInfoRequest()), "getting image filesystem info")
     if form != "table":
-        return show.print_data({"status": show.to_dict(response)}, form)
+        return formatting.print_data({"status": formatting.to_dict(response)}, form)
     for kind, filesystems in (("Container", response.container_filesystems), ("Image", response.image_filesystems)):
         cli.echo(f"{kind} Filesystem ")
         for number, filesystem in enumerate(filesystems):
-            show.print_fields(
+            formatting.print_fields(
                 [
                     (f"TimeStamp[{number}]", filesystem.timestamp),
-                    (f"Disk[{number}]", show.human_size(filesystem.used_bytes.value)),
+                    (f"Disk[{number}]", formatting.human_size(filesystem.used_bytes.value)),
                     (f"Inodes[{number}]", filesystem.inodes_used.value),
                     (f"Mountpoint[{number}]", filesystem.fs_id.mountpoint),
                 ]

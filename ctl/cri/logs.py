@@ -4,13 +4,13 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-from ctl.console.terminal import write_all
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.containers import status_of
 from ctl.cri.group import cri
-from ctl.cri.log_format import Printer, parse_line, parse_since
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.lib.console.terminal import write_all
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing.log_format import Printer, parse_line, parse_since
 from knarr.logreader import LogReader
 
 FOLLOW_S = 0.2

@@ -3,14 +3,15 @@
 from pathlib import Path
 from typing import Any
 
-from ctl.cri import options, show
+from ctl.cri import options
 from ctl.cri.client import Cri, cri_command, for_each
 from ctl.cri.config import load_pod_config
 from ctl.cri.group import cri
 from ctl.cri.selection import find_pods
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
+from ctl.lib.printing import formatting
 
 COLUMNS = ("POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME")
 STATES = {0: "Ready", 1: "NotReady"}
@@ -37,21 +38,21 @@ async def pods(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, 
     options.warn_ignored_list_flags(form, quiet, verbose)
     sandboxes = await find_pods(cri, **filters)
     if form != "table":
-        show.print_data({"items": [show.to_dict(pod) for pod in sandboxes]}, form)
+        formatting.print_data({"items": [formatting.to_dict(pod) for pod in sandboxes]}, form)
     elif quiet:
         cli.echo("".join(f"{pod.id}\n" for pod in sandboxes), nl=False)
     elif verbose:
         for pod in sandboxes:
-            show.print_fields(_fields(pod))
+            formatting.print_fields(_fields(pod))
             cli.echo()
     else:
-        cli.echo(show.table([COLUMNS, *(_row(pod, no_trunc) for pod in sandboxes)]), nl=False)
+        cli.echo(formatting.table([COLUMNS, *(_row(pod, no_trunc) for pod in sandboxes)]), nl=False)
 
 
 def _row(pod: Any, full: bool) -> tuple[str, ...]:
     return (
-        pod.id if full else show.short_id(pod.id),
-        show.ago(pod.created_at),
+        pod.id if full else formatting.short_id(pod.id),
+        formatting.ago(pod.created_at),
         STATES[pod.state],
         pod.metadata.name,
         pod.metadata.namespace,
@@ -68,7 +69,7 @@ def _fields(pod: Any) -> list[tuple[str, object]]:
         ("Namespace", pod.metadata.namespace),
         ("Attempt", pod.metadata.attempt),
         ("Status", STATES[pod.state]),
-        ("Created", show.go_time(pod.created_at)),
+        ("Created", formatting.go_time(pod.created_at)),
         ("Labels", pod.labels),
         ("Annotations", pod.annotations),
         ("Runtime", getattr(pod, "runtime_handler", "") or "(default)"),
@@ -97,10 +98,13 @@ async def inspectp(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **fil
         if form == "table":
             _print_status(response)
         else:
-            status = {**show.to_dict(response.status), "createdAt": show.timestamp(response.status.created_at)}
-            statuses.append({"status": status, **show.info_of(response.info)})
+            status = {
+                **formatting.to_dict(response.status),
+                "createdAt": formatting.timestamp(response.status.created_at),
+            }
+            statuses.append({"status": status, **formatting.info_of(response.info)})
     if statuses:
-        show.print_statuses(statuses, form)
+        formatting.print_statuses(statuses, form)
 
 
 def _print_status(response: Any) -> None:
@@ -110,9 +114,9 @@ def _print_status(response: Any) -> None:
     fields[5] = ("Status", pb.PodSandboxState.Name(response.status.state))
     addresses: list[tuple[str, object]] = [("IP Addresses", response.status.network.ip)]
     addresses += [("Additional IP", extra.ip) for extra in response.status.network.additional_ips]
-    show.print_fields([*fields[:7], *addresses, *fields[7:9]])
+    formatting.print_fields([*fields[:7], *addresses, *fields[7:9]])
     if response.info:
-        show.print_fields([("Info", dict(response.info))])
+        formatting.print_fields([("Info", dict(response.info))])
 
 
 @cri_command(cri, "runp")

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ctl.cri.client import Cri
 from ctl.cri.config import labels_of
-from ctl.errors import CtlError
-from ctl.parsing.flags import warn_ignored
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.flags import warn_ignored
 
 if TYPE_CHECKING:
     from protos.cri.runtime_pb2 import Container, PodSandbox

@@ -6,7 +6,7 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 from knarr.files import make_directory, replace_file
 from knarr.text import decode_text
 

@@ -4,12 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ctl.cri import options, show
+from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.config import labels_of
 from ctl.cri.group import cri
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing import formatting
 
 CONTAINER_COLUMNS = ("CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP")
 POD_COLUMNS = ("POD", "POD ID", "CPU %", "MEM")
@@ -49,9 +50,9 @@ async def stats(
     def row(item: Any, percent: float) -> tuple[str, ...]:
         layer = item.writable_layer
         sizes = (item.memory.working_set_bytes.value, layer.used_bytes.value, item.swap.swap_usage_bytes.value)
-        memory, disk, swap = map(show.human_size, sizes)
+        memory, disk, swap = map(formatting.human_size, sizes)
         name, inodes = item.attributes.metadata.name, str(layer.inodes_used.value)
-        return (show.short_id(item.attributes.id), name, f"{percent:.2f}", memory, disk, inodes, swap)
+        return (formatting.short_id(item.attributes.id), name, f"{percent:.2f}", memory, disk, inodes, swap)
 
     await _display(sample, lambda item: item, CONTAINER_COLUMNS, row, every, seconds, watch, form)
 
@@ -76,8 +77,8 @@ async def statsp(
         return sorted((await cri.call(rpc, "listing pod sandbox stats")).stats, key=lambda item: item.attributes.id)
 
     def row(item: Any, percent: float) -> tuple[str, ...]:
-        memory = show.human_size(item.linux.memory.working_set_bytes.value)
-        return (item.attributes.metadata.name, show.short_id(item.attributes.id), f"{percent:.2f}", memory)
+        memory = formatting.human_size(item.linux.memory.working_set_bytes.value)
+        return (item.attributes.metadata.name, formatting.short_id(item.attributes.id), f"{percent:.2f}", memory)
 
     await _display(sample, lambda item: item.linux, POD_COLUMNS, row, False, seconds, watch, form)
 
@@ -97,13 +98,13 @@ async def _display(
     while True:
         before = await sample()
         if form != "table":
-            show.print_data({"stats": [show.to_dict(item) for item in before]}, form)
+            formatting.print_data({"stats": [formatting.to_dict(item) for item in before]}, form)
         else:
             await asyncio.sleep(seconds)
             earlier = {item.attributes.id: usage(item) for item in before}
             pairs = [(item, earlier[item.attributes.id]) for item in await sample() if item.attributes.id in earlier]
             rows = [row(item, cpu_percent(old, usage(item))) for item, old in pairs if every or _is_used(usage(item))]
-            cli.echo((CLEAR_SCREEN if watch else "") + show.table([columns, *rows]), nl=False)
+            cli.echo((CLEAR_SCREEN if watch else "") + formatting.table([columns, *rows]), nl=False)
         if not watch:
             return
         await asyncio.sleep(WATCH_S)

@@ -10,10 +10,10 @@ from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.group import cri
 from ctl.cri.selection import find_containers
-from ctl.cri.stream_client import StreamTLS, forward_connection, run_stream
-from ctl.errors import CtlError, Failure
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
+from ctl.lib.console.stream_client import StreamTLS, forward_connection, run_stream
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
 
 tls_flags = cli.options(
     cli.option("--tls-sni", "--tls-server-name", default="localhost", metavar="NAME", help="Server name to verify."),

@@ -1,7 +1,7 @@
 """``ctl demo``: demonstrates the main use case of knarr from end to end, and checks each step.
 
-Reading order: steps.py (the demo itself), stage.py (runs and prints commands), terminal.py (simulates a user for
-exec -it), traffic.py (a client that sends requests continuously), traces.py (finds resources that a cluster leaks).
+Reading order: steps.py (the demo itself), runner.py (runs and prints commands), terminal.py (simulates a user for
+exec -it), traffic.py (a client that sends requests continuously), leaks.py (finds resources that a cluster leaks).
 """
 
 from ctl.demo.command import demo

@@ -5,17 +5,17 @@ import sys
 import time
 from pathlib import Path
 
-from ctl.connecting.context import Context
-from ctl.defaults import STATE_DIR
-from ctl.demo import traces
-from ctl.demo.stage import DemoRun, StepFailed
+from ctl.client.context import Context
+from ctl.demo import leaks
+from ctl.demo.runner import DemoRun, StepFailed
 from ctl.demo.steps import Step, demo_steps
-from ctl.errors import CtlError, Failure
-from ctl.lab.offset import free_offset
-from ctl.local.rootless.entry import inside
-from ctl.local.running.ports import PORT_OFFSETS
+from ctl.lib.defaults import STATE_DIR
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.local.host.port_offset import free_offset
+from ctl.local.host.ports import PORT_OFFSETS
+from ctl.local.host.rootless.namespaces import inside
 from ctl.local.state.layout import Layout
-from ctl.parsing import cli
 
 DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
 
@@ -60,7 +60,7 @@ def _prepare_state_dir(stage: DemoRun) -> None:
 
 
 def _run_steps(stage: DemoRun) -> None:
-    before = traces.take_snapshot(stage.state_dir)
+    before = leaks.take_snapshot(stage.state_dir)
     stage.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     (stage.state_dir / "demo").touch()
     steps = demo_steps(before)

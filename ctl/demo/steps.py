@@ -11,11 +11,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from ctl.demo import traces
-from ctl.demo.stage import DemoRun, StepFailed, expect
+from ctl.demo import leaks
+from ctl.demo.runner import DemoRun, StepFailed, expect
 from ctl.demo.terminal import TerminalSession
 from ctl.demo.traffic import Traffic, http_get
-from ctl.local.running import processes
+from ctl.local.host import processes
 
 PORT = 8080
 EXAMPLE = (Path(__file__).parent / "kubia").resolve()
@@ -201,29 +201,29 @@ def survive(stage: DemoRun) -> None:
     expect(not traffic.failures, f"requests failed: {'; '.join(traffic.failures[:3])}")
 
 
-def teardown_step(before: traces.HostSnapshot) -> Callable[[DemoRun], None]:
+def teardown_step(before: leaks.HostSnapshot) -> Callable[[DemoRun], None]:
     """10: stop the cluster, and check that only the state directory remains."""
 
     def act(stage: DemoRun) -> None:
         stage.record_markers()
-        during = traces.take_snapshot(stage.state_dir).counts()
+        during = leaks.take_snapshot(stage.state_dir).counts()
         stage.ctl("down")
         expect("nothing is running" in stage.ctl("down"), "a second 'ctl down' found something")
-        after = traces.take_snapshot(stage.state_dir)
+        after = leaks.take_snapshot(stage.state_dir)
         first, last = before.counts(), after.counts()
         stage.show(f"{'':20}{'before':>8}{'during':>8}{'after':>8}")
-        for kind in traces.KINDS:
+        for kind in leaks.KINDS:
             stage.show(f"{kind:20}{first[kind]:8}{during[kind]:8}{last[kind]:8}")
-        leaked, others = traces.find_leaks(before, after, stage.marks, stage.strict)
-        for line in traces.summary(others, 3):
+        leaked, others = leaks.find_leaks(before, after, stage.marks, stage.strict)
+        for line in leaks.summary(others, 3):
             stage.say(f"new, but not created by this cluster: {line}")
-        expect(not leaked, "left behind: " + "; ".join(traces.summary(leaked, 20)))
+        expect(not leaked, "left behind: " + "; ".join(leaks.summary(leaked, 20)))
         stage.say(f"nothing is left outside {stage.state_dir}")
 
     return act
 
 
-def demo_steps(before: traces.HostSnapshot) -> Sequence[Step]:
+def demo_steps(before: leaks.HostSnapshot) -> Sequence[Step]:
     """The ten steps. ``before``: the state of the host before the demo."""
     return (
         Step("create a base image from this host's Python", base_image),

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 
 from cri_runtime.build.context.ignore import Ignore
 from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
-from ctl.errors import CtlError
-from ctl.image.contract import pb
-from ctl.image.group import familiar, image_command
-from ctl.image.output import write_layout, write_stream
-from ctl.parsing import cli
+from ctl.client.images.client import pb
+from ctl.client.images.command import familiar, image_command
+from ctl.client.images.output import write_layout, write_stream
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from cri_runtime.images import dockers
+from cri_runtime.images import docker_format
 from cri_runtime.images.errors import ImageInputError
-from ctl.cri.log_format import parse_since
-from ctl.errors import fail
-from ctl.image.contract import pb
+from ctl.client.images.client import pb
+from ctl.lib.errors import fail
+from ctl.lib.printing.log_format import parse_since
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import Image
@@ -30,7 +30,7 @@ async def filter_images(images: "ImagesStub", candidates: Sequence["Image"], fil
         return (await images.Inspect(pb.InspectRequest(image=name))).image
 
     try:
-        return await dockers.filter_images(
+        return await docker_format.filter_images(
             candidates, parsed, find, min(map(parse_since, parsed.get("until", ())), default=None)
         )
     except ImageInputError as err:

@@ -5,13 +5,14 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
-from ctl.cri.show import human_duration, human_size
-from ctl.image.contract import pb
-from ctl.image.group import familiar, filter_option, image_command
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
-from ctl.printing import zero
-from ctl.printing.rows import format_rows
+from ctl.client.images.client import pb
+from ctl.client.images.command import familiar, image_command
+from ctl.image.group import filter_option
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from ctl.lib.printing import zero_values
+from ctl.lib.printing.docker_format import format_rows
+from ctl.lib.printing.formatting import human_duration, human_size
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import HistoryEntry, Image
@@ -132,11 +133,11 @@ async def inspect(images: "ImagesStub", names: tuple[str, ...], form: str) -> No
 def _document(response: Any) -> dict[str, Any]:
     if response.image.artifact_type:
         return _artifact_document(response)
-    from cri_runtime.images.dockers import document_of
+    from cri_runtime.images.docker_format import document_of
 
     document = document_of(response)
-    config = {**zero.IMAGE_CONFIG, **document["Config"]}
-    return {**zero.IMAGE, **document, "Config": config, "Manifest": json.loads(response.manifest)}
+    config = {**zero_values.IMAGE_CONFIG, **document["Config"]}
+    return {**zero_values.IMAGE, **document, "Config": config, "Manifest": json.loads(response.manifest)}
 
 
 def _artifact_document(response: Any) -> dict[str, Any]:

@@ -3,12 +3,12 @@
 import sys
 from typing import TYPE_CHECKING
 
-from ctl.errors import CtlError
-from ctl.image.contract import pb
-from ctl.image.credentials import Login, find_login, registry_scope
-from ctl.image.group import image_command
-from ctl.image.logins import remove_login, store_login
-from ctl.parsing import cli
+from ctl.client.images.client import pb
+from ctl.client.images.command import image_command
+from ctl.client.images.credentials import Login, find_login, registry_scope
+from ctl.image.credential_store import remove_login, store_login
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

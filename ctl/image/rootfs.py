@@ -6,12 +6,12 @@ from itertools import chain
 from typing import IO, TYPE_CHECKING
 
 from cri_runtime.build.context import remote
-from ctl.errors import CtlError
-from ctl.image.changes import changes_option
-from ctl.image.contract import pb
-from ctl.image.group import image_command
-from ctl.parsing import cli
-from knarr.spread import CHUNK_BYTES
+from ctl.client.docker.changes import changes_option
+from ctl.client.images.client import pb
+from ctl.client.images.command import image_command
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from knarr.image_replication import CHUNK_BYTES
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2_grpc import ImagesStub

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from ctl.errors import fail
-from ctl.image.contract import pb
-from ctl.image.credentials import find_login
-from ctl.image.group import familiar, image_command
-from ctl.image.progress import Transfer
-from ctl.parsing import cli
+from ctl.client.images.client import pb
+from ctl.client.images.command import familiar, image_command
+from ctl.client.images.credentials import find_login
+from ctl.lib.console.progress import Transfer
+from ctl.lib.errors import fail
+from ctl.lib.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -119,8 +119,8 @@ async def referrers(images: ImagesStub, name: str, artifact_type: str, remote: b
     """List the referrers of an image or artifact: signatures, SBOMs, attestations."""
     import json
 
-    from ctl.cri.show import human_size
-    from ctl.printing.table import render
+    from ctl.lib.printing.formatting import human_size
+    from ctl.lib.printing.table import render
 
     auth = auth_for(name, creds) if remote else None
     request = pb.ReferrersRequest(image=name, artifact_type=artifact_type, remote=remote, auth=auth)

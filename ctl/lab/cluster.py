@@ -15,10 +15,10 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
-from ctl.connecting.context import environment_for
-from ctl.errors import CtlError, explain
-from ctl.lab.offset import free_offset, release_offset
-from ctl.local.running.ports import PORT_OFFSETS
+from ctl.client.context import environment_for
+from ctl.lib.errors import CtlError, explain
+from ctl.local.host.port_offset import free_offset, release_offset
+from ctl.local.host.ports import PORT_OFFSETS
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 
@@ -83,11 +83,13 @@ class Cluster:
     def up(self) -> str:
         """Start the components that are stopped, like ``ctl up``, and machines that are off."""
         if self._lab:
-            from ctl.lab import forming
+            from ctl.lab import bootstrap
 
             lines: list[str] = []
             self._lab.start(self.machines)
-            forming.form(self._lab, self.control_planes or forming.default_control_planes(self.machines), lines.append)
+            bootstrap.form(
+                self._lab, self.control_planes or bootstrap.default_control_planes(self.machines), lines.append
+            )
             return "\n".join(lines)
         flags = ["--rest" if self.rest else "--no-rest"]
         flags.append("--restart" if self.restart else "--no-restart")
@@ -192,7 +194,7 @@ class Cluster:
 
     def start(self, *machines: str) -> None:
         """Start machines that were killed, and their cluster components."""
-        from ctl.lab.forming import start
+        from ctl.lab.bootstrap import start
 
         for machine in machines:
             self._required_lab.revive(machine)

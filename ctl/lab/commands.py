@@ -9,17 +9,17 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from control.insight.words import count
-from ctl.connecting.context import Context
-from ctl.lab import forming, timeline
-from ctl.lab.forwarding import forward
+from control.insight.formatting import count
+from ctl.client.context import Context
+from ctl.lab import bootstrap, timeline
 from ctl.lab.lab import Lab
 from ctl.lab.machine import Machine
-from ctl.local.rootless.entry import inside
+from ctl.lab.port_forward import forward
+from ctl.lib.parsing import cli
+from ctl.lib.printing.table import render
+from ctl.local.host.rootless.namespaces import inside
 from ctl.local.state.errors import LabError, NotRoot
 from ctl.local.state.layout import Layout
-from ctl.parsing import cli
-from ctl.printing.table import render
 
 
 def with_lab(command: Callable[..., None]) -> Callable[..., None]:
@@ -54,14 +54,14 @@ def up(lab: Lab, machines: int, planes: int | None) -> None:
     stopped machines or add more. With '--control-planes 0' no cluster is created: run 'ctl up' and 'ctl join' yourself.
     """
     if planes is None:
-        planes = forming.default_control_planes(machines)
+        planes = bootstrap.default_control_planes(machines)
     if planes > machines:
         raise LabError(f"{planes} control planes need as many machines: add --machines {planes}")
     is_new = not lab.exists
     started = lab.start(machines)
     try:
         if planes:
-            forming.form(lab, planes, cli.echo)
+            bootstrap.form(lab, planes, cli.echo)
     except BaseException:
         if is_new:
             lab.remove()
@@ -144,7 +144,7 @@ def _per_machine_command(name: str, text: str, act: Callable[[Lab, str], str]) -
 def _start(lab: Lab, name: str) -> str:
     message = lab.revive(name)
     machine = lab.machine(name)
-    return f"{message}\n{forming.start(machine)}" if machine.layout.settings.exists() else message
+    return f"{message}\n{bootstrap.start(machine)}" if machine.layout.settings.exists() else message
 
 
 kill = _per_machine_command(
@@ -178,7 +178,7 @@ def ui(lab: Lab, name: str) -> None:
     planes = [lab.machine(name)] if name else lab.planes()
     if not planes:
         raise LabError("no control plane is running: 'ctl lab list' shows the machines, 'ctl lab up' starts a cluster")
-    address = forming.run(planes[0], "ui", "--no-browser").split()[0]
+    address = bootstrap.run(planes[0], "ui", "--no-browser").split()[0]
     asyncio.run(_forward_ui(planes[0], address))
 
 

@@ -18,20 +18,20 @@ from shutil import which
 
 from pyroute2 import IPRoute
 
-from control.insight.words import join_names
-from ctl.lab import announcing, switch, timeline
+from control.insight.formatting import join_names
+from ctl.lab import events, switch, timeline
 from ctl.lab.machine import Machine, boot
 from ctl.lab.switch import Cut
 from ctl.lab.timeline import Entry
-from ctl.local.running import sweep
-from ctl.local.running.processes import Process
+from ctl.lib.directories import remove_tree
+from ctl.local.host import cleanup
+from ctl.local.host.processes import Process
 from ctl.local.state.errors import LabError, Leftovers, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import claim_network
 from ctl.local.state.settings import read_settings
-from ctl.trees import remove_tree
 from knarr.files import replace_file
-from knarr.stored import from_stored
+from knarr.stored_records import from_stored
 
 MACHINES_MAX = 20
 NETWORKS = [f"198.18.{number}" for number in range(256)]
@@ -234,7 +234,7 @@ class Lab:
                         self._machine(state, name).end()
                     except LabError as err:
                         left.append(str(err))
-        if left := [*left, *(f"mount {point}" for point in sweep.mounts_below(Layout(self.directory)))]:
+        if left := [*left, *(f"mount {point}" for point in cleanup.mounts_below(Layout(self.directory)))]:
             raise Leftovers(left)
         names = (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
         own_paths = [
@@ -342,8 +342,8 @@ class Lab:
 
     def announce(self) -> None:
         """Publish the timeline to the cluster on the machines, if there is one."""
-        if self._tells and (name := announcing.best_connected([plane.name for plane in self.planes()], self.cuts())):
-            announcing.start_publisher(self.machines()[name], self.directory)
+        if self._tells and (name := events.best_connected([plane.name for plane in self.planes()], self.cuts())):
+            events.start_publisher(self.machines()[name], self.directory)
 
 
 def _is_control_plane(machine: Machine) -> bool:

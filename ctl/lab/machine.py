@@ -15,9 +15,9 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from ctl.connecting.context import RUNTIME_CHOICES
-from ctl.local.running import sweep
-from ctl.local.running.processes import Process, identify
+from ctl.client.context import RUNTIME_CHOICES
+from ctl.local.host import cleanup
+from ctl.local.host.processes import Process, identify
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -182,8 +182,8 @@ def _remove_cgroups(layout: Layout) -> None:
         return
     deadline = time.monotonic() + STOP_TIMEOUT_S
     for files in node_layouts:
-        while sweep.has_pod_cgroups(files):
-            sweep.remove_pod_cgroups(files)
+        while cleanup.has_pod_cgroups(files):
+            cleanup.remove_pod_cgroups(files)
             if time.monotonic() > deadline:
                 raise LabError(f"cgroup {files.cgroup_root} cannot be removed")
             time.sleep(0.02)

@@ -3,4 +3,4 @@
 import runpy
 
 if __name__ == "__main__":
-    runpy.run_module("ctl.local.service", run_name="__main__")
+    runpy.run_module("ctl.admin.service", run_name="__main__")

@@ -1,1 +1,1 @@
-"""The cluster on this host: ``ctl up``, ``down``, ``status``, ``join`` and so on, with one module per command."""
+"""The cluster on this host: its state directory, its processes, and its membership in a larger cluster."""

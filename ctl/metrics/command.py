@@ -4,14 +4,14 @@ import json
 from urllib.error import URLError
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure
-from ctl.local.running.servers import store_tls
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
+from ctl.local.host.clients import store_tls
 from ctl.local.state.components import components
 from ctl.local.state.settings import read_settings
 from ctl.metrics.targets import scrape_config, targets
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with
 
 TIMEOUT_S = 10.0
 

@@ -1,4 +1,4 @@
-"""The supervisor's event loop: waits for process exits, requests and timers, and applies the rules of rules.py.
+"""The supervisor's event loop: waits for process exits, requests and timers, and applies the rules of policy.py.
 
 Over a socket, ``ctl up`` requests what to start (``start``) and what to keep running (``keep``), and ``ctl status``
 queries what happened (``status``). The supervisor keeps no state in files and may be killed at any time: components
@@ -17,11 +17,11 @@ import sys
 import time
 from contextlib import suppress
 
-from ctl.supervisor import children, logs, probe, rules
-from ctl.supervisor.follower import AddressWatcher
-from ctl.supervisor.forks import ForkServer
-from ctl.supervisor.part import ComponentSpec, describe_exit, exit_reason
+from ctl.supervisor import children, logs, policy, probe
+from ctl.supervisor.address_watcher import AddressWatcher
+from ctl.supervisor.fork_client import ForkServer
 from ctl.supervisor.renewer import Renewer
+from ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
 from ctl.supervisor.state import Child, Request, unknown_status
 from knarr.linux import compat
 
@@ -95,7 +95,7 @@ class Supervisor:
         self.address_watcher = AddressWatcher(self.reap)
         self.renewer = Renewer(self.wait, lambda text: write_log("ERROR", text))
         self.slowness = 1.0
-        """See ``rules.slowness``."""
+        """See ``policy.slowness``."""
         self.forks: ForkServer | None = None
         """Starts components faster, and with less memory, if there is one."""
 
@@ -246,7 +246,7 @@ class Supervisor:
 
     def back_up(self) -> None:
         """Start the program that writes a backup, if the newest one is old enough."""
-        if self.backup_argv and rules.is_backup_due(time.time() - children.newest_mtime(self.backups, ".tar")):
+        if self.backup_argv and policy.is_backup_due(time.time() - children.newest_mtime(self.backups, ".tar")):
             self.reap(os.posix_spawn(self.backup_argv[0], self.backup_argv, self.backup_env))
 
     # -- components ------------------------------------------------------------------------------------------------
@@ -306,14 +306,14 @@ class Supervisor:
     def handle_failure(self, child: Child, reason: str, ran_s: float) -> None:
         """Record why a component is not running, and schedule its next start."""
         child.reason, child.ended_at = reason, time.time()
-        child.failures = rules.failures_after(child.failures, ran_s)
+        child.failures = policy.failures_after(child.failures, ran_s)
         write_log("WARNING", f"{child.part.name} {reason}")
         self.schedule_start(child)
 
     def schedule_start(self, child: Child) -> None:
         """Decide when to start a component that is not running."""
         if child.is_kept and self.restart and child.watcher is None:
-            child.starts_at = time.monotonic() + rules.backoff_s(child.failures, child.part.backoff_max_s)
+            child.starts_at = time.monotonic() + policy.backoff_s(child.failures, child.part.backoff_max_s)
 
     # -- probes ----------------------------------------------------------------------------------------------------
 
@@ -342,7 +342,7 @@ class Supervisor:
             pending.count(self.slowness)
             if children.is_traced(child.pid) or (not child.has_responded and absent.intersection(child.part.needs)):
                 pending.effective_s = 0.0  # a debugger is attached, or it cannot start yet
-            if rules.is_hung(pending.effective_s, child.has_responded, child.hangs) and not child.kill_reason:
+            if policy.is_hung(pending.effective_s, child.has_responded, child.hangs) and not child.kill_reason:
                 child.hangs += 1
                 child.kill_reason = f"did not respond for {now - pending.sent_at:.0f} s and was killed"
                 with suppress(ProcessLookupError):  # it has just exited
@@ -517,5 +517,5 @@ def main(run: str, log: str) -> None:
     with suppress(OSError):  # the disk is full; ctl also finds the supervisor by its command line
         children.write_pid(f"{run}/supervisor.pid", os.getpid())
     supervisor = Supervisor(run, log)
-    supervisor.slowness = rules.slowness(time.process_time())
+    supervisor.slowness = policy.slowness(time.process_time())
     supervisor.serve(f"{run}/ctl.sock")

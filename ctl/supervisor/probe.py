@@ -11,11 +11,11 @@ import _socket  # socket adds enumerations to this, which would take memory
 import time
 from contextlib import suppress
 
-from ctl.supervisor import children, rules
+from ctl.supervisor import children, policy
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from ctl.supervisor.part import ComponentSpec
+    from ctl.supervisor.spec import ComponentSpec
 
 CHECK_INTERVAL_S = 5.0
 """How often to check for responses while some are missing."""
@@ -35,7 +35,7 @@ class LivenessProbe:
         self._cpu_s, _ = children.activity(pid)
         self.sent_at = self._checked_at = time.monotonic()
         self.effective_s = 0.0
-        """How long the component could have responded: see ``rules.effective_wait_s``."""
+        """How long the component could have responded: see ``policy.effective_wait_s``."""
         self.has_response()
 
     def has_response(self) -> bool:
@@ -63,7 +63,7 @@ class LivenessProbe:
         now = time.monotonic()
         cpu_s, is_waiting = children.activity(self._pid)
         elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too
-        self.effective_s += rules.effective_wait_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
+        self.effective_s += policy.effective_wait_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
         self._checked_at, self._cpu_s = now, cpu_s
 
     def close(self) -> None:

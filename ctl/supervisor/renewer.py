@@ -6,7 +6,7 @@ import os
 import signal
 
 from ctl.supervisor import children
-from ctl.supervisor.part import describe_exit
+from ctl.supervisor.spec import describe_exit
 from knarr.clock import POLL_S, JumpDetector
 from knarr.linux import compat
 

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from ctl.supervisor import probe
-    from ctl.supervisor.part import ComponentSpec
+    from ctl.supervisor.spec import ComponentSpec
 
 
 def unknown_status(pid: int) -> None:

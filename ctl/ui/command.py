@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
 
 from control.client import Client
-from ctl.command import all_namespaces, cluster_command, run_in_loop
-from ctl.connecting.context import Context
-from ctl.outside.start import is_forwarded
-from ctl.parsing import cli
+from ctl.client.command import all_namespaces, cluster_command, run_in_loop
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+from ctl.local.host.port_forwarder.start import is_forwarded
 from knarr.process import boot_id
 
 

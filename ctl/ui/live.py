@@ -10,7 +10,7 @@ from typing import Any
 
 from control.client import Client
 from control.client.informer import Informer
-from ctl.parsing import cli
+from ctl.lib.parsing import cli
 from ctl.ui.text import Objects, draw
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.discovery_v1_pb2 import EndpointSlice

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from control.api.formats.quantity import milli
 from control.api.meta import condition_is, pod_is_ready
+from control.api.pods.resources import pod_requests
 from control.api.printers.pods import status_of
-from control.api.quantity import milli
-from control.api.resources import pod_requests
-from ctl.printable import printable
+from ctl.lib.sanitize import printable
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 

@@ -3,10 +3,11 @@
 from contextlib import suppress
 from typing import Any
 
-from control.api import ingress, meta
+from control.api import meta
 from control.api.gateway import names
 from control.api.kind import Kind
 from control.api.kinds import by_name
+from control.api.networking import ingress
 from control.client import Client, errors
 from control.insight import gatewayapi
 from ctl.url import targets

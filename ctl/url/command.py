@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
 
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
 from ctl.url.reach import Shell, Unreachable, is_local
 from ctl.url.urls import NotReady, Target, Url
-from knarr.rpc.calls import run_blocking
+from knarr.rpc.blocking_client import run_blocking
 
 EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
 POLL_S = 0.2
@@ -117,8 +117,8 @@ def _report_dir(state_dir: Path) -> Path | None:
 
 
 async def _object_urls(context: Context, words: Sequence[str], every: bool, timeout_s: float) -> list[Url]:
-    from ctl.objects.learning import KindDiscovery, discover_gateway_api
-    from ctl.objects.resources import one_object
+    from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
+    from ctl.client.objects.resources import one_object
     from ctl.url.cluster import ClusterObject, has_url
 
     if len(words) == 1 and "/" not in words[0]:
@@ -152,7 +152,7 @@ async def _object_urls(context: Context, words: Sequence[str], every: bool, time
 def _state_dir(context: Context) -> Path | None:
     """The state directory of the selected cluster, if it is on this host."""
     from control.client.kubeconfig import entries, mark_of
-    from ctl.connecting.contexts import source_of
+    from ctl.client.config_source import source_of
 
     if context.is_own_cluster():
         return context.layout.state_dir
@@ -166,7 +166,7 @@ def _state_dir(context: Context) -> Path | None:
 
 
 async def _container_urls(context: Context, name: str, every: bool, timeout_s: float) -> list[Url]:
-    from ctl.container.engine import connect
+    from ctl.client.docker.engine import connect
     from ctl.url.container import Container
 
     subject, report_dir = Container(connect(context, is_listing=True), name), _report_dir(context.layout.state_dir)

@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from ctl.container.engine import Client, path_of
-from ctl.errors import CtlError
-from ctl.outside.plan import ANY
+from ctl.client.docker.engine import Client, path_of
+from ctl.lib.errors import CtlError
+from ctl.local.host.port_forwarder.plan import ANY
 from ctl.url.urls import NotReady, Socket, Target, scheme_of
 
 

@@ -5,9 +5,9 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.local.running.ports import have_same_listener, is_shadowed
-from ctl.outside.plan import ANY, LOCALHOST, is_loopback
-from ctl.outside.start import forwarded_ports
+from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, is_loopback
+from ctl.local.host.port_forwarder.start import forwarded_ports
+from ctl.local.host.ports import have_same_listener, is_shadowed
 from ctl.url.urls import Socket, Target, Url
 
 CONNECT_S = 1.0

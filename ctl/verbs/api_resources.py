@@ -2,10 +2,10 @@
 
 from control.api.kinds import KNOWN, VERBS, UnknownKind, verbs_of
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.parsing import cli
-from ctl.printing.table import render
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+from ctl.lib.printing.table import render
 from protos.knarr.cluster_pb2 import Resource
 
 HEADER = ("NAME", "SHORTNAMES", "APIVERSION", "NAMESPACED", "KIND")

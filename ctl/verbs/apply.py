@@ -3,18 +3,18 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.applying import apply_one, configuration_of, set_last_applied
-from control.api.documents import Manifest
+from control.api.serialization.documents import Manifest
 from control.client import Client, errors
-from ctl.connecting.context import Context
-from ctl.connecting.managers import SERVER_SIDE_MANAGER
-from ctl.errors import CtlError
-from ctl.objects.manifests import apply_namespace, read_manifests
-from ctl.objects.migration import migrate
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.pruning import Deletion, prune_objects
-from ctl.verbs.writing import write_each
+from control.commands.apply import apply_one, configuration_of, set_last_applied
+from ctl.client.context import Context
+from ctl.client.field_managers import SERVER_SIDE_MANAGER
+from ctl.client.objects.apply_migration import migrate
+from ctl.client.objects.manifests import apply_namespace, read_manifests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.verbs.bulk_write import write_each
+from ctl.verbs.prune import Deletion, prune_objects
 
 CONFLICT_HINT = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their owners,
 remove them from the file. To share ownership, set them to their current values."""
@@ -39,7 +39,7 @@ async def apply(
     overwrite: bool,
     **deletion: Any,
 ) -> None:
-    """The full path of ``ctl.quick.apply``."""
+    """The full path of ``ctl.verbs.fastpath.apply``."""
     if not files:
         raise CtlError("must specify one of -f and -k")
     if prune and bool(selector) == everything:

@@ -1,12 +1,12 @@
 """``ctl attach``: connects to the streams of a container's main process."""
 
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.console.streams import attach_to
-from ctl.errors import Failure
-from ctl.objects.pods import container_of, resolve_pod
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.console.streams import attach_to
+from ctl.lib.errors import Failure
+from ctl.lib.parsing import cli
+from ctl.verbs.pods import container_of, resolve_pod
 
 
 @cluster_command(in_loop=True)

@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from control.api.describers import access
+from control.api.describers import rbac
 from control.api.kinds import UnknownKind, by_name
 from control.client import Client
-from ctl.command import cluster_command, output
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with, warn_ignored
-from ctl.printing.output import format_objects, parse_output
-from ctl.printing.table import render
+from ctl.client.command import cluster_command, output
+from ctl.client.context import Context
+from ctl.client.objects.output import format_objects, parse_output
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.lib.printing.table import render
 from protos.k8s import authorization_v1_pb2 as pb
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 
@@ -98,8 +98,8 @@ def _in_group(group: str) -> str:
 
 async def _list(client: Client, namespace: str, no_headers: bool) -> None:
     review = await client.create(pb.SelfSubjectRulesReview(spec={"namespace": namespace or "default"}))
-    rows = access.rows([*review.status.resourceRules, *review.status.nonResourceRules])
-    cli.echo(render(() if no_headers else access.COLUMNS, rows), nl=False)
+    rows = rbac.rows([*review.status.resourceRules, *review.status.nonResourceRules])
+    cli.echo(render(() if no_headers else rbac.COLUMNS, rows), nl=False)
 
 
 auth = cli.Group("Inspect your identity and permissions.", {"can-i": can_i, "whoami": whoami})

@@ -2,16 +2,16 @@
 
 from collections.abc import Sequence
 
-from control.answers.applying import set_last_applied
 from control.client import Client
-from ctl.command import cluster_command, dry_run, filenames, output, save_config
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.generators import autoscaler
-from ctl.objects.manifests import apply_namespace, requests_of
-from ctl.objects.resources import one_object
-from ctl.parsing import cli
-from ctl.printing.output import dry_run_note, echo_objects, parse_output
+from control.commands.apply import set_last_applied
+from ctl.client.command import cluster_command, dry_run, filenames, output, save_config
+from ctl.client.context import Context
+from ctl.client.objects.generators import autoscaler
+from ctl.client.objects.manifests import apply_namespace, requests_of
+from ctl.client.objects.output import dry_run_note, echo_objects, parse_output
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 
 
 @cluster_command()

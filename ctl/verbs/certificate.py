@@ -6,14 +6,15 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from control.api import errors, meta, revocations
-from control.api.nodecertificates import PREFIX
-from control.api.nodes import CONTROL_PLANE
+from control.api import errors, meta
+from control.api.cluster.nodes import CONTROL_PLANE
+from control.api.security import revocations
+from control.api.security.nodecertificates import PREFIX
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from protos.k8s.core_v1_pb2 import ConfigMap, Node
 

@@ -1,9 +1,9 @@
 """``ctl cluster-info``: prints the cluster's address."""
 
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
 
 
 @cluster_command("cluster-info")

@@ -6,14 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from control.client.kubeconfig import entries
-from ctl.connecting.config import NoCluster
-from ctl.connecting.context import Context
-from ctl.connecting.contexts import ExternalClusterError, Source, source_of
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import output, warn_ignored
-from ctl.printing.output import format_document, parse_output
-from ctl.printing.table import render
+from ctl.client.config import NoCluster
+from ctl.client.config_source import ExternalClusterError, Source, source_of
+from ctl.client.context import Context
+from ctl.client.objects.output import format_document, parse_output
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import output, warn_ignored
+from ctl.lib.printing.table import render
 
 FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""
@@ -37,7 +37,7 @@ def config_source(context: Context) -> Source:
 
 def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
     """Change the config with ``change``; returns the changed file. Raises CtlError."""
-    from ctl.connecting.kubeconfig import change_merged
+    from ctl.client.kubeconfig import change_merged
 
     return change_merged(config_source(context).files, change)
 
@@ -188,8 +188,8 @@ def add_user(context: Context, name: str, group: str) -> None:
     Grant permissions with roles: 'ctl create rolebinding ann --clusterrole=view --user=ann'. The context is also added
     for kubectl: to the cluster's kubeconfig file, and to the files to which 'ctl up' has added the cluster.
     """
-    from ctl.connecting.kubeconfig import change_merged, put
-    from ctl.local import kubectl
+    from ctl.client import cluster_kubeconfig
+    from ctl.client.kubeconfig import change_merged, put
     from ctl.local.state.pki import issue_user
 
     layout = context.layout
@@ -206,7 +206,7 @@ def add_user(context: Context, name: str, group: str) -> None:
     if layout.kubeconfig.exists():
         change_merged([layout.kubeconfig], change)
         cli.echo(f"kubectl --kubeconfig={layout.kubeconfig} --context={name} get pods")
-    for warning in kubectl.add_user(layout, name, tls):
+    for warning in cluster_kubeconfig.add_user(layout, name, tls):
         cli.echo(f"warning: {warning}", err=True)
 
 
@@ -218,15 +218,15 @@ config = cli.Group(
         "get-contexts": get_contexts,
         "use-context": use_context,
         "set-context": set_context,
-        "rename-context": "ctl.verbs.configuring:rename_context",
-        "get-clusters": "ctl.verbs.configuring:get_clusters",
-        "get-users": "ctl.verbs.configuring:get_users",
-        "set": "ctl.verbs.configuring:set_",
-        "unset": "ctl.verbs.configuring:unset",
-        "set-cluster": "ctl.verbs.configuring:set_cluster",
-        "set-credentials": "ctl.verbs.configuring:set_credentials",
-        "delete-cluster": "ctl.verbs.configuring:delete_cluster",
-        "delete-user": "ctl.verbs.configuring:delete_user",
+        "rename-context": "ctl.verbs.config_entries:rename_context",
+        "get-clusters": "ctl.verbs.config_entries:get_clusters",
+        "get-users": "ctl.verbs.config_entries:get_users",
+        "set": "ctl.verbs.config_entries:set_",
+        "unset": "ctl.verbs.config_entries:unset",
+        "set-cluster": "ctl.verbs.config_entries:set_cluster",
+        "set-credentials": "ctl.verbs.config_entries:set_credentials",
+        "delete-cluster": "ctl.verbs.config_entries:delete_cluster",
+        "delete-user": "ctl.verbs.config_entries:delete_user",
         "delete-context": delete_context,
         "add-user": add_user,
     },

@@ -3,26 +3,12 @@
 from collections.abc import Sequence
 
 from control.client import Client
-from ctl.command import cluster_command, dry_run
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.printing.output import dry_run_note
+from ctl.client.command import cluster_command, dry_run
+from ctl.client.context import Context
+from ctl.client.objects.nodes import set_unschedulable
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 from protos.k8s import core_v1_pb2 as core
-
-
-async def set_unschedulable(client: Client, nodes: Sequence[str], unschedulable: bool, dry_run: str = "none") -> None:
-    """Change the nodes that differ, and print the result for each. ``dry_run`` is the value of the flag."""
-    word = "cordoned" if unschedulable else "uncordoned"
-    for name in nodes:
-        node = await client.get(core.Node, name.removeprefix("node/"))
-        if node.spec.unschedulable == unschedulable:
-            cli.echo(f"node/{node.metadata.name} already {word}")
-            continue
-        if dry_run != "client":
-            patch = {"spec": {"unschedulable": unschedulable or None}}
-            await client.patch(core.Node, node.metadata.name, patch, dry_run=dry_run == "server")
-        cli.echo(f"node/{node.metadata.name} {word}{dry_run_note(dry_run)}")
 
 
 async def select_nodes(client: Client, nodes: Sequence[str], selector: str) -> list[str]:

@@ -10,12 +10,12 @@ from pathlib import Path, PurePosixPath
 from typing import BinaryIO, NamedTuple
 
 from control.client import Client, errors
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.console.streams import exec_with_files
-from ctl.errors import CtlError
-from ctl.objects.pods import container_of, resolve_pod
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.console.streams import exec_with_files
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.pods import container_of, resolve_pod
 from knarr.linux.archives import BadArchive, unpack
 from protos.k8s import core_v1_pb2 as core
 

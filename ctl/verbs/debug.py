@@ -4,15 +4,15 @@ import random
 from collections.abc import Sequence
 
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.debugging import PROFILES, copy_of, ephemeral_container_patch, node_debug_pod
-from ctl.objects.generators import parse_pairs
-from ctl.objects.pods import container_of
-from ctl.objects.resources import one_object
-from ctl.parsing import cli
-from ctl.verbs.joining import attach_or_print_log, wait_until_started
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.debug_containers import PROFILES, copy_of, ephemeral_container_patch, node_debug_pod
+from ctl.client.objects.generators import parse_pairs
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.attach_session import attach_or_print_log, wait_until_started
+from ctl.verbs.pods import container_of
 from protos.k8s import core_v1_pb2 as core
 
 LETTERS = "bcdfghjklmnpqrstvwxz2456789"

@@ -4,23 +4,20 @@ import math
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import aclosing
 from typing import Any
 
-from control.answers.wording import FORCE_WARNING, format_deleted, format_name
 from control.client import Client, errors
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure, explain
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.parsing.flags import refuse_with, warn_ignored
-from ctl.printing.output import dry_run_note
-from ctl.quick.delete import grace_s
-from ctl.quick.server import split
-from ctl.verbs.targets import Target, find_targets
-
-WATCH_S = 300
-"""The duration of one watch for a deletion. After that, another one starts."""
+from control.commands.messages import FORCE_WARNING, format_deleted, format_name
+from ctl.client.context import Context
+from ctl.client.objects.deletion import wait_until_gone
+from ctl.client.objects.output import dry_run_note
+from ctl.client.objects.targets import Target, find_targets
+from ctl.lib.errors import CtlError, Failure, explain
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.verbs.fastpath.client import split
+from ctl.verbs.fastpath.delete import grace_s
 
 
 async def delete(
@@ -40,7 +37,7 @@ async def delete(
     raw: str,
     **which: Any,
 ) -> None:
-    """The full path of ``ctl.quick.delete``."""
+    """The full path of ``ctl.verbs.fastpath.delete``."""
     if raw:
         from ctl.verbs.raw import send_raw
 
@@ -74,7 +71,7 @@ async def delete(
     control_planes = _control_planes(context, targets, force) if dry_run == "none" else []
     done, failed = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
     for name in control_planes:
-        from ctl.local.machines.controlplane import remove_lost_member
+        from ctl.local.membership.controlplane import remove_lost_member
 
         cli.echo(remove_lost_member(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
@@ -100,7 +97,7 @@ def _control_planes(context: Context, targets: Sequence[Target], force: bool) ->
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
-    from ctl.local.machines.controlplane import control_planes_among  # here: other objects need none of this
+    from ctl.local.membership.controlplane import control_planes_among  # here: other objects need none of this
 
     return control_planes_among(context.layout, nodes, force)
 
@@ -152,35 +149,3 @@ async def _wait(client: Client, done: Sequence[tuple[Target, Any]], timeout_s: f
             await wait_until_gone(client, target, response.metadata.uid, deadline)
         except TimeoutError:
             raise CtlError(f"timed out waiting for the deletion after {timeout_s:g} s; it continues") from None
-
-
-async def wait_until_gone(client: Client, target: Target, uid: str, deadline: float = math.inf, node: str = "") -> None:
-    """Return when the object with ``uid`` no longer exists. Raises TimeoutError at the monotonic time ``ends_at``.
-
-    ``node``: the node of a pod. A node's certificate may only watch pods with this field selector.
-    """
-    fields = f"metadata.name={target.name}" + (f",spec.nodeName={node}" if node else "")
-    while True:
-        try:
-            page = await client.list(target.kind.message, target.namespace or None, field_selector=fields)
-        except errors.NotFound:  # the whole kind is gone
-            return
-        if not any(obj.metadata.uid == uid for obj in page.items):
-            return
-        seconds_left = min(deadline - time.monotonic(), WATCH_S)
-        if seconds_left <= 0:
-            raise TimeoutError
-        watch = client.watch(
-            target.kind.message,
-            target.namespace or None,
-            field_selector=fields,
-            resource_version=page.resource_version,
-            timeout_seconds=math.ceil(seconds_left),
-        )
-        try:
-            async with aclosing(watch) as events:
-                async for event in events:
-                    if event.type == "DELETED" and event.object.metadata.uid == uid:
-                        return
-        except (errors.Expired, errors.NotFound):
-            continue

@@ -3,16 +3,16 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.describing import describe_object
-from control.answers.listing import list_all
 from control.api.kind import Kind
 from control.client import Client, errors
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure, explain
-from ctl.objects.manifests import requests_of
-from ctl.objects.resources import Request
-from ctl.parsing import cli
-from ctl.printing import tabs
+from control.commands.describe import describe_object
+from control.commands.listing import list_all
+from ctl.client.context import Context
+from ctl.client.objects.manifests import requests_of
+from ctl.client.objects.resources import Request
+from ctl.lib.errors import CtlError, Failure, explain
+from ctl.lib.parsing import cli
+from ctl.lib.printing import tabwriter
 
 
 async def describe(
@@ -26,7 +26,7 @@ async def describe(
     field_selector: str,
     show_events: bool | None,
 ) -> None:
-    """The full path of ``ctl.quick.describe``."""
+    """The full path of ``ctl.verbs.fastpath.describe``."""
     namespace = "" if all_namespaces else context.current_namespace()
     targets: list[tuple[Kind, Any]] = []
     failed = False
@@ -38,7 +38,7 @@ async def describe(
             cli.echo(explain(err) or str(err), err=True)
     with_events = len(targets) == 1 if show_events is None else show_events
     for number, (kind, obj) in enumerate(targets):
-        text = tabs.layout(await describe_object(client, kind, obj, with_events))
+        text = tabwriter.layout(await describe_object(client, kind, obj, with_events))
         cli.echo(("\n\n" if number else "") + text, nl=False)
     if failed:
         raise Failure(1)

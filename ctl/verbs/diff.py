@@ -4,19 +4,19 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from difflib import unified_diff
 from typing import Any
 
-from control.answers.applying import LAST_APPLIED, apply_one
-from control.api.documents import Manifest
-from control.api.encode import to_json, without_managed_fields
 from control.api.kinds import by_message
+from control.api.serialization.documents import Manifest
+from control.api.serialization.encode import to_json, without_managed_fields
 from control.client import Client, errors
-from ctl.command import cluster_command, filenames
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure
-from ctl.objects.manifests import apply_namespace, read_manifests
-from ctl.objects.resources import format_name, one_object
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with
-from ctl.printing.output import to_yaml
+from control.commands.apply import LAST_APPLIED, apply_one
+from ctl.client.command import cluster_command, filenames
+from ctl.client.context import Context
+from ctl.client.objects.manifests import apply_namespace, read_manifests
+from ctl.client.objects.output import to_yaml
+from ctl.client.objects.resources import format_name, one_object
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
 from ctl.verbs.apply import apply_on_server
 
 FAILED = 2
@@ -105,7 +105,7 @@ async def _diff_history(
     """The changes to an object between two points in time."""
     from datetime import datetime
 
-    from ctl.parsing.moments import format_local, parse_moment
+    from ctl.lib.parsing.timestamps import format_local, parse_moment
     from ctl.verbs.get import get_one
     from ctl.verbs.history import reference
     from protos.knarr import insight_pb2 as pb

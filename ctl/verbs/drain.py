@@ -1,83 +1,22 @@
 """``ctl drain``: removes the pods of a node for maintenance, and respects their disruption budgets."""
 
 import asyncio
-import time
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 
-from control.api.kinds import by_message
-from control.api.staticpods import is_mirror
-from control.client import Client, errors
-from ctl.command import cluster_command, dry_run
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure, explain
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.printing.output import dry_run_note
-from ctl.verbs.cordon import SELECTOR, select_nodes, set_unschedulable
-from ctl.verbs.delete import wait_until_gone
-from ctl.verbs.get import list_all
-from ctl.verbs.targets import Target
-from protos.k8s import core_v1_pb2 as core
-
-RETRY_S = 5.0
-"""Seconds before an eviction that a disruption budget refused is tried again."""
-
-TERMINAL_PHASES = ("Succeeded", "Failed")
-
-
-@dataclass(frozen=True)
-class Rules:
-    """Which pods the user allows to be removed."""
-
-    force: bool = False
-    ignore_daemonsets: bool = False
-    delete_emptydir_data: bool = False
-
-
-@dataclass(frozen=True)
-class Plan:
-    """``evicted``: the pods to remove. ``warnings`` and ``refusals`` map messages to the pods that they are about."""
-
-    evicted: Sequence[core.Pod]
-    warnings: Mapping[str, Sequence[core.Pod]]
-    refusals: Mapping[str, Sequence[core.Pod]]
-
-
-def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
-    """Decide for each pod of a node whether draining removes it. Pure."""
-    evicted, warnings, refusals = [], defaultdict(list), defaultdict(list)
-    for pod in pods:
-        if is_mirror(pod):
-            continue  # its kubelet would recreate it
-        owner = next((reference.kind for reference in pod.metadata.ownerReferences if reference.controller), "")
-        is_terminal = pod.status.phase in TERMINAL_PHASES
-        if owner == "DaemonSet" and not is_terminal:
-            if rules.ignore_daemonsets:
-                warnings["ignoring DaemonSet-managed Pods"].append(pod)
-            else:
-                refusals["cannot delete DaemonSet-managed Pods (use --ignore-daemonsets to ignore)"].append(pod)
-            continue
-        has_data = not is_terminal and any(volume.volumeSource.HasField("emptyDir") for volume in pod.spec.volumes)
-        if has_data and not rules.delete_emptydir_data:
-            refusals["cannot delete Pods with local storage (use --delete-emptydir-data to override)"].append(pod)
-            continue
-        if not owner and not is_terminal:
-            if not rules.force:
-                refusals["cannot delete Pods that declare no controller (use --force to override)"].append(pod)
-                continue
-            warnings["deleting Pods that declare no controller"].append(pod)
-        evicted.append(pod)
-    return Plan(evicted, warnings, refusals)
-
-
-def _format_reasons(reasons: Mapping[str, Sequence[core.Pod]]) -> list[str]:
-    """A line for each reason, with its pods."""
-    return [
-        f"{reason}: {', '.join(f'{pod.metadata.namespace}/{pod.metadata.name}' for pod in pods)}"
-        for reason, pods in reasons.items()
-    ]
+from control.client import Client
+from ctl.client.command import cluster_command, dry_run
+from ctl.client.context import Context
+from ctl.client.objects.nodes import (
+    Removal,
+    Rules,
+    drain_node,
+    set_unschedulable,
+)
+from ctl.client.objects.output import dry_run_note
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.verbs.cordon import SELECTOR, select_nodes
 
 
 @cluster_command(in_loop=True)
@@ -124,12 +63,12 @@ async def drain(
     names = await select_nodes(client, nodes, selector)
     await set_unschedulable(client, names, True, dry_run)
     rules = Rules(force, ignore_daemonsets, delete_emptydir_data)
-    removal = _Removal(client, None if grace_period < 0 else grace_period, disable_eviction, patience_s, dry_run)
+    removal = Removal(client, None if grace_period < 0 else grace_period, disable_eviction, patience_s, dry_run)
     failed = []
     for name in names:
         try:
             async with asyncio.timeout(parse_duration(timeout) or None):
-                await _drain(client, name, pod_selector, rules, removal)
+                await drain_node(client, name, pod_selector, rules, removal)
         except TimeoutError:
             failed.append(name)
             cli.echo(f'error: unable to drain node "{name}": pods still remain after {timeout}', err=True)
@@ -140,66 +79,3 @@ async def drain(
             cli.echo(f"node/{name} drained{dry_run_note(dry_run)}")
     if failed:
         raise Failure(1)
-
-
-async def force_drain(client: Client, node: str) -> None:
-    """Cordon a node and evict its pods, even if they lose data. Waits until their disruption budgets allow it."""
-    await set_unschedulable(client, [node], True)
-    rules = Rules(force=True, ignore_daemonsets=True, delete_emptydir_data=True)
-    await _drain(client, node, "", rules, _Removal(client, None, disable_eviction=False))
-
-
-async def _drain(client: Client, node: str, pod_selector: str, rules: Rules, removal: "_Removal") -> None:
-    """Drain one node. If a pod may not be removed, raise CtlError before removing any."""
-    pods = await list_all(client, by_message(core.Pod()), "", pod_selector, f"spec.nodeName={node}")
-    planned = plan(pods, rules)
-    if planned.refusals:
-        raise CtlError("\n  ".join(["", *_format_reasons(planned.refusals)]))
-    for warning in _format_reasons(planned.warnings):
-        cli.echo(f"Warning: {warning}", err=True)
-    async with asyncio.TaskGroup() as tasks:
-        for pod in planned.evicted:
-            tasks.create_task(removal.remove(pod))
-
-
-@dataclass(frozen=True)
-class _Removal:
-    """Evicts or deletes pods."""
-
-    client: Client
-    grace_period_s: int | None
-    disable_eviction: bool
-    patience_s: int = 0
-    """Do not wait for a pod that has been terminating for longer; 0: wait for all."""
-    dry_run: str = "none"
-
-    async def remove(self, pod: core.Pod) -> None:
-        """Remove a pod; returns when it is gone."""
-        namespace, name = pod.metadata.namespace, pod.metadata.name
-        word = "deleting" if self.disable_eviction else "evicting"
-        cli.echo(f"{word} pod {namespace}/{name}{dry_run_note(self.dry_run)}")
-        deleted_at = pod.metadata.deletionTimestamp.seconds
-        if self.dry_run != "none" or (self.patience_s and deleted_at and time.time() - deleted_at > self.patience_s):
-            return
-        try:
-            await self._evict_or_delete(namespace, name)
-        except errors.NotFound:
-            return
-        target = Target(by_message(pod), name, namespace)
-        await wait_until_gone(self.client, target, pod.metadata.uid, node=pod.spec.nodeName)
-        cli.echo(f"pod/{name} {'deleted' if self.disable_eviction else 'evicted'}")
-
-    async def _evict_or_delete(self, namespace: str, name: str) -> None:
-        if self.disable_eviction:
-            grace_s = self.grace_period_s
-            await self.client.delete(core.Pod, name, namespace=namespace, grace_period_seconds=grace_s)
-            return
-        while True:
-            try:
-                return await self.client.evict(namespace, name, self.grace_period_s)
-            except errors.TooManyRequests as err:
-                reason = explain(err) or str(err)
-                cli.echo(
-                    f'cannot evict pod "{name}" in "{namespace}" (will retry after {RETRY_S:.0f}s): {reason}', err=True
-                )
-                await asyncio.sleep(RETRY_S)

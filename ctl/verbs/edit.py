@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import Any
 
 from control.api.codec import DecodeError, from_json, typed_in, yaml_documents
-from control.api.encode import without_managed_fields
 from control.api.kind import Kind
+from control.api.serialization.encode import without_managed_fields
 from control.client import Client, errors
-from ctl.command import cluster_command, filenames
-from ctl.connecting.context import Context
-from ctl.console.reading import read_text
-from ctl.errors import CtlError
-from ctl.objects.resources import format_name
-from ctl.parsing import cli
-from ctl.printing.output import to_yaml
-from ctl.verbs.targets import find_targets
+from ctl.client.command import cluster_command, filenames
+from ctl.client.context import Context
+from ctl.client.objects.output import to_yaml
+from ctl.client.objects.resources import format_name
+from ctl.client.objects.targets import find_targets
+from ctl.lib.console.text_files import read_text
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 
 HEADER = """# Please edit the object below. Lines beginning with a '#' will be ignored,
 # and an empty file will abort the edit. If an error occurs while saving this file will be

@@ -5,20 +5,20 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any
 
-from control.answers.happenings import event_sort_key, events_about, selector_for
 from control.api.printers.core import seen_summary
 from control.client import Client, errors
-from ctl.command import all_namespaces, cluster_command, output
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.resources import one_object
-from ctl.parsing import cli
-from ctl.printable import printable
-from ctl.printing.output import format_objects, parse_output
-from ctl.printing.table import render
+from control.commands.events import event_sort_key, events_about, selector_for
+from ctl.client.command import all_namespaces, cluster_command, output
+from ctl.client.context import Context
+from ctl.client.objects.output import format_objects, parse_output
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing.table import render
+from ctl.lib.sanitize import printable
 from protos.k8s import core_v1_pb2 as core
 
-__all__ = ["events", "events_about", "event_sort_key", "selector_for"]
+__all__ = ["event_sort_key", "events", "events_about", "selector_for"]
 
 HEADER = ("LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE")
 

@@ -1,7 +1,7 @@
 """``ctl example``: prints the path of an example to build."""
 
-from ctl.connecting.context import Context
-from ctl.parsing import cli
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
 
 
 @cli.command()

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.console.streams import exec_in
-from ctl.errors import CtlError, Failure
-from ctl.objects.pods import container_of, resolve_pod
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.console.streams import exec_in
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.verbs.pods import container_of, resolve_pod
 
 
 @cluster_command("exec", in_loop=True)

@@ -4,13 +4,13 @@ import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 
 from control.api.kinds import by_message, message_type
-from control.api.schemas import Schema, name_of, schemas_of
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.learning import KindDiscovery
-from ctl.objects.resources import resolve_kind
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
+from control.api.openapi import Schema, name_of, schemas_of
+from ctl.client.context import Context
+from ctl.client.objects.discovery import KindDiscovery
+from ctl.client.objects.resources import resolve_kind
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
 
 WIDTH = 76
 

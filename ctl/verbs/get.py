@@ -7,19 +7,19 @@ from contextlib import aclosing
 from dataclasses import dataclass, replace
 from typing import Any
 
-from control.answers.listing import list_all
 from control.api.kind import Kind
 from control.api.printers.columns import Columns
 from control.client import Client, errors
-from ctl.command import run_in_loop
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure, explain
-from ctl.objects.manifests import requests_of
-from ctl.objects.resources import Request
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
-from ctl.printing.output import Output, document_of, format_document, format_objects, parse_output, sort_key
-from ctl.printing.table import StreamingTable, render
+from control.commands.listing import list_all
+from ctl.client.command import run_in_loop
+from ctl.client.context import Context
+from ctl.client.objects.manifests import requests_of
+from ctl.client.objects.output import Output, document_of, format_document, format_objects, parse_output, sort_key
+from ctl.client.objects.resources import Request
+from ctl.lib.errors import CtlError, Failure, explain
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from ctl.lib.printing.table import StreamingTable, render
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ async def get(
     subresource: str | None,
     with_events: bool,
 ) -> None:
-    """The full path of ``ctl.quick.get``."""
+    """The full path of ``ctl.verbs.fastpath.get``."""
     selection = {"--selector": selector, "--field-selector": field_selector, "--all-namespaces": all_namespaces}
     columns = {"--show-labels": show_labels, "--label-columns": label_columns, "--show-kind": show_kind}
     changes = {"--watch": watch, "--watch-only": watch_only, "--output-watch-events": with_events}
@@ -120,7 +120,7 @@ async def _resolve_past_time(client: Client, text: str, options: Options) -> Opt
     """Return the options for showing the objects at a past time, and print that time."""
     from datetime import datetime
 
-    from ctl.parsing.moments import age, format_local, parse_moment
+    from ctl.lib.parsing.timestamps import age, format_local, parse_moment
 
     now = datetime.now().astimezone()
     request = parse_moment(text, now)

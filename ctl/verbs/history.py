@@ -5,23 +5,23 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from control.api.times import format_seconds
+from control.api.formats.times import format_seconds
 from control.client import Client
-from ctl.command import all_namespaces, cluster_command
-from ctl.connecting.context import Context
-from ctl.objects.resources import one_object, resolve_kind
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
-from ctl.parsing.moments import age, format_local
-from ctl.printing.output import json_text
-from ctl.printing.table import render
+from control.commands.output import json_text
+from ctl.client.command import all_namespaces, cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.resources import one_object, resolve_kind
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from ctl.lib.parsing.timestamps import age, format_local
+from ctl.lib.printing.table import render
 from protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
-"""The author of partitions, kills and pauses of lab machines (``ctl.lab.announcing``)."""
+"""The author of partitions, kills and pauses of lab machines (``ctl.lab.events``)."""
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
 """The prefixes of changes that no user requested. The last matches "and 3 more"."""

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from ctl.connecting.context import Context
-from ctl.parsing import cli
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
 
 
 @cli.command()
@@ -11,7 +11,7 @@ from ctl.parsing import cli
 @cli.option("-o", "--output", "file", default="", metavar="FILE", help="File or directory to write the manifests to.")
 def kustomize(context: Context, directory: str, file: str) -> None:
     """Build the kustomization in a directory and print its manifests; 'ctl apply -k DIRECTORY' applies them."""
-    from ctl.kustomize.build import build
+    from ctl.lib.kustomize.build import build
 
     text = build(Path(directory))
     if file:

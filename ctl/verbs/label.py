@@ -4,13 +4,13 @@ from collections.abc import Mapping, MutableMapping, Sequence
 from typing import Any
 
 from control.client import Client
-from ctl.command import all_namespaces, cluster_command, dry_run, output
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import expected_version, local, refuse_with
-from ctl.verbs.targets import Target, find_targets, selection
-from ctl.verbs.writing import write_each, write_local
+from ctl.client.command import all_namespaces, cluster_command, dry_run, output
+from ctl.client.context import Context
+from ctl.client.objects.targets import Target, find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import expected_version, local, refuse_with
+from ctl.verbs.bulk_write import write_each, write_local
 
 Changes = dict[str, str | None]
 """New values by key; None removes the key."""

@@ -5,10 +5,10 @@ from collections.abc import AsyncIterator, Callable
 from control.api import errors
 from control.api.meta import condition_is, pod_is_ready
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import Failure
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.errors import Failure
+from ctl.lib.parsing import cli
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import authorization_v1_pb2 as authorization
 from protos.k8s import batch_v1_pb2 as batch

@@ -5,16 +5,16 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from control.client import Client, errors
-from ctl.command import run_in_loop
-from ctl.connecting.context import Context
-from ctl.console.terminal import write_all
-from ctl.errors import CtlError, explain
-from ctl.objects.pods import container_names, container_of, pods_of, resolve_pod
-from ctl.objects.resources import by_name, one_object
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.get import list_all
+from control.commands.listing import list_all
+from ctl.client.command import run_in_loop
+from ctl.client.context import Context
+from ctl.client.objects.resources import by_name, one_object
+from ctl.lib.console.terminal import write_all
+from ctl.lib.errors import CtlError, explain
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.verbs.pods import container_names, container_of, pods_of, resolve_pod
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 
@@ -44,7 +44,7 @@ async def logs(
     most: int | None,
     insecure_skip_tls_verify_backend: bool,
 ) -> None:
-    """The full path of ``ctl.quick.logs``."""
+    """The full path of ``ctl.verbs.fastpath.logs``."""
     if bool(words) == bool(selector) or len(words) > 2:
         raise CtlError("expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]', or -l LABELS")
     if since and since_time:

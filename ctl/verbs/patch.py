@@ -5,15 +5,15 @@ from pathlib import Path
 from typing import Any
 
 from control.client import Client
-from ctl.command import cluster_command, dry_run, filenames, output
-from ctl.connecting.context import Context
-from ctl.console.reading import read_text
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import local, refuse_with
-from ctl.verbs.patching import apply_patch, parse_patch
-from ctl.verbs.targets import Target, find_targets
-from ctl.verbs.writing import write_each, write_local
+from ctl.client.command import cluster_command, dry_run, filenames, output
+from ctl.client.context import Context
+from ctl.client.objects.targets import Target, find_targets
+from ctl.lib.console.text_files import read_text
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import local, refuse_with
+from ctl.verbs.bulk_write import write_each, write_local
+from ctl.verbs.local_patch import apply_patch, parse_patch
 
 
 @cluster_command()

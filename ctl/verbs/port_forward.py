@@ -10,13 +10,13 @@ from typing import Any
 import grpc
 
 from control.client import Client, errors
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.generators import check_port
-from ctl.objects.pods import resolve_pod
-from ctl.objects.resources import one_object
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.generators import check_port
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.pods import resolve_pod
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from control.client.config import read_target
-from control.client.http.blocking import BlockingTransport
+from control.client.http.blocking_transport import BlockingTransport
 from control.client.http.login import Login
 from control.client.http.messages import Call
-from ctl.connecting.config import configured_target
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from knarr.rpc.calls import run_blocking
+from ctl.client.config import configured_target
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from knarr.rpc.blocking_client import run_blocking
 
 if TYPE_CHECKING:
     from control.client.config import Target

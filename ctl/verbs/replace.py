@@ -3,18 +3,18 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.applying import LAST_APPLIED, set_last_applied
-from control.api.documents import Manifest
+from control.api.serialization.documents import Manifest
 from control.client import Client
-from ctl.command import cluster_command, dry_run, filenames, output, save_config, validation
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.manifests import apply_namespace, read_manifests
-from ctl.parsing import cli
-from ctl.parsing.flags import deletion, refuse_with, warn_ignored
-from ctl.verbs.pruning import Deletion
+from control.commands.apply import LAST_APPLIED, set_last_applied
+from ctl.client.command import cluster_command, dry_run, filenames, output, save_config, validation
+from ctl.client.context import Context
+from ctl.client.objects.manifests import apply_namespace, read_manifests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import deletion, refuse_with, warn_ignored
+from ctl.verbs.bulk_write import write_each
+from ctl.verbs.prune import Deletion
 from ctl.verbs.raw import send_raw
-from ctl.verbs.writing import write_each
 from protos.k8s.autoscaling_v1_pb2 import Scale
 
 

@@ -10,19 +10,19 @@ from control.api.describers.workload import template
 from control.api.kind import label_of
 from control.api.kinds import Kind, by_name
 from control.client import Client, errors
-from ctl.command import cluster_command, dry_run, output, resolve_files
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.pods import selector_text
-from ctl.objects.resources import format_name
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.printing import tabs
-from ctl.printing.output import format_objects, parse_output
-from ctl.verbs.get import list_all
-from ctl.verbs.progress import progress
-from ctl.verbs.targets import find_targets, selection
-from ctl.verbs.writing import write_each
+from control.commands.listing import list_all
+from ctl.client.command import cluster_command, dry_run, output, resolve_files
+from ctl.client.context import Context
+from ctl.client.objects.output import format_objects, parse_output
+from ctl.client.objects.resources import format_name
+from ctl.client.objects.targets import find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.printing import tabwriter
+from ctl.verbs.bulk_write import write_each
+from ctl.verbs.pods import selector_text
+from ctl.verbs.rollout_status import progress
 from protos.k8s import core_v1_pb2 as core
 
 REVISION = "deployment.kubernetes.io/revision"
@@ -261,7 +261,9 @@ async def history(
                 cli.echo(format_objects(form, [revisions[number]], as_list=False), nl=False, raw=True)
         elif revision:
             cli.echo(f"{format_name(kind, obj.metadata.name)} with revision #{revision}")
-            cli.echo(tabs.layout(template(from_json(template_in(revisions[revision]), core.PodTemplateSpec))), nl=False)
+            cli.echo(
+                tabwriter.layout(template(from_json(template_in(revisions[revision]), core.PodTemplateSpec))), nl=False
+            )
         else:
             _list(format_name(kind, obj.metadata.name), revisions)
 
@@ -273,7 +275,7 @@ def _list(name: str, revisions: dict[int, Any]) -> None:
     cli.echo(f"{name} ")
     if not causes:
         return cli.echo("No rollout history found.")
-    cli.echo(tabs.layout(["REVISION\tCHANGE-CAUSE", *(f"{number}\t{cause}" for number, cause in causes.items())]))
+    cli.echo(tabwriter.layout(["REVISION\tCHANGE-CAUSE", *(f"{number}\t{cause}" for number, cause in causes.items())]))
 
 
 @cluster_command()

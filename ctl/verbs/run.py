@@ -4,15 +4,15 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.client import Client
-from ctl.command import dry_run, output, run_in_loop, save_config
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure
-from ctl.objects.generators import check_name, container, parse_pairs, pod, replication_controller, service
-from ctl.objects.manifests import apply_namespace
-from ctl.parsing import cli
-from ctl.parsing.flags import warn_ignored
-from ctl.verbs.create.storing import create_objects
-from ctl.verbs.patching import apply_patch
+from ctl.client.command import dry_run, output, run_in_loop, save_config
+from ctl.client.context import Context
+from ctl.client.objects.generators import check_name, container, parse_pairs, pod, replication_controller, service
+from ctl.client.objects.manifests import apply_namespace
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from ctl.verbs.create.common import create_objects
+from ctl.verbs.local_patch import apply_patch
 
 
 def override_options(function: Any) -> Any:
@@ -118,8 +118,8 @@ def run(
 async def _create_and_attach(client: Client, obj: Any, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
     import asyncio
 
-    from ctl.console.streams import wait_until_running
-    from ctl.verbs.joining import attach_or_print_log
+    from ctl.lib.console.streams import wait_until_running
+    from ctl.verbs.attach_session import attach_or_print_log
 
     creation = asyncio.ensure_future(client.create(obj))
     try:

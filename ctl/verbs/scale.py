@@ -6,14 +6,14 @@ from typing import Any
 
 from control.api.kind import label_of
 from control.client import Client
-from ctl.command import cluster_command, dry_run, output
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.parsing.flags import expected_version
-from ctl.verbs.targets import Target, find_targets, selection
-from ctl.verbs.writing import write_each
+from ctl.client.command import cluster_command, dry_run, output
+from ctl.client.context import Context
+from ctl.client.objects.targets import Target, find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.parsing.flags import expected_version
+from ctl.verbs.bulk_write import write_each
 
 POLL_S = 0.2
 """The polling interval for ``--timeout``."""

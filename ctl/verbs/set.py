@@ -5,18 +5,18 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from control.client import Client
-from ctl.command import cluster_command, dry_run, output
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.generators import parse_pairs
-from ctl.objects.resources import one_object
-from ctl.parsing import cli
-from ctl.parsing.flags import local, refuse_with, warn_ignored
-from ctl.verbs.create.access import SUBJECTS, subjects_of
+from ctl.client.command import cluster_command, dry_run, output
+from ctl.client.context import Context
+from ctl.client.objects.generators import parse_pairs
+from ctl.client.objects.resources import one_object
+from ctl.client.objects.targets import Target, find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import local, refuse_with, warn_ignored
+from ctl.verbs.bulk_write import write_each, write_local
+from ctl.verbs.create.rbac import SUBJECTS, subjects_of
 from ctl.verbs.label import split_changes
-from ctl.verbs.targets import Target, find_targets, selection
-from ctl.verbs.updating import update
-from ctl.verbs.writing import write_each, write_local
+from ctl.verbs.update_retry import update
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_pb2 import Quantity
 

@@ -5,13 +5,13 @@ from typing import Any
 
 from control.api.kinds import by_name
 from control.client import Client
-from ctl.command import cluster_command, dry_run, output
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import implied_validation
-from ctl.verbs.updating import update
-from ctl.verbs.writing import write_each
+from ctl.client.command import cluster_command, dry_run, output
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import implied_validation
+from ctl.verbs.bulk_write import write_each
+from ctl.verbs.update_retry import update
 from protos.k8s import core_v1_pb2 as core
 
 EFFECTS = ("NoSchedule", "PreferNoSchedule", "NoExecute")

@@ -5,14 +5,14 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from control.api.errors import NotFound
-from control.api.quantity import ceil_value, milli
+from control.api.formats.quantity import ceil_value, milli
 from control.client import Client
-from ctl.command import all_namespaces, cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with
-from ctl.printing.table import render
+from ctl.client.command import all_namespaces, cluster_command
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
+from ctl.lib.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics, PodMetrics
 

@@ -5,13 +5,13 @@ import os
 from collections.abc import Iterator, Sequence
 
 from control.client import Client
+from control.commands.output import json_text
 from control.insight.otlp import PATH, request_of
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.printing.output import json_text
-from ctl.printing.table import render
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing.table import render
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
@@ -72,7 +72,7 @@ def _send(endpoint: str, response: pb.TraceResponse) -> None:
     from urllib.error import URLError
     from urllib.request import Request
 
-    from knarr.proxies import open_url
+    from knarr.http_proxy import open_url
 
     if not endpoint.startswith(("http://", "https://")):
         raise CtlError(f"${ENDPOINT} is {endpoint!r}, which is not a URL such as http://localhost:4318")

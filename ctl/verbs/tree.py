@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 
 from control.client import Client
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.parsing import cli
-from ctl.printing.output import json_text
+from control.commands.output import json_text
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
@@ -18,9 +18,9 @@ async def tree(context: Context, client: Client, words: Sequence[str], output_fo
     """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
     ref = reference(context, words)
     if client.is_http:
-        from ctl.objects import explaining
+        from ctl.client.objects import client_insight
 
-        response = await explaining.tree(client, ref)
+        response = await client_insight.tree(client, ref)
     else:
         response = await client.tree(pb.TreeRequest(object=ref))
     if output_format:

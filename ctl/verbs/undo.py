@@ -10,12 +10,12 @@ from control.api.codec import from_json, to_json
 from control.api.kinds import by_message, message_type
 from control.client import Client, errors
 from control.insight.changes import changes
-from ctl.command import cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError, Failure
-from ctl.objects.resources import format_name
-from ctl.objects.reversal import RevertConflict, body, for_recreation, revert_change
-from ctl.parsing import cli
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.resources import format_name
+from ctl.client.objects.revert import RevertConflict, body, for_recreation, revert_change
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
 from ctl.verbs.history import author_of, is_component, reference
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from protos.knarr import insight_pb2 as pb

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from ctl.connecting.context import Context
-from ctl.parsing import cli
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
 
 
 @cli.command()
@@ -46,7 +46,7 @@ def _parts(version: str) -> dict[str, str]:
 
 def _print(versions: dict[str, dict[str, str]], output_format: str) -> None:
     if output_format == "yaml":
-        from ctl.printing.output import to_yaml
+        from ctl.client.objects.output import to_yaml
 
         return cli.echo(to_yaml(versions), nl=False)
     import json
@@ -55,7 +55,7 @@ def _print(versions: dict[str, dict[str, str]], output_format: str) -> None:
 
 
 def _server_version(context: Context) -> Any:
-    from knarr.rpc.calls import run_blocking
+    from knarr.rpc.blocking_client import run_blocking
 
     async def request() -> Any:
         async with context.client(blocking=True) as client:

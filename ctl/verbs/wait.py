@@ -6,17 +6,17 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any
 
-from control.api import jsonpath
 from control.api.codec import to_json
+from control.api.formats import jsonpath
 from control.api.kind import Kind
 from control.client import Client, errors
-from ctl.command import all_namespaces, cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.resources import format_name
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.verbs.targets import Target, find_targets, selection
+from ctl.client.command import all_namespaces, cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.resources import format_name
+from ctl.client.objects.targets import Target, find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
 
 FOREVER_S = 7 * 24 * 3600.0
 

@@ -5,18 +5,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from shutil import get_terminal_size
 
-from control.api.addons import missing_crd_hint
+from control.api.groups.addons import missing_crd_hint
 from control.api.kinds import KNOWN, UnknownKind
 from control.client import Client, errors
-from ctl.command import all_namespaces, cluster_command
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.learning import discover_gateway_api
-from ctl.objects.pods import WORKLOADS, resolve_object
-from ctl.objects.resources import full_name, parse_requests
-from ctl.parsing import cli
-from ctl.printing.output import json_text
+from control.commands.output import json_text
+from ctl.client.command import all_namespaces, cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.discovery import discover_gateway_api
+from ctl.client.objects.resources import full_name, parse_requests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 from ctl.verbs.history import reference
+from ctl.verbs.pods import WORKLOADS, resolve_object
 from protos.knarr import insight_pb2 as pb
 
 LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
@@ -55,9 +55,9 @@ async def why(
     if all_namespaces:
         ref.namespace = ""
     if client.is_http and not verb:
-        from ctl.objects import explaining
+        from ctl.client.objects import client_insight
 
-        response = await explaining.why(client, ref)
+        response = await client_insight.why(client, ref)
     else:
         response = await client.why(pb.WhyRequest(object=ref, verb=verb, subresource=subresource))
     if output_format:

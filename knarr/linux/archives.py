@@ -16,8 +16,8 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
+from knarr.linux.bulk_sync import sync_paths
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.syncing import sync_paths
 from knarr.linux.trees import remove_tree
 
 CHUNK_BYTES = 256 << 10

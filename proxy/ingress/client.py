@@ -9,7 +9,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from proxy.ingress.certificates import server_name_of
 from proxy.ingress.exchange import Exchange
-from proxy.ingress.heads import REQUESTS
+from proxy.ingress.head_cache import REQUESTS
 from proxy.ingress.messages import (
     CHUNKED,
     CLOSE,
@@ -110,7 +110,7 @@ class ClientConnection(asyncio.Protocol):
         if len(data) < len(PREFACE):
             self._preface = data
             return
-        from proxy.ingress.http2.client import ClientSession
+        from proxy.ingress.http2_client import ClientSession
 
         session = ClientSession(self.state, self.listener, self.server_name)
         self.state.clients.discard(self)

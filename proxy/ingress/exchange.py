@@ -1,8 +1,8 @@
 """A request and its response, between a client and a backend. Bodies are streamed.
 
 This module has the logic that is independent of the HTTP version on either side: choosing a backend, and retrying on
-another if it fails. A subclass writes to the client (``client.py``, ``http2/client.py``), and an ``Upstream`` writes to
-the backend (``upstream.py``, ``http2/upstream.py``).
+another if it fails. A subclass writes to the client (``client.py``, ``http2_client.py``), and an ``Upstream`` writes to
+the backend (``upstream.py``, ``http2_upstream.py``).
 """
 
 import asyncio

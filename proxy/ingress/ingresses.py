@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 
 from control.api import meta
-from control.api.ingress import is_served
-from control.api.ingressaccess import NGINX, AccessError, access_of
+from control.api.networking.ingress import is_served
+from control.api.networking.ingress_annotations import NGINX, AccessError, access_of
 from protos.k8s.core_v1_pb2 import Secret
 from protos.k8s.networking_v1_pb2 import HTTPIngressPath, Ingress, IngressBackend, IngressClass
 from proxy.ingress.hostnames import patterns_of

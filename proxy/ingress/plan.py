@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from control.api import meta
 from control.api.gateway.names import is_gateway_service
-from control.api.ingress import NAME, NAMESPACE
+from control.api.networking.ingress import NAME, NAMESPACE
 from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent

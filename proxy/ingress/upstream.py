@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from proxy.ingress.heads import RESPONSES
+from proxy.ingress.head_cache import RESPONSES
 from proxy.ingress.messages import (
     CHUNKED,
     LAST_CHUNK,
@@ -27,7 +27,7 @@ from proxy.ingress.messages import (
 from proxy.sockets import is_host_local, keep_alive
 
 if TYPE_CHECKING:
-    from proxy.ingress.http2.upstream import Call, Http2Pool
+    from proxy.ingress.http2_upstream import Call, Http2Pool
 
 CONNECT_TIMEOUT_S = 5.0
 """How long a backend may take to accept a connection before the next one is tried, in seconds."""
@@ -219,7 +219,7 @@ class Pool:
     @cached_property
     def _shared(self) -> "Http2Pool":
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
-        from proxy.ingress.http2.upstream import Http2Pool
+        from proxy.ingress.http2_upstream import Http2Pool
 
         return Http2Pool(_open)
 

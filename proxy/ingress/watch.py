@@ -7,10 +7,10 @@ from contextlib import suppress
 from typing import Any
 
 from control.api import meta
-from control.api.events import LISTEN_FAILED, LISTENING
+from control.api.cluster.events import LISTEN_FAILED, LISTENING
 from control.api.gateway import names
 from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
-from control.api.ingress import TLS_SECRET, is_served, secrets_of
+from control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
 from control.client import Client, Informer
 from control.client.custom import CustomInformers
 from control.client.events import EventRecorder

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
-from knarr.programs import wait_for_exit
+from knarr.subprocesses import wait_for_exit
 from proxy.ingress.plan import Plan
 from proxy.workers import CpuMonitor, start_worker
 

@@ -12,9 +12,9 @@ from typing import Any
 from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from protos.k8s.networking_v1_pb2 import NetworkPolicy
+from proxy import ranges
 from proxy.balancer import Backend
-from proxy.filters import table_of
-from proxy.policy import ranges
+from proxy.firewall import table_of
 from proxy.policy.isolation import Isolation, isolate
 from proxy.policy.packetfilter import PacketFilter
 from proxy.policy.ruleset import Closed

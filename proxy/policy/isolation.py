@@ -12,12 +12,12 @@ from functools import cached_property
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple
 
-from control.api.selectors import from_message
+from control.api.formats.selectors import from_message
 from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from protos.k8s.meta_v1_pb2 import LabelSelector
 from protos.k8s.networking_v1_pb2 import NetworkPolicy, NetworkPolicyPeer
-from proxy.policy import ranges
-from proxy.policy.ranges import EVERYWHERE, Ranges
+from proxy import ranges
+from proxy.ranges import EVERYWHERE, Ranges
 
 PORT_MAX = 65535
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from knarr.linux import conntrack, nft
 from knarr.linux.conntrack import Connection
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
-from proxy.policy import ranges
+from proxy import ranges
 from proxy.policy.isolation import Isolation
 from proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, replace_table
 

@@ -30,8 +30,8 @@ from zlib import crc32
 from knarr.linux import nft
 from knarr.linux.netlink import Request
 from proxy.policy.isolation import PORT_MAX, Isolation, Opening
-from proxy.policy.ranges import Ranges
 from proxy.policy.table import Rule, Table
+from proxy.ranges import Ranges
 
 ANY = "0.0.0.0"
 PROTOCOLS = {"TCP": 6, "UDP": 17, "SCTP": 132}

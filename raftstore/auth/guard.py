@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.identity import CLUSTER, Identity
 from raftstore.auth.store import AuthStore
 from raftstore.command import Kind
 from raftstore.errors import EtcdError
+from raftstore.identity import CLUSTER, Identity
 from raftstore.lease import Lease, Lessor
 
 

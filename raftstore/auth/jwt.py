@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from knarr import jwt
 from knarr.jwt import Signer
-from raftstore.auth.identity import Identity
 from raftstore.errors import CannotSign
+from raftstore.identity import Identity
 
 TTL_S = 300.0
 

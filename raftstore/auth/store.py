@@ -8,7 +8,6 @@ import hashlib
 from collections.abc import Iterable
 
 from protos.etcd.auth_pb2 import Permission, Role, User
-from raftstore.auth.identity import Identity
 from raftstore.auth.ranges import Interval, Ranges, interval
 from raftstore.errors import (
     AuthNotEnabled,
@@ -27,6 +26,7 @@ from raftstore.errors import (
     UserExists,
     UserNotFound,
 )
+from raftstore.identity import Identity
 from raftstore.mvcc.backend import Backend
 
 ROOT = "root"

@@ -4,9 +4,9 @@ import asyncio
 import logging
 
 from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.identity import CLUSTER
 from raftstore.command import Kind
 from raftstore.errors import Compacted, EtcdError
+from raftstore.identity import CLUSTER
 from raftstore.member import Member
 
 log = logging.getLogger(__name__)

@@ -10,7 +10,7 @@ import grpc
 
 from protos.etcd import rpc_pb2 as pb
 from protos.knarr import raft_pb2
-from raftstore import changes
+from raftstore import membership_changes
 from raftstore.command import Kind
 from raftstore.corruption import Report
 from raftstore.errors import LeaderChanged, LeaseNotFound, NotLeader, Unimplemented
@@ -107,10 +107,10 @@ _HANDLERS: dict[str, Callable[[Member, Any], Awaitable[Any]]] = {
     "LeaseKeepAlive": _keep_alive,
     "LeaseTimeToLive": _time_to_live,
     "LeaseLeases": _leases,
-    "MemberAdd": changes.add,
-    "MemberRemove": changes.remove,
-    "MemberPromote": changes.promote,
-    "MemberUpdate": changes.update,
+    "MemberAdd": membership_changes.add,
+    "MemberRemove": membership_changes.remove,
+    "MemberPromote": membership_changes.promote,
+    "MemberUpdate": membership_changes.update,
 }
 
 _REQUESTS: dict[str, Any] = {

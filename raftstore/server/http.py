@@ -9,7 +9,7 @@ from grpc_health.v1 import health_pb2
 
 from knarr.metrics import Text
 from knarr.rpc import http2
-from knarr.rpc.measured import add_call_metrics, methods_of
+from knarr.rpc.metrics_server import add_call_metrics, methods_of
 from protos.etcd import election_pb2, lock_pb2
 from protos.etcd import rpc_pb2 as pb
 from raftstore.errors import EtcdError

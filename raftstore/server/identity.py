@@ -2,8 +2,8 @@
 
 import grpc
 
-from raftstore.auth.identity import ANONYMOUS, Identity
 from raftstore.errors import Unauthenticated
+from raftstore.identity import ANONYMOUS, Identity
 from raftstore.member import Member
 
 _COMMON_NAME = "x509_common_name"

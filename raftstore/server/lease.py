@@ -15,7 +15,7 @@ from raftstore.server.calls import unary
 from raftstore.server.errors import refuse
 from raftstore.server.forward import call_leader
 from raftstore.server.identity import identify
-from raftstore.server.leader import while_running
+from raftstore.server.stream_guards import while_running
 
 
 class Lease(rpc.LeaseServicer):

@@ -16,8 +16,8 @@ from raftstore.errors import SessionExpired
 from raftstore.member import Member
 from raftstore.mvcc.range import read_range
 from raftstore.server.identity import identify
-from raftstore.server.leader import while_running
 from raftstore.server.lease import free_lease_id
+from raftstore.server.stream_guards import while_running
 from raftstore.watch import EncodedEvents, Watcher
 
 LEASE_TTL_S = 60

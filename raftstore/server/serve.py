@@ -22,11 +22,11 @@ from raftstore.limits import (
     RECEIVE_OVERHEAD_BYTES,
 )
 from raftstore.member import Member, open_member
-from raftstore.server import reference
+from raftstore.server import grpcio_server
 from raftstore.server.auth import Auth
 from raftstore.server.cluster import Cluster
 from raftstore.server.compaction import compact_repeatedly
-from raftstore.server.comparison import check_at_start, compare_repeatedly
+from raftstore.server.corruption_check import check_at_start, compare_repeatedly
 from raftstore.server.election import Election
 from raftstore.server.kv import KV
 from raftstore.server.lease import Lease
@@ -82,7 +82,7 @@ async def serving_peers(member: Member) -> AsyncIterator[None]:
     """Serve other members for the duration of the block."""
     config = member.config
     limits = (PEER_RECEIVE_BYTES_MAX, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
-    server = http2.Server(*limits) if config.front_end == "native" else reference.new_server(*limits)
+    server = http2.Server(*limits) if config.front_end == "native" else grpcio_server.new_server(*limits)
     raft_pb2_grpc.add_RaftServicer_to_server(Raft(member), server)
     secure = [url for url in config.listen_peer_urls if url.startswith("https:")]
     plain = [url for url in config.listen_peer_urls if not url.startswith("https:")]
@@ -97,7 +97,7 @@ def _tls(config: Config, files: TLS | None) -> TLS | None:
     """Convert the TLS files to the form that the configured server needs."""
     if files is None or config.front_end == "native":
         return files
-    return reference.ReferenceTLS(files.cert, files.key, files.ca, files.mutual)
+    return grpcio_server.ReferenceTLS(files.cert, files.key, files.ca, files.mutual)
 
 
 def _check_free(url: str) -> None:
@@ -142,4 +142,4 @@ def _front_end(member: Member) -> Any:
 
         server = SharedServer(load_gateway, *limits)
         return server
-    return reference.new_server(*limits)
+    return grpcio_server.new_server(*limits)

@@ -13,14 +13,14 @@ from collections.abc import AsyncIterator, Callable, Iterator
 import grpc
 
 from protos.etcd import rpc_pb2 as pb
-from raftstore.auth.identity import ANONYMOUS, Identity
 from raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
+from raftstore.identity import ANONYMOUS, Identity
 from raftstore.limits import RECEIVE_OVERHEAD_BYTES, WATCH_OUTBOX_BYTES_MAX
 from raftstore.member import Member
 from raftstore.server.calls import requires_leader
 from raftstore.server.errors import refuse, to_wire
 from raftstore.server.identity import identify
-from raftstore.server.leader import while_leader_known, while_running
+from raftstore.server.stream_guards import while_leader_known, while_running
 from raftstore.watch import EncodedEvents, Watcher, is_empty_range
 
 log = logging.getLogger(__name__)

@@ -16,7 +16,7 @@ from soak.load import NAMESPACE, REPLICAS, Promises
 
 from control.client import Client
 from ctl.lab.cluster import Cluster
-from ctl.printing.table import render
+from ctl.lib.printing.table import render
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

@@ -17,7 +17,7 @@ from control.api.meta import condition_is
 from control.client import Client, errors
 from ctl.lab.cluster import Cluster
 from ctl.lab.lab import Lab
-from ctl.trees import remove_tree
+from ctl.lib.directories import remove_tree
 from protos.k8s import core_v1_pb2 as core
 
 LASTS_S = {

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from statistics import median
 
-from ctl.local.running.processes import command_line, pids
+from ctl.local.host.processes import command_line, pids
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings

@@ -19,8 +19,8 @@ from control.apiserver.rest import health, insight
 from control.kubelet.api.server import NodeApi
 from cri_runtime.engine.api.app import GROUPS
 from cri_runtime.registry.app import Registry
+from ctl.lib.parsing.cli import Group
 from ctl.main import ROOT
-from ctl.parsing.cli import Group
 from raftstore.server.http import Pages
 
 Line = tuple[str, list[str]]

@@ -7,10 +7,9 @@ track of a length; this estimate is then lower. Source: cel-spec, "Gradual Type 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.api import patterns
 from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, ExpressionError, spend
 from control.api.cel.library import OVERLOADS
-from control.api.cel.library.instants import duration, timestamp
+from control.api.cel.library.timestamps import duration, timestamp
 from control.api.cel.overloads import succeeds
 from control.api.cel.syntax import Node, dotted_name, format_error, parse
 from control.api.cel.types import (
@@ -28,6 +27,7 @@ from control.api.cel.types import (
     substitute,
 )
 from control.api.cel.values import TYPE_NAMES, TYPE_VALUES
+from control.api.formats import patterns
 
 Scope = Mapping[str, Type]
 

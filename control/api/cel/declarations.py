@@ -10,7 +10,7 @@ from control.api.cel.budget import EXPRESSION_COST_MAX, ExpressionError
 from control.api.cel.checker import CheckResult, Scope, check
 from control.api.cel.library.authorizer import PREFIX
 from control.api.cel.types import BOOL, DYN, INT, NULL, STRING, TIMESTAMP, Type, is_dynamic, list_of, map_of, object_of
-from control.api.validation.faults import FieldErrors
+from control.api.checks.field_errors import FieldErrors
 
 SELECTOR_BYTES_MAX = 10 * 1024
 

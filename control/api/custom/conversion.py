@@ -6,8 +6,8 @@ Source: Kubernetes' page "Versions in CustomResourceDefinitions".
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from control.api.encode import encode
 from control.api.kind import Kind
+from control.api.serialization.encode import encode
 
 GROUP = "apiextensions.k8s.io"
 REVIEW_VERSIONS = ("v1", "v1beta1")

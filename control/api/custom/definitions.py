@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from control.api.custom.messages import PACKAGE, message_class, message_name
-from control.api.encode import encode
+from control.api.formats.patterns import PatternError, regex
 from control.api.kind import Kind
 from control.api.meta import condition_is
-from control.api.patterns import PatternError, regex
+from control.api.serialization.custom_objects import PACKAGE, message_class, message_name
+from control.api.serialization.encode import encode
 from protos.k8s.apiextensions_v1_pb2 import (
     CustomResourceDefinition,
     CustomResourceDefinitionVersion,

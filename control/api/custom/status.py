@@ -5,9 +5,9 @@ Source: apiextensions-apiserver, controller/status.
 
 from collections.abc import Iterable
 
-from control.api.encode import encode
 from control.api.kinds import SERVED
 from control.api.meta import condition_is, find_condition, set_condition
+from control.api.serialization.encode import encode
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
@@ -23,7 +23,7 @@ def report_unevaluated_rules(definition: CustomResourceDefinition) -> None:
     conditions = definition.status.conditions
     if find_condition(conditions, RULES_CONDITION) is None:
         return
-    from control.api.cel.rules import unevaluated_rules
+    from control.api.custom.cel_rules import unevaluated_rules
 
     rules: list[str] = []
     for version in definition.spec.versions:

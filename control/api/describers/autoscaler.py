@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, head, indented, table, timestamp
-from control.api.printers.parts import UNKNOWN
+from control.api.describers.common import Lines, events, head, indented, table, timestamp
+from control.api.printers.common import UNKNOWN
 from control.api.printers.policy import measurement
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, head
+from control.api.describers.common import Lines, events, head
 
 
 def describe_config_map(config: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:

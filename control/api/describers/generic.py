@@ -4,9 +4,9 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, head, indented
-from control.api.encode import without_managed_fields
-from control.api.jsonpath import show
+from control.api.describers.common import Lines, events, head, indented
+from control.api.formats.jsonpath import show
+from control.api.serialization.encode import without_managed_fields
 
 
 def describe_object(obj: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:

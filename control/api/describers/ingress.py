@@ -3,9 +3,9 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, mapping, visible_annotations
+from control.api.describers.common import Lines, events, mapping, visible_annotations
 from control.api.describers.service import ready_addresses
-from control.api.printers.parts import NONE, first_of
+from control.api.printers.common import NONE, first_of
 
 BackendServices = Mapping[str, tuple[Any, Sequence[Any]] | None]
 """Services by name, each with its EndpointSlices; None if the service does not exist."""

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, controlled_by, events, head, timestamp
+from control.api.describers.common import Lines, controlled_by, events, head, timestamp
 from control.api.describers.workload import template
-from control.api.printers.parts import NONE, UNSET, selector
-from control.api.times import human_duration
+from control.api.formats.times import human_duration
+from control.api.printers.common import NONE, UNSET, selector
 
 INDEXES_MAX = 50
 """A longer list of completed indexes is cut at the next comma after this many characters."""

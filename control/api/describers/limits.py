@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, table
-from control.api.printers.parts import int_or_string, selector
+from control.api.describers.common import Lines, events, table
+from control.api.printers.common import int_or_string, selector
 
 SCOPES = {
     "Terminating": "Matches all pods that have an active deadline. These pods have a limited lifespan on a node before "

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
+from control.api.describers.common import Lines, head, indented, table, timestamp
 from control.api.describers.limits import amounts, bounds, scopes
-from control.api.describers.parts import Lines, head, indented, table, timestamp
 
 
 def describe_namespace(

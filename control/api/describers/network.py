@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, head, indented, local
-from control.api.printers.parts import NONE, selector
+from control.api.describers.common import Lines, head, indented, local
+from control.api.printers.common import NONE, selector
 
 ALL_PODS = f"{NONE} (Allowing the specific traffic to all pods in this namespace)"
 RULE = "-" * 10

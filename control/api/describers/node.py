@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from typing import Any
 
-from control.api import quantity
-from control.api.describers.parts import Lines, events, head, quantities, table, timestamp
+from control.api.describers.common import Lines, events, head, quantities, table, timestamp
+from control.api.formats import quantity
+from control.api.printers.common import NONE, UNSET, age, join_or_none
 from control.api.printers.core import node_roles
-from control.api.printers.parts import NONE, UNSET, age, join_or_none
 
 SYSTEM_INFO = (
     ("Machine ID", "machineID"),

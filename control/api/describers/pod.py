@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, controlled_by, events, head, indented, mapping, quantities, timestamp
+from control.api.describers.common import Lines, controlled_by, events, head, indented, mapping, quantities, timestamp
 from control.api.describers.volumes import volumes
-from control.api.printers.parts import NONE
+from control.api.printers.common import NONE
 from control.api.printers.pods import status_of
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, head, indented, table
-from control.api.printers.parts import NONE, UNSET, address, first_of, int_or_string, join_or_none, labels
+from control.api.describers.common import Lines, events, head, indented, table
+from control.api.printers.common import NONE, UNSET, address, first_of, int_or_string, join_or_none, labels
 
 
 def describe_service(service: Any, slices: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:

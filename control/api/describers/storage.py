@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.claims import DEFAULT_CLASS
-from control.api.describers.parts import Lines, events, head, indented, visible_annotations
+from control.api.describers.common import Lines, events, head, indented, visible_annotations
 from control.api.describers.volumes import volume_source
-from control.api.printers.parts import NONE, UNSET, access_modes
+from control.api.printers.common import NONE, UNSET, access_modes
+from control.api.storage.claims import DEFAULT_CLASS
 
 
 def describe_claim(claim: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:

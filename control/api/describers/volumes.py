@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines
-from control.api.printers.parts import NONE, UNSET
+from control.api.describers.common import Lines
+from control.api.printers.common import NONE, UNSET
 
 
 def volumes(pod_volumes: Sequence[Any], gap: str = "") -> Lines:

@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, controlled_by, events, head, indented, mapping, table, timestamp
+from control.api.describers.common import Lines, controlled_by, events, head, indented, mapping, table, timestamp
 from control.api.describers.pod import containers, tolerations
 from control.api.describers.volumes import volumes
-from control.api.printers.parts import NONE, int_or_string, labels, selector
+from control.api.printers.common import NONE, int_or_string, labels, selector
 
 
 def describe_replicas(obj: Any, pods: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:

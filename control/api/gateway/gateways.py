@@ -7,7 +7,7 @@ from typing import Any
 from control.api import meta
 from control.api.gateway import fields, names
 from control.api.gateway.references import Cluster, Problem, Reference, check_grant
-from control.api.ingress import certificate_problem
+from control.api.networking.ingress import certificate_problem
 
 PROTOCOLS = ("HTTP", "HTTPS")
 

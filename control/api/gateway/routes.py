@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from control.api import meta
+from control.api.formats.selectors import SelectorError, from_message
 from control.api.gateway import fields, names
 from control.api.gateway.gateways import Gateway, Listener, describe_unsupported
 from control.api.gateway.references import Cluster, Problem, Reference, check_grant, intersect
-from control.api.selectors import SelectorError, from_message
 from protos.k8s.meta_v1_pb2 import LabelSelector
 
 HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")

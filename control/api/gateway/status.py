@@ -4,11 +4,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from control.api import meta
-from control.api.custom.messages import content_of
 from control.api.gateway import fields, names
 from control.api.gateway.gateways import Gateway, Listener, describe_listeners
 from control.api.gateway.references import Problem
 from control.api.gateway.routes import Parent, Route
+from control.api.serialization.custom_objects import content_of
 
 Status = dict[str, Any]
 MESSAGE_MAX = 32_768

@@ -19,7 +19,7 @@ KINDS = (
         update_validation="control.api.validation.definitions:validate_definition_update",
         on_create="control.apiserver.admission.strategy:create_definition",
         on_update="control.apiserver.admission.strategy:update_definition",
-        settlement="control.apiserver.objects.settlement:settle_definition",
+        settlement="control.apiserver.objects.allocation:settle_definition",
         columns="NAME|CREATED AT",
         cells="control.api.printers.core:created_at",
     ),

@@ -16,7 +16,7 @@ KINDS = (
         validation="control.api.validation.workloads:validate_deployment",
         update_validation="control.api.validation.workloads:validate_fixed_selector",
         status_validation="control.api.validation.statuses:validate_deployment_status",
-        warnings="control.api.warnings:named_template_warnings",
+        warnings="control.api.admission.warnings:named_template_warnings",
         columns="NAME|READY|UP-TO-DATE=status.updatedReplicas|AVAILABLE=status.availableReplicas|AGE|+CONTAINERS"
         "|+IMAGES|+SELECTOR",
         cells="control.api.printers.apps:ready_cells",
@@ -33,7 +33,7 @@ KINDS = (
         validation="control.api.validation.workloads:validate_replica_set",
         update_validation="control.api.validation.workloads:validate_fixed_selector",
         status_validation="control.api.validation.statuses:validate_replicas_status",
-        warnings="control.api.warnings:named_template_warnings",
+        warnings="control.api.admission.warnings:named_template_warnings",
         fields="control.api.selectable:REPLICA_SET",
         columns="NAME|DESIRED=spec.replicas|CURRENT=status.replicas|READY=status.readyReplicas|AGE|+CONTAINERS|+IMAGES"
         "|+SELECTOR",
@@ -52,7 +52,7 @@ KINDS = (
         status_validation="control.api.validation.statuses:validate_daemon_set_status",
         on_create="control.apiserver.admission.strategy:create_daemon_set",
         on_update="control.apiserver.admission.strategy:update_daemon_set",
-        warnings="control.api.warnings:template_warnings",
+        warnings="control.api.admission.warnings:template_warnings",
         columns="NAME|DESIRED=status.desiredNumberScheduled|CURRENT=status.currentNumberScheduled"
         "|READY=status.numberReady|UP-TO-DATE=status.updatedNumberScheduled|AVAILABLE=status.numberAvailable"
         "|NODE SELECTOR=spec.template.spec.nodeSelector|AGE|+CONTAINERS|+IMAGES|+SELECTOR",
@@ -66,11 +66,11 @@ KINDS = (
         subresources="status scale",
         categories="all",
         defaults="control.api.defaults:default_stateful_set",
-        names="control.api.validation.names:dns_label",
+        names="control.api.checks.names:dns_label",
         validation="control.api.validation.workloads:validate_stateful_set",
         update_validation="control.api.validation.workloads:validate_stateful_set_update",
         status_validation="control.api.validation.statuses:validate_stateful_set_status",
-        warnings="control.api.warnings:stateful_set_warnings",
+        warnings="control.api.admission.warnings:stateful_set_warnings",
         columns="NAME|READY|AGE|+CONTAINERS|+IMAGES",
         cells="control.api.printers.apps:ready_cells",
         description="control.api.describers.workload:describe_stateful_set",

@@ -17,6 +17,6 @@ KINDS = (
         "tokenreviews",
         namespaced=False,
         source=ANSWERED,
-        completion="control.apiserver.objects.accounts:review_token",
+        completion="control.apiserver.objects.account_tokens:review_token",
     ),
 )

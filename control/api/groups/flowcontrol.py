@@ -13,7 +13,7 @@ KINDS = (
         defaults="control.api.defaults:default_flow_schema",
         validation="control.api.validation.flowcontrol:validate_flow_schema",
         status_validation="control.api.validation.conditions:validate_named_conditions",
-        completion="control.apiserver.jobs.flowstatus:complete_schema",
+        completion="control.apiserver.background.flow_schema_status:complete_schema",
         columns="NAME|PRIORITYLEVEL=spec.priorityLevelConfiguration.name or <none>"
         "|MATCHINGPRECEDENCE=spec.matchingPrecedence|DISTINGUISHERMETHOD=spec.distinguisherMethod.type or <none>|AGE"
         "|MISSINGPL",

@@ -14,7 +14,7 @@ from control.api.printers.model import Printer
 def printer_of(kind: Kind) -> Printer:
     """The printer of ``kind``."""
     if kind.custom:
-        from control.api.custom.columns import CustomPrinter
+        from control.api.printers.custom import CustomPrinter
 
         return CustomPrinter(kind)
     return _built_in(kind)

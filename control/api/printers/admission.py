@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.printers.parts import UNSET
+from control.api.printers.common import UNSET
 
 
 def policy_cells(policy: Any, now_s: float) -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE
+from control.api.printers.common import NONE
 
 
 def ready_cells(workload: Any, now_s: float) -> dict[str, str]:

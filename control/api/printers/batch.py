@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE, age
-from control.api.times import human_duration
+from control.api.formats.times import human_duration
+from control.api.printers.common import NONE, age
 
 STATES = (
     ("Complete", "Complete"),

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE
-from control.api.times import human_duration
+from control.api.formats.times import human_duration
+from control.api.printers.common import NONE
 
 
 def request_cells(request: Any, now_s: float) -> dict[str, str]:

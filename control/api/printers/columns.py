@@ -6,7 +6,7 @@ from typing import Any
 
 from control.api.kind import Kind, label_of
 from control.api.printers import printer_of
-from control.api.printers.parts import labels
+from control.api.printers.common import labels
 
 
 @dataclass(frozen=True)

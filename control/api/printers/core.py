@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Any
 
-from control.api import quantity
-from control.api.printers.parts import NONE, UNKNOWN, access_modes, address, age, first_of, join_or_none
-from control.api.times import format_seconds
+from control.api.formats import quantity
+from control.api.formats.times import format_seconds
+from control.api.printers.common import NONE, UNKNOWN, access_modes, address, age, first_of, join_or_none
 
 ROLE_LABEL = "node-role.kubernetes.io/"
 

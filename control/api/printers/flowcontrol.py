@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE
+from control.api.printers.common import NONE
 
 
 def flow_schema_cells(schema: Any, now_s: float) -> dict[str, str]:

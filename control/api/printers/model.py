@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any
 
-from control.api.printers.parts import age, labels, selector
+from control.api.printers.common import age, labels, selector
 
 Computed = Callable[[Any, float], Mapping[str, str]]
 """Takes an object and the time, and returns cells by the names of their columns."""

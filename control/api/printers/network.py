@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE, UNSET, first_of
+from control.api.printers.common import NONE, UNSET, first_of
 
 
 def endpoint_slice_cells(slice_: Any, now_s: float) -> dict[str, str]:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.printers.parts import NONE, age
+from control.api.printers.common import NONE, age
 
 NODE_UNREACHABLE = "NodeLost"
 

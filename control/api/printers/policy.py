@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.printers.parts import NONE, UNKNOWN, UNSET, int_or_string
+from control.api.printers.common import NONE, UNKNOWN, UNSET, int_or_string
 
 TARGETS_MAX = 2
 

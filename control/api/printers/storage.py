@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.printers.parts import UNSET
+from control.api.printers.common import UNSET
 
 DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
 

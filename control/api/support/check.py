@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple
 
-from control.api.decode import class_of
-from control.api.fields import Field, fields_of
+from control.api.serialization.decode import class_of
+from control.api.serialization.fields import Field, fields_of
 from control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
 from control.api.support.unsupported import GAPS, LIMITS, NO_EFFECT, Gap
 

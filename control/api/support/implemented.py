@@ -418,7 +418,7 @@ IMPLEMENTED = {
     "control/api/versions": VERSIONS,
     "control/api/selectable.py": SELECTORS,
     "control/api/defaults.py": ALIASES,
-    "control/api/warnings.py": "apiextensions.CustomResourceDefinitionVersion: deprecated",
+    "control/api/admission/warnings.py": "apiextensions.CustomResourceDefinitionVersion: deprecated",
     "": IMPLICIT,
 }
 """The fields that take effect, by the source code that acts on them. A test checks that this code reads each one.

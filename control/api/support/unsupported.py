@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
-from control.api.claims import NO_PROVISIONER, NODE_DISK
-from control.api.ingress import CONTROLLER
+from control.api.networking.ingress import CONTROLLER
+from control.api.storage.claims import NO_PROVISIONER, NODE_DISK
 
 
 @dataclass(frozen=True)

@@ -7,15 +7,15 @@ The rules are in one file per group of kinds. objectmeta.py checks the metadata 
 from collections.abc import Callable
 from typing import Any
 
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.custom.correlation import ABSENT
-from control.api.encode import to_json
 from control.api.errors import Cause
 from control.api.kind import Custom, Kind, load
 from control.api.kinds import by_message
-from control.api.scalars import JSON
+from control.api.serialization.encode import to_json
+from control.api.serialization.scalars import JSON
 from control.api.validation.cluster import validate_finalize_update
 from control.api.validation.custom import check
-from control.api.validation.faults import NULL, FieldErrors
 from control.api.validation.objectmeta import validate_meta, validate_meta_update
 from control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
 from control.api.validation.resize import validate_resize
@@ -128,7 +128,7 @@ def _check_custom(custom: Custom, new: Any, old: Any | None, errors: FieldErrors
     if any(cause.reason in BLOCKING for cause in errors.causes):
         errors.invalid("<nil>", NULL, RULES_SKIPPED)
     else:
-        from control.api.cel.rules import check_rules
+        from control.api.custom.cel_rules import check_rules
 
         check_rules(data, before, custom.schema, errors)
 

@@ -2,8 +2,8 @@
 
 import ipaddress
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 

@@ -1,6 +1,6 @@
 """Validation of API services."""
 
-from control.api.validation.faults import FieldErrors
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s.apiregistration_v1_pb2 import APIService
 
 GROUP_PRIORITY_MAX, VERSION_PRIORITY_MAX = 20000, 1000

@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from control.api.quantity import QuantityError, parse
-from control.api.validation import names
-from control.api.validation.amounts import validate_resource
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
+from control.api.formats.quantity import QuantityError, parse
 from control.api.validation.references import validate_object_reference
+from control.api.validation.resources import validate_resource
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 METRICS = {

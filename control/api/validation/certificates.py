@@ -2,8 +2,8 @@
 
 from cryptography import x509
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 APPROVED, DENIED, FAILED = "Approved", "Denied", "Failed"

@@ -3,11 +3,12 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api import claims, meta
-from control.api.validation import names
-from control.api.validation.amounts import validate_positive
-from control.api.validation.faults import NULL, FieldErrors, Verbatim
+from control.api import meta
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors, Verbatim
+from control.api.storage import claims
 from control.api.validation.objectmeta import validate_annotations, validate_labels, validate_selector
+from control.api.validation.resources import validate_positive
 from protos.k8s import core_v1_pb2 as core
 
 ACCESS_MODES = ("ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod")

@@ -1,11 +1,11 @@
 """Validation of nodes, namespaces, leases and events."""
 
-from control.api.validation import names
-from control.api.validation.amounts import validate_amount
-from control.api.validation.faults import FieldErrors
-from control.api.validation.goform import go_json
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
+from control.api.checks.go_format import go_json
 from control.api.validation.objectmeta import validate_finalizer_domain
 from control.api.validation.placement import EFFECTS
+from control.api.validation.resources import validate_amount
 from protos.k8s import coordination_v1_pb2 as coordination
 from protos.k8s import core_v1_pb2 as core
 

@@ -3,8 +3,8 @@
 import json
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 SIZE_MAX = 1 << 20

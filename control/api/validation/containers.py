@@ -4,13 +4,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.amounts import validate_requirements
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.mounts import validate_devices, validate_mounts
 from control.api.validation.probes import validate_handler, validate_probe
 from control.api.validation.references import validate_value_from
 from control.api.validation.resize import validate_resize_policy
+from control.api.validation.resources import validate_requirements
 from control.api.validation.security import validate_container_security
 from control.api.validation.volumes import PULL_POLICIES
 from protos.k8s import core_v1_pb2 as core

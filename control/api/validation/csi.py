@@ -2,9 +2,10 @@
 
 from collections.abc import Mapping
 
-from control.api import meta, quantity
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api import meta
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
+from control.api.formats import quantity
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s import storage_v1_pb2 as storage
 

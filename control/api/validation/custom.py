@@ -7,12 +7,12 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from control.api import patterns
+from control.api.checks.field_errors import FieldErrors
+from control.api.checks.string_formats import has_format
 from control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
-from control.api.custom.pruning import INT_OR_STRING
-from control.api.scalars import JSON, canonical
-from control.api.validation.faults import FieldErrors
-from control.api.validation.formats import has_format
+from control.api.formats import patterns
+from control.api.serialization.pruning import INT_OR_STRING
+from control.api.serialization.scalars import JSON, canonical
 
 
 def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> None:

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.custom.conversion import REVIEW_VERSIONS
 from control.api.custom.definitions import has_rules
-from control.api.encode import encode
 from control.api.meta import condition_is, equal
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.serialization.encode import encode
 from control.api.validation.schemas import check_schema
 from protos.k8s import apiextensions_v1_pb2 as pb
 
@@ -131,7 +131,7 @@ def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, err
     schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(errors.causes)
     check_schema(schema, path, errors)
     if len(errors.causes) == known and has_rules(schema):
-        from control.api.cel.rules import validate_rules
+        from control.api.custom.cel_rules import validate_rules
 
         validate_rules(schema, path, errors)
 

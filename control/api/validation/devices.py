@@ -6,8 +6,8 @@ Source: the API reference of resource.k8s.io/v1.
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.placement import validate_node_selector
 from protos.k8s import resource_v1_pb2 as resource
 

@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 EXEMPT = "exempt"

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api import cron, indexes, selectors
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors, go_quote
+from control.api.checks.go_format import go_json
+from control.api.formats import cron, indexes, selectors
 from control.api.meta import copy_of, equal
-from control.api.validation import names
-from control.api.validation.faults import NULL, FieldErrors, go_quote
-from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
 from control.api.validation.pod import validate_template
 from protos.k8s import batch_v1_pb2 as batch

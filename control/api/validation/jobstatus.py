@@ -5,10 +5,10 @@ Most rules apply only to what an update changes: after a spec update, the status
 
 from typing import Any
 
-from control.api import indexes
+from control.api.checks.field_errors import NULL, FieldErrors
+from control.api.checks.go_format import go_json
+from control.api.formats import indexes
 from control.api.meta import condition_is, equal
-from control.api.validation.faults import NULL, FieldErrors
-from control.api.validation.goform import go_json
 from protos.k8s import batch_v1_pb2 as batch
 
 COUNTS = ("active", "succeeded", "failed", "ready", "terminating")

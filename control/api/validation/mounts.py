@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 PROPAGATIONS = ("Bidirectional", "HostToContainer", "None")

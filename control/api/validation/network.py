@@ -3,8 +3,8 @@
 import ipaddress
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.faults import NULL, FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
 from control.api.validation.references import validate_object_reference
 from protos.k8s import networking_v1_pb2 as networking

@@ -1,11 +1,11 @@
 """Validation of runtime classes."""
 
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.meta import equal
-from control.api.validation import names
-from control.api.validation.amounts import validate_requirements
-from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_labels
 from control.api.validation.placement import validate_tolerations
+from control.api.validation.resources import validate_requirements
 from protos.k8s.core_v1_pb2 import ResourceRequirements
 from protos.k8s.node_v1_pb2 import RuntimeClass
 

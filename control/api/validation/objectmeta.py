@@ -2,10 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
+from control.api.fieldmanager.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
 from control.api.kind import Kind, load
-from control.api.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
 from protos.k8s.core_v1_pb2 import NodeSelectorRequirement
 from protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, ObjectMeta
 

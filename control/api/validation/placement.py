@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable, Sequence
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.objectmeta import SELECTOR_OPERATORS, validate_requirement, validate_selector
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import LabelSelector

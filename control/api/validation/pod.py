@@ -7,10 +7,11 @@ import re
 from collections.abc import Mapping
 from operator import attrgetter
 
-from control.api.quantity import QuantityError
-from control.api.resources import HUGE_PAGES, amounts, container_total, text_of
-from control.api.validation import names
-from control.api.validation.amounts import validate_requirements
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
+from control.api.checks.go_format import go_json
+from control.api.formats.quantity import QuantityError
+from control.api.pods.resources import HUGE_PAGES, amounts, container_total, text_of
 from control.api.validation.containers import (
     Pod,
     all_containers,
@@ -18,11 +19,10 @@ from control.api.validation.containers import (
     validate_images,
     validate_network,
 )
-from control.api.validation.faults import FieldErrors
-from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_annotations, validate_labels
 from control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
 from control.api.validation.references import validate_env_volumes
+from control.api.validation.resources import validate_requirements
 from control.api.validation.security import validate_pod_security
 from control.api.validation.volumes import validate_volumes
 from protos.k8s import core_v1_pb2 as core

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.restarts import can_restart_all, should_restart
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors, Verbatim
-from control.api.validation.goform import go_json
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors, Verbatim
+from control.api.checks.go_format import go_json
+from control.api.pods.restarts import can_restart_all, should_restart
 from protos.k8s import core_v1_pb2 as core
 
 SYSTEM_CONDITIONS = ("PodScheduled", "Ready", "Initialized")

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from control.api.encode import encode
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.meta import copy_of, equal
-from control.api.validation import names
-from control.api.validation.faults import NULL, FieldErrors
+from control.api.serialization.encode import encode
 from control.api.validation.placement import REQUIRED
 from control.api.validation.pod import DEADLINE_S_MAX
 from protos.k8s import core_v1_pb2 as core

@@ -5,8 +5,8 @@ from typing import Any
 from control.api.cel.checker import Scope
 from control.api.cel.declarations import MUTATION, policy_scope, validate_expression, with_variables
 from control.api.cel.values import RESERVED
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.webhooks import validate_conditions, validate_rules
 from protos.k8s import admissionregistration_v1_pb2 as admission

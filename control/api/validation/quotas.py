@@ -4,8 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from fractions import Fraction
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.amounts import (
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors
+from control.api.checks.go_format import go_json
+from control.api.validation.resources import (
     POD_RESOURCES,
     can_be_overcommitted,
     is_for_quotas,
@@ -13,8 +15,6 @@ from control.api.validation.amounts import (
     validate_resource,
     value_of,
 )
-from control.api.validation.faults import NULL, FieldErrors
-from control.api.validation.goform import go_json
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_pb2 import Quantity
 

@@ -5,9 +5,9 @@ Source: kubernetes.io, Resize CPU and Memory Resources assigned to Containers.
 
 from collections.abc import Iterator, Sequence
 
+from control.api.checks.field_errors import FieldErrors
 from control.api.meta import copy_of, equal
-from control.api.qos import RESOURCES, qos_class
-from control.api.validation.faults import FieldErrors
+from control.api.pods.qos import RESOURCES, qos_class
 from protos.k8s import core_v1_pb2 as core
 
 RESTARTS = ("NotRequired", "RestartContainer")

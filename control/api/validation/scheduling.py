@@ -1,7 +1,7 @@
 """Validation of priority classes."""
 
-from control.api import priorities
-from control.api.validation.faults import FieldErrors
+from control.api.checks.field_errors import FieldErrors
+from control.api.pods import priorities
 from control.api.validation.pod import PREEMPTION_POLICIES
 from protos.k8s.scheduling_v1_pb2 import PriorityClass
 

@@ -8,11 +8,11 @@ import copy
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
-from control.api.custom.pruning import EMBEDDED, INT_OR_STRING, PRESERVE, prune
-from control.api.patterns import PatternError, regex
+from control.api.formats.patterns import PatternError, regex
+from control.api.serialization.pruning import EMBEDDED, INT_OR_STRING, PRESERVE, prune
 from control.api.validation.custom import check
-from control.api.validation.faults import NULL, FieldErrors
 
 Schema = dict[str, Any]
 MAP_TYPE = "x-kubernetes-map-type"

@@ -6,9 +6,9 @@ Source: the Pod API reference, "Security context".
 import re
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
-from control.api.validation.goform import go_json
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
+from control.api.checks.go_format import go_json
 from protos.k8s import core_v1_pb2 as core
 
 ID_MAX = 2**31 - 1

@@ -3,8 +3,8 @@
 import ipaddress
 from collections.abc import Sequence
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors, Verbatim
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors, Verbatim
 from control.api.validation.objectmeta import validate_labels
 from control.api.validation.probes import validate_target
 from protos.k8s import core_v1_pb2 as core

@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from control.api.validation import names
-from control.api.validation.amounts import is_native, validate_amount, validate_resource, value_of
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.conditions import validate_conditions
-from control.api.validation.faults import FieldErrors
+from control.api.validation.resources import is_native, validate_amount, validate_resource, value_of
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import core_v1_pb2 as core

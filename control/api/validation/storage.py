@@ -3,12 +3,12 @@
 import posixpath
 
 from control.api import meta
-from control.api.validation import names
-from control.api.validation.amounts import validate_positive
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors
 from control.api.validation.claims import VOLUME_MODES, validate_class, validate_modes
-from control.api.validation.faults import NULL, FieldErrors
 from control.api.validation.placement import validate_node_selector
-from control.api.validation.sources import check_csi_volume, validate_sources
+from control.api.validation.resources import validate_positive
+from control.api.validation.volume_sources import check_csi_volume, validate_sources
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import StorageClass
 

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.validation import names
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.claims import validate_claim_template
-from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.references import IN_VOLUMES, validate_field_ref, validate_resource_ref
-from control.api.validation.sources import Check, validate_driver, validate_sources
+from control.api.validation.volume_sources import Check, validate_driver, validate_sources
 from protos.k8s import core_v1_pb2 as core
 
 ORDER = [

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from control.api.validation import names
-from control.api.validation.faults import FieldErrors
+from control.api.checks import names
+from control.api.checks.field_errors import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s.admissionregistration_v1_pb2 import (
     MatchCondition,

@@ -3,12 +3,12 @@
 from collections.abc import Mapping
 from typing import Any
 
-from control.api import selectors
+from control.api.checks import names
+from control.api.checks.field_errors import NULL, FieldErrors
+from control.api.checks.go_format import go_json
+from control.api.formats import selectors
 from control.api.meta import copy_of, equal
-from control.api.validation import names
 from control.api.validation.claims import validate_claim_spec
-from control.api.validation.faults import NULL, FieldErrors
-from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.pod import validate_template
 from protos.k8s import apps_v1_pb2 as apps

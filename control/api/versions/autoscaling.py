@@ -7,9 +7,9 @@ nested. Source: kubernetes, apis/autoscaling/v1/conversion.go.
 import json
 from typing import Any
 
-from control.api.decode import DecodeError, from_json
-from control.api.encode import encode
-from control.api.scalars import JSON
+from control.api.serialization.decode import DecodeError, from_json
+from control.api.serialization.encode import encode
+from control.api.serialization.scalars import JSON
 from protos.k8s import autoscaling_v1_pb2 as v1
 from protos.k8s import autoscaling_v2_pb2 as v2
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.validation.faults import FieldErrors
+from control.api.checks.field_errors import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import events_v1_pb2 as events
 

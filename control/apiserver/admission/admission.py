@@ -7,16 +7,20 @@ The hooks run in order, and reject a request by raising an ApiError. To add a ho
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from control.api import claims, devices, ingress, limits, meta, priorities, quotas
+from control.api import meta
+from control.api.admission import limits, quotas
 from control.api.errors import NAMESPACE_TERMINATING, Cause, MethodNotAllowed, about, forbidden, not_found
 from control.api.kind import Kind
 from control.api.kinds import by_name
-from control.api.resources import amounts
+from control.api.networking import ingress
+from control.api.pods import devices, priorities
+from control.api.pods.resources import amounts
+from control.api.storage import claims
 from control.apiserver.admission.certificates import admit_certificate_request
 from control.apiserver.admission.noderestriction import restrict_node
 from control.apiserver.admission.strategy import classify
 from control.apiserver.auth import rbac
-from control.apiserver.auth.roles import ROLES
+from control.apiserver.auth.default_roles import ROLES
 from control.apiserver.requests.request import Request
 from control.apiserver.store.cache import Cache
 from control.apiserver.store.feed import DEFINITIONS, Feed

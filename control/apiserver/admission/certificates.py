@@ -6,8 +6,8 @@ Source: Kubernetes' reference "Certificates and Certificate Signing Requests".
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from control.api import times
 from control.api.errors import forbidden
+from control.api.formats import times
 from control.api.validation.certificates import APPROVED, DENIED
 from control.apiserver.auth.authorization import Attributes, is_allowed
 from control.apiserver.requests.request import Request

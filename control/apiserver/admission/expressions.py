@@ -7,7 +7,7 @@ from control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
 from control.api.cel.library.authorizer import AuthorizationCheck, Decision, PathCheck, ResourceCheck
 from control.api.cel.program import evaluate, message_of
 from control.api.cel.values import LazyMap, as_json
-from control.api.scalars import JSON
+from control.api.serialization.scalars import JSON
 from control.apiserver.auth.authorization import is_allowed, is_path_allowed
 from control.apiserver.requests.request import Attributes, Request
 from control.apiserver.store.feed import Feed

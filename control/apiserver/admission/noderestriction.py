@@ -9,11 +9,15 @@ from typing import Any
 
 from cryptography import x509
 
-from control.api import claims, meta, nodecertificates, nodes, references, revocations
+from control.api import meta
+from control.api.cluster import nodes
 from control.api.errors import forbidden
 from control.api.kinds import by_name
-from control.api.staticpods import MIRROR, is_mirror
-from control.apiserver.auth.noderights import volumes_of
+from control.api.pods import references
+from control.api.pods.staticpods import MIRROR, is_mirror
+from control.api.security import nodecertificates, revocations
+from control.api.storage import claims
+from control.apiserver.auth.node_authorizer import volumes_of
 from control.apiserver.requests.request import Request
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of

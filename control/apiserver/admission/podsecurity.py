@@ -7,13 +7,13 @@ Source: Kubernetes' page "Pod Security Admission".
 from itertools import islice
 from typing import Any
 
+from control.api.admission.podsecurity import Standard, standard_of, validate_labels, violations
+from control.api.checks.field_errors import FieldErrors
 from control.api.errors import forbidden, invalid
 from control.api.kinds import by_name
-from control.api.podsecurity import Standard, standard_of, validate_labels, violations
-from control.api.validation.faults import FieldErrors
 from control.api.validation.pod import APPARMOR
 from control.apiserver.admission.admission import NAMESPACES, Request
-from control.apiserver.admission.remarks import add
+from control.apiserver.admission.warnings import add
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of, prefix_of
 

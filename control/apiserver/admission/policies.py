@@ -11,21 +11,23 @@ from functools import partial
 from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from control.api import errors, meta, patch, structure
+from control.api import errors, meta
+from control.api.admission.matching import EXEMPT, Resource, matches_rules
 from control.api.cel.budget import ExpressionError
 from control.api.codec import DecodeError, to_json
+from control.api.fieldmanager import structure
+from control.api.formats.selectors import from_message
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_name
-from control.api.matching import EXEMPT, Resource, matches_rules
-from control.api.scalars import JSON
-from control.api.selectors import from_message
+from control.api.patching import patch
+from control.api.serialization.scalars import JSON
 from control.apiserver.admission.admission import Request
-from control.apiserver.admission.admissionreview import matched_kind, namespace_of, replace_object, review_of
-from control.apiserver.admission.remarks import add
+from control.apiserver.admission.admission_review import matched_kind, namespace_of, replace_object, review_of
+from control.apiserver.admission.warnings import add
 from control.apiserver.requests import audit
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of, prefix_of
-from control.apiserver.store.webhookline import WebhookClient
+from control.apiserver.store.webhook_client import WebhookClient
 
 if TYPE_CHECKING:
     from control.apiserver.admission.expressions import Expressions

@@ -12,8 +12,8 @@ from typing import Any
 from control.api.defaults import set_defaults
 from control.api.kind import Kind, load
 from control.api.meta import copy_of, equal, set_condition
-from control.api.qos import qos_class
-from control.apiserver.admission import customs
+from control.api.pods.qos import qos_class
+from control.apiserver.admission import custom_strategy
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
@@ -95,7 +95,7 @@ def prepare_create(kind: Kind, obj: Any, now: Time) -> None:
     meta.uid = str(uuid.uuid4())
     meta.creationTimestamp.CopyFrom(now)
     if kind.custom:
-        return customs.prepare_create(kind, obj)
+        return custom_strategy.prepare_create(kind, obj)
     meta.ClearField("generation")
     if _has_generation(kind, obj):
         meta.generation = 1
@@ -137,7 +137,7 @@ def prepare_update(kind: Kind, new: Any, old: Any) -> None:
     """Restore what an update of the main resource may not change; increment the generation if the spec has changed."""
     _keep_identity(new.metadata, old.metadata)
     if kind.custom:
-        return customs.prepare_update(kind, new, old)
+        return custom_strategy.prepare_update(kind, new, old)
     if "status" in kind.subresources:
         new.ClearField("status")
         if old.HasField("status"):
@@ -150,7 +150,7 @@ def prepare_update(kind: Kind, new: Any, old: Any) -> None:
 def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
     """Keep everything but ``status`` and STATUS_METADATA; a Deployment keeps its labels, a pod its owners."""
     if kind.custom:
-        return customs.prepare_status_update(kind, new, old)
+        return custom_strategy.prepare_status_update(kind, new, old)
     sent = copy_of(new)
     new.CopyFrom(old)
     new.metadata.resourceVersion = sent.metadata.resourceVersion

@@ -13,19 +13,20 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from control.api import errors, patch
+from control.api import errors
+from control.api.admission.matching import EXEMPT, matches_rules
 from control.api.cel.budget import ExpressionError
 from control.api.codec import DecodeError
 from control.api.kind import Kind
 from control.api.kinds import by_name
-from control.api.matching import EXEMPT, matches_rules
-from control.api.scalars import JSON
+from control.api.patching import patch
+from control.api.serialization.scalars import JSON
 from control.apiserver.admission import policies
 from control.apiserver.admission.admission import Request
-from control.apiserver.admission.admissionreview import matched_kind, replace_object, review_of
-from control.apiserver.admission.remarks import add
+from control.apiserver.admission.admission_review import matched_kind, replace_object, review_of
+from control.apiserver.admission.warnings import add
 from control.apiserver.store.feed import Feed
-from control.apiserver.store.webhookline import WebhookClient
+from control.apiserver.store.webhook_client import WebhookClient
 from knarr.offload import compute
 
 MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")

@@ -1,7 +1,7 @@
 """Authorization: which user may make which request.
 
-Members of system:masters may do everything. Nodes have the permissions in ``noderights.py``. RBAC grants all other
-permissions, including those of the cluster's own components (``roles.py``).
+Members of system:masters may do everything. Nodes have the permissions in ``node_authorizer.py``. RBAC grants all other
+permissions, including those of the cluster's own components (``default_roles.py``).
 """
 
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 from control.api.errors import BadRequest, Forbidden
 from control.apiserver.auth import rbac
-from control.apiserver.auth.noderights import is_node_allowed, is_proxy_allowed
+from control.apiserver.auth.node_authorizer import is_node_allowed, is_proxy_allowed
 from control.apiserver.requests import audit
 from control.apiserver.requests.request import Attributes
 from control.apiserver.store.feed import Feed

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, reduce
 from typing import Any
 
+from control.api.formats.selectors import from_message
 from control.api.kinds import Kind, by_name
-from control.api.selectors import from_message
 from control.apiserver.store.cache import Cache
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import User

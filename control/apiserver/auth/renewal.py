@@ -10,10 +10,12 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from control.api import errors, renewaltokens, times
+from control.api import errors
+from control.api.cluster.nodes import CONTROL_PLANE, LEASE_NAMESPACE
+from control.api.formats import times
 from control.api.kinds import by_name
-from control.api.nodes import CONTROL_PLANE, LEASE_NAMESPACE
-from control.apiserver.auth.revoked import require_not_revoked
+from control.api.security import renewaltokens
+from control.apiserver.auth.revocation import require_not_revoked
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import User, user_of_der
 from control.apiserver.store.storage import key_of

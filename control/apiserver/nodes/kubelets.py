@@ -15,11 +15,12 @@ from urllib.parse import quote, urlencode
 import grpc
 
 from control import spdystreams
-from control.api import errors, times
+from control.api import errors
+from control.api.formats import times
 from control.relay import StreamFailed
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading
-from knarr.streams.spdy.opening import UpgradeRefused, connect
+from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from protos.knarr import node_pb2 as pb
 from protos.knarr import stream_pb2 as stream
 from protos.knarr.insight_pb2 import Span

@@ -8,8 +8,8 @@ from functools import partial
 from typing import Any
 
 from control.api import errors
+from control.api.cluster.nodes import HOLLOW, runs_knarr_kubelet
 from control.api.kinds import by_name
-from control.api.nodes import HOLLOW, runs_knarr_kubelet
 from control.apiserver.nodes.kubelets import GrpcKubelet, HttpKubelet, Kubelet
 from control.apiserver.objects.registry import Registry
 from control.relay import deliver

@@ -8,9 +8,9 @@ from fractions import Fraction
 from typing import Any
 
 from control.api import errors
+from control.api.cluster.nodes import HOLLOW
+from control.api.formats.quantity import format_value
 from control.api.kind import Kind
-from control.api.nodes import HOLLOW
-from control.api.quantity import format_value
 from control.apiserver.nodes.relay import NODES, PODS, NodeRelay
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of

@@ -7,14 +7,15 @@ import json
 from functools import reduce
 from typing import Any
 
-from control.api import errors, fieldsets, managedfields, structure
+from control.api import errors
 from control.api.codec import DecodeError, from_json, to_json
-from control.api.comparison import compare
-from control.api.fieldsets import Tree
+from control.api.fieldmanager import fieldsets, managedfields, structure
+from control.api.fieldmanager.comparison import compare
+from control.api.fieldmanager.fieldsets import Tree
+from control.api.fieldmanager.managedfields import APPLY, UPDATE, Entry, Manager
+from control.api.fieldmanager.structure import Type
 from control.api.kind import Kind
-from control.api.managedfields import APPLY, UPDATE, Entry, Manager
-from control.api.scalars import JSON, canonical
-from control.api.structure import Type
+from control.api.serialization.scalars import JSON, canonical
 from control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
 from control.apiserver.objects.ownership import Write, writable
 from control.apiserver.objects.patching import decode_error, undeclared_fields_error

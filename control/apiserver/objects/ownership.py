@@ -19,18 +19,19 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from control.api import errors, fieldsets, managedfields, meta, structure
+from control.api import errors, meta
+from control.api.checks.field_errors import FieldErrors
 from control.api.codec import DecodeError
-from control.api.comparison import Changes, compare
-from control.api.custom.settling import normalize
+from control.api.custom.normalization import normalize
 from control.api.defaults import set_defaults
-from control.api.fieldsets import SELF, Tree
+from control.api.fieldmanager import fieldsets, managedfields, structure
+from control.api.fieldmanager.comparison import Changes, compare
+from control.api.fieldmanager.fieldsets import SELF, Tree
+from control.api.fieldmanager.managedfields import UPDATE, Entry, Manager
 from control.api.kind import Kind, load
 from control.api.kinds import UnknownKind, by_kind, stored_kind
-from control.api.managedfields import UPDATE, Entry, Manager
-from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_managed_fields
-from control.apiserver.objects.misfits import check_message
+from control.apiserver.objects.type_errors import check_message
 
 UNOWNED_METADATA = (
     *("name", "namespace", "uid", "resourceVersion", "generation", "selfLink", "managedFields"),

@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api import patch
+from control.api.checks.field_errors import IMMUTABLE, go_quote
 from control.api.codec import DecodeError, from_json, to_json
 from control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
 from control.api.kind import Kind
-from control.api.scalars import JSON
-from control.api.validation.faults import IMMUTABLE, go_quote
-from control.apiserver.objects.misfits import kind_of, type_error_message
+from control.api.patching import patch
+from control.api.serialization.scalars import JSON
+from control.apiserver.objects.type_errors import kind_of, type_error_message
 from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 Unknown = list[tuple[str, str]]

@@ -4,20 +4,22 @@ from dataclasses import replace
 from functools import cache
 from time import time
 
-from control.api import errors, managedfields, meta, selectors, times
-from control.api.events import scheduled
+from control.api import errors, meta
+from control.api.cluster.events import scheduled
+from control.api.fieldmanager import managedfields
+from control.api.formats import selectors, times
 from control.api.kinds import by_name
 from control.apiserver.admission import strategy
 from control.apiserver.admission.admission import copy_topology_labels
 from control.apiserver.admission.noderestriction import restrict_node
 from control.apiserver.objects import ownership
-from control.apiserver.objects.decisions import has_dynamic_admission
-from control.apiserver.objects.reading import select
+from control.apiserver.objects.concurrency import has_dynamic_admission
+from control.apiserver.objects.reader import select
 from control.apiserver.objects.registry import NOW, DeleteOptions, Registry
-from control.apiserver.objects.writing import WriteOptions
+from control.apiserver.objects.writer import WriteOptions
 from control.apiserver.requests.request import Request
-from control.apiserver.store.basis import NOTHING, Basis, Companion
 from control.apiserver.store.identity import LOCAL, User
+from control.apiserver.store.preconditions import NOTHING, Basis, Companion
 from control.apiserver.store.storage import key_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy

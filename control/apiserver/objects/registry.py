@@ -6,16 +6,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from control.api import errors, meta, times
+from control.api import errors, meta
+from control.api.formats import times
 from control.api.kind import Kind
 from control.api.kinds import by_kind
-from control.api.scalars import JSON
+from control.api.serialization.scalars import JSON
 from control.apiserver.admission import strategy
 from control.apiserver.admission.webhooks import connect_request
 from control.apiserver.auth.authorization import Attributes, authorize
 from control.apiserver.objects import apply, ownership, patching, scale
-from control.apiserver.objects.reading import Listing, Selection, require_scale
-from control.apiserver.objects.writing import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, resolve_namespace
+from control.apiserver.objects.reader import Listing, Selection, require_scale
+from control.apiserver.objects.writer import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, resolve_namespace
 from control.apiserver.requests import audit
 from control.apiserver.store.identity import LOCAL, User
 from knarr.offload import compute

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from control.api import selectors
-from control.api.custom.messages import content_of, set_content
+from control.api.formats import selectors
 from control.api.kind import Kind
-from control.api.scalars import JSON
+from control.api.serialization.custom_objects import content_of, set_content
+from control.api.serialization.scalars import JSON
 from protos.k8s.autoscaling_v1_pb2 import Scale
 
 REPLICAS = ".spec.replicas"

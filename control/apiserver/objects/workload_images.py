@@ -11,7 +11,7 @@ from operator import attrgetter
 from typing import Any
 
 from control.api.kinds import by_name
-from control.api.references import containers_of
+from control.api.pods.references import containers_of
 from control.apiserver.store.feed import Feed
 
 POLL_S, WAIT_S_MAX = 0.25, 20.0

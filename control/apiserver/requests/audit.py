@@ -21,12 +21,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from google.protobuf.message import Message
 
-from control.api import auditpolicy
 from control.api.codec import to_json
-from control.api.encode import without_managed_fields
 from control.api.errors import ApiError
-from control.apiserver.requests.fairness import Busy, Fairness, Seat
-from control.apiserver.requests.measures import RequestMetrics
+from control.api.security import auditpolicy
+from control.api.serialization.encode import without_managed_fields
+from control.apiserver.requests.flow_control import Busy, Fairness, Seat
+from control.apiserver.requests.metrics import RequestMetrics
 
 if TYPE_CHECKING:
     from control.apiserver.requests.request import Attributes

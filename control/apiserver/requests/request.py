@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Any
 
+from control.api.formats.selectors import required_value
 from control.api.kind import Kind
-from control.api.scalars import JSON
-from control.api.selectors import required_value
+from control.api.serialization.scalars import JSON
 from control.apiserver.store.identity import User
 
 

@@ -20,13 +20,13 @@ from yarl import URL
 
 from control.api import errors, meta
 from control.api.codec import from_json
+from control.api.formats.selectors import required_value
 from control.api.kind import Kind
 from control.api.kinds import by_name
-from control.api.selectors import required_value
 from control.apiserver.auth.authorization import Attributes, authorize, authorize_path
 from control.apiserver.objects.registry import Registry
-from control.apiserver.rest import others
-from control.apiserver.rest.proxying import AUTO_HEADERS, CONNECT_S, HOP_BY_HOP, forwardable_headers
+from control.apiserver.rest import extension_discovery
+from control.apiserver.rest.proxy import AUTO_HEADERS, CONNECT_S, HOP_BY_HOP, forwardable_headers
 from control.apiserver.store.backends import SERVICE_LABEL, SERVICES, SLICES, ready_endpoint
 from control.apiserver.store.identity import MASTERS, User
 from control.apiserver.store.storage import key_of, prefix_of
@@ -248,15 +248,15 @@ class Aggregator:
 
     def extend(self, document: dict[str, Any]) -> dict[str, Any]:
         """Add what other servers serve to an APIGroupList or an APIGroupDiscoveryList."""
-        return others.extend_discovery(document, self._sorted_resources())
+        return extension_discovery.extend_discovery(document, self._sorted_resources())
 
     def api_group(self, group: str) -> dict[str, Any] | None:
         """GET /apis/GROUP for a group that only other servers serve; None for any other."""
-        return others.api_group(group, self._sorted_resources())
+        return extension_discovery.api_group(group, self._sorted_resources())
 
-    def _sorted_resources(self) -> dict[str, others.Resources]:
+    def _sorted_resources(self) -> dict[str, extension_discovery.Resources]:
         entries = self._registry.feed.cache(API_SERVICES).items(API_SERVICES.registry_prefix)
-        return others.sort_by_priority(self._resources, (entry.obj for entry in entries))
+        return extension_discovery.sort_by_priority(self._resources, (entry.obj for entry in entries))
 
     def add_documents(self, index: dict[str, Any]) -> dict[str, Any]:
         """Add the descriptions of other servers to the list of OpenAPI documents."""
@@ -285,7 +285,7 @@ class Aggregator:
                 await self._check(service)
             if name not in self._resources:
                 raise errors.Unavailable(f"the server for {name} is not responding: fix it or delete the API service")
-            for plural in others.collections(self._resources[name]):
+            for plural in extension_discovery.collections(self._resources[name]):
                 path = f"/apis/{service.spec.group}/{service.spec.version}/namespaces/{quote(namespace)}/{plural}"
                 try:
                     remaining = (await self._read(service, path)).get("items")

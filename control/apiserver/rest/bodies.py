@@ -7,12 +7,12 @@ from typing import Any
 
 from control.api import errors
 from control.api.codec import DecodeError, from_envelope, from_json, parse_json, to_json, yaml_documents
-from control.api.decode import TYPE
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_kind
-from control.api.scalars import JSON
-from control.apiserver.objects.misfits import check_json, check_message, syntax_error_message, type_error_message
+from control.api.serialization.decode import TYPE
+from control.api.serialization.scalars import JSON
 from control.apiserver.objects.patching import strict_error
+from control.apiserver.objects.type_errors import check_json, check_message, syntax_error_message, type_error_message
 from control.apiserver.rest.negotiation import PROTOBUF
 
 PATCH_TYPES = {

@@ -11,22 +11,23 @@ from aiohttp import web
 from control.api import errors
 from control.api.custom.status import warnings_of
 from control.api.kind import ANSWERED, Kind
-from control.apiserver.admission.remarks import collect_warnings
+from control.apiserver.admission.warnings import collect_warnings
 from control.apiserver.auth.authorization import Attributes, authorize, authorize_path, resolve_impersonation
-from control.apiserver.auth.revoked import require_not_revoked
+from control.apiserver.auth.revocation import require_not_revoked
 from control.apiserver.nodes.relay import NodeRelay
-from control.apiserver.objects import accounts, pods
-from control.apiserver.objects.refusals import run_handler
+from control.apiserver.objects import account_tokens, pods
 from control.apiserver.objects.registry import Registry
-from control.apiserver.rest import answers, bodies, documents, health, insight, paths
+from control.apiserver.objects.request_runner import run_handler
+from control.apiserver.rest import bodies, discovery_handler, health, insight, paths, responses
 from control.apiserver.rest.aggregation import Aggregator
 from control.apiserver.rest.connections import BODY_BYTES_MAX, body_of
-from control.apiserver.rest.documents import Documents
-from control.apiserver.rest.forwarding import forward_ports
+from control.apiserver.rest.discovery_handler import Documents
+from control.apiserver.rest.json_cache import JsonCache
 from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form, NotAcceptable, negotiate
 from control.apiserver.rest.options import check_timeout, delete_options, flag, is_dry_run, list_options
 from control.apiserver.rest.paths import Target
-from control.apiserver.rest.proxying import Proxy
+from control.apiserver.rest.port_forward import forward_ports
+from control.apiserver.rest.proxy import Proxy
 from control.apiserver.rest.requests import (
     check_name,
     container_ref,
@@ -39,14 +40,13 @@ from control.apiserver.rest.requests import (
 )
 from control.apiserver.rest.spdy import tunnel_to_kubelet, wants_spdy
 from control.apiserver.rest.streams import stream_channels, stream_log
-from control.apiserver.rest.texts import JsonCache
-from control.apiserver.rest.watching import Renderer, stream_events
+from control.apiserver.rest.watch import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
 from control.apiserver.store.feed import DEFINITIONS
 from control.apiserver.store.identity import ANONYMOUS, LOCAL, User, user_of_der
 from control.apiserver.store.journal import trace_id, trace_of
 from knarr.offload import compute
-from knarr.rpc.measured import TEXT_FORMAT
+from knarr.rpc.metrics_server import TEXT_FORMAT
 from knarr.rpc.tls import TLS
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
@@ -138,10 +138,10 @@ async def errors_as_status(request: web.Request, handler: Handler) -> web.Stream
     try:
         return await handler(request)
     except errors.ApiError as err:
-        return answers.error_response(err)
+        return responses.error_response(err)
     except ValueError as err:  # a bug, but the client still gets a Status
         log.exception("request failed", extra={"method": request.method, "path": request.path})
-        return answers.error_response(errors.InternalError(f"Internal error occurred: {err}"))
+        return responses.error_response(errors.InternalError(f"Internal error occurred: {err}"))
 
 
 async def _begin(request: web.Request, response: web.StreamResponse) -> None:
@@ -206,7 +206,7 @@ class Gateway:
         if path == "/version":
             with suppress(errors.ApiError):  # the version is public, even with expired credentials
                 self._classify(request, await self._user(request), path)
-            return answers.document(documents.version())
+            return responses.document(discovery_handler.version())
         agent = request.headers.get("User-Agent", "")
         trace_id.set(trace_of(request.headers.get("traceparent", "")))
         with self._registry.auditor.audited(str(request.rel_url), request.remote or "", agent) as entry:
@@ -269,7 +269,7 @@ class Gateway:
         if certificate := tls.getpeercert(binary_form=True):
             return require_not_revoked(user_of_der(certificate), self._registry.feed)
         token = token_of(request)
-        return ANONYMOUS if token is None else await accounts.user_of_token(self._registry, token)
+        return ANONYMOUS if token is None else await account_tokens.user_of_token(self._registry, token)
 
     # -- resources -----------------------------------------------------------------------------------------------
 
@@ -281,7 +281,7 @@ class Gateway:
         with collect_warnings(kind) as warnings:
             response: web.StreamResponse = await handler(request, target, user.using(program_of(request)))
         if not response.prepared:
-            answers.warn(response, warnings)
+            responses.warn(response, warnings)
         return response
 
     def _route(self, request: web.Request, target: Target) -> tuple[str, Callable[..., Awaitable[Any]]]:
@@ -308,14 +308,14 @@ class Gateway:
     async def _get(self, request: web.Request, target: Target, user: User) -> web.Response:
         obj = await self._registry.get(target.kind, target.namespace, target.name)
         form, include = _form(request, target.kind), request.query.get("includeObject", "")
-        return await compute(answers.stored_response, target.kind, obj, form, include)
+        return await compute(responses.stored_response, target.kind, obj, form, include)
 
     async def _list(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = list_options(request.query, watching=False)
         selected = await selection(request, target)
         page = await self._registry.list(selected, options.limit, options.token, options.version, options.match)
         include = request.query.get("includeObject", "")
-        return await answers.list_response(target.kind, page, _form(request, target.kind), include)
+        return await responses.list_response(target.kind, page, _form(request, target.kind), include)
 
     async def _watch(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         options = list_options(request.query, watching=True)
@@ -358,14 +358,14 @@ class Gateway:
         options = await read_delete_options(request, target.kind)
         obj, gone = await self._registry.delete(target.kind, target.namespace, target.name, options, user)
         if gone and target.kind.plural not in RETURNED_WHEN_GONE:
-            return answers.success_response(target.kind, target.name, obj.metadata.uid)
+            return responses.success_response(target.kind, target.name, obj.metadata.uid)
         return await _object_response(request, target.kind, obj)
 
     async def _delete_collection(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request, target.kind)
         deleted = await self._registry.delete_collection(await selection(request, target), options, user)
         include = request.query.get("includeObject", "")
-        return await answers.list_response(target.kind, deleted, _form(request, target.kind), include, JsonCache())
+        return await responses.list_response(target.kind, deleted, _form(request, target.kind), include, JsonCache())
 
     async def _get_scale(self, request: web.Request, target: Target, user: User) -> web.Response:
         scale = await self._registry.get_scale(target.kind, target.namespace, target.name)
@@ -384,18 +384,18 @@ class Gateway:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
         bind_args = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
         await pods.bind(self._registry, *bind_args, user, dry_run=is_dry_run(request.query, "CreateOptions"))
-        return answers.success_response(target.kind, target.name, code=201)
+        return responses.success_response(target.kind, target.name, code=201)
 
     async def _evict(self, request: web.Request, target: Target, user: User) -> web.Response:
         eviction: policy.Eviction = (await read_body(request, target.kind, policy.Eviction)).obj
         if is_dry_run(request.query, "CreateOptions"):
             eviction.deleteOptions.dryRun.append("All")
         await pods.evict(self._registry, target.namespace, target.name, delete_options(eviction.deleteOptions), user)
-        return answers.success_response(target.kind, target.name, code=201)
+        return responses.success_response(target.kind, target.name, code=201)
 
     async def _create_token(self, request: web.Request, target: Target, user: User) -> web.Response:
         token_request = (await read_body(request, target.kind, TokenRequest)).obj
-        token = await accounts.create_token(self._registry, target.namespace, target.name, token_request, user)
+        token = await account_tokens.create_token(self._registry, target.namespace, target.name, token_request, user)
         return await _object_response(request, target.kind, token, 201)
 
     async def _exec(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
@@ -485,4 +485,4 @@ async def _object_response(
 ) -> web.Response:
     all_warnings = [*(warnings or ()), *(warnings_of(obj) if kind is DEFINITIONS and request.method != "GET" else ())]
     form, include = _form(request, kind), request.query.get("includeObject", "")
-    return await compute(answers.object_response, kind, obj, form, include, code, all_warnings)
+    return await compute(responses.object_response, kind, obj, form, include, code, all_warnings)

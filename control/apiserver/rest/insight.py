@@ -13,9 +13,9 @@ from google.protobuf.message import Message
 
 from control.api import errors
 from control.api.codec import to_json
-from control.apiserver.explaining import insight
+from control.apiserver.diagnostics import insight
 from control.apiserver.objects.registry import Registry
-from control.apiserver.rest import answers
+from control.apiserver.rest import responses
 from control.apiserver.store.identity import User
 from protos.knarr import insight_pb2 as pb
 
@@ -42,7 +42,7 @@ async def handle(registry: Registry, user: User, request: web.Request, name: str
         raise errors.MethodNotAllowed(f"{ROOT}{name} can only be read")
     message, function = ROUTES[name]
     response = await function(registry, user, _read(request, message))
-    return answers.document(_plain(registry, response))
+    return responses.document(_plain(registry, response))
 
 
 def _read(request: web.Request, message: type[Message]) -> Message:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from control.api.kind import Kind
 from control.api.kinds import Kinds
-from control.api.schemas import GVK, REFERENCE, gvk_of, name_of, schemas_of
+from control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
 from control.apiserver.rest.discovery import groups, kinds_in
 from control.apiserver.rest.paths import path_of
 

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from multidict import MultiMapping
 
 from control.api import errors
+from control.api.checks.field_errors import FieldErrors
+from control.api.formats.selectors import number
 from control.api.groups.group import Group
-from control.api.selectors import number
-from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_field_manager
 from control.apiserver.objects.registry import DeleteOptions
 from knarr.units import parse_duration

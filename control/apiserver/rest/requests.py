@@ -7,15 +7,15 @@ from aiohttp import web
 
 from control.api import errors
 from control.api.codec import DecodeError, from_envelope, from_json
-from control.api.decode import TYPE
+from control.api.formats.times import parse_rfc3339
 from control.api.kind import Kind
-from control.api.scalars import JSON
-from control.api.times import parse_rfc3339
-from control.apiserver.admission import remarks
+from control.api.serialization.decode import TYPE
+from control.api.serialization.scalars import JSON
+from control.apiserver.admission import warnings
 from control.apiserver.objects.deletion import ORPHAN_BY_DEFAULT, ORPHANING_KINDS
-from control.apiserver.objects.misfits import syntax_error_message, type_error_message
-from control.apiserver.objects.reading import select
+from control.apiserver.objects.reader import select
 from control.apiserver.objects.registry import DeleteOptions
+from control.apiserver.objects.type_errors import syntax_error_message, type_error_message
 from control.apiserver.rest import bodies
 from control.apiserver.rest.connections import body_of
 from control.apiserver.rest.negotiation import PROTOBUF
@@ -65,7 +65,7 @@ async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions
     if options.propagation or kind.native not in ORPHANING_KINDS:
         return options
     if kind.native == "Job":
-        remarks.add(
+        warnings.add(
             "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove "
             "them or set propagationPolicy=Orphan to suppress this warning"
         )

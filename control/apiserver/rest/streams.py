@@ -9,13 +9,13 @@ from typing import Any
 from aiohttp import web
 
 from control.api import errors
-from control.apiserver.rest.answers import status_json
+from control.apiserver.rest.responses import status_json
 from control.apiserver.rest.websocket import accept, accept_lossless
 from control.relay import Relay
 from control.tunnel import HijackedResponse
 from knarr.streams import status
 from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
-from knarr.streams.sizes import SizeReader
+from knarr.streams.resize import SizeReader
 from protos.knarr import stream_pb2 as stream
 
 BASE64 = "base64.binary.k8s.io"

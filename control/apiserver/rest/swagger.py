@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from control.api.kind import Kind
 from control.api.kinds import SERVED, Kinds
-from control.api.schemas import GVK, REFERENCE, gvk_of, name_of, schemas_of
+from control.api.openapi import GVK, REFERENCE, gvk_of, name_of, schemas_of
 from control.apiserver.rest.negotiation import ANY, JSON, parse_accept
 from control.apiserver.rest.openapi import PARAMETERS
 from control.apiserver.rest.paths import path_of

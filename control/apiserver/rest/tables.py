@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.api.codec import to_json
-from control.api.custom.columns import cells_of, columns_of
-from control.api.encode import encode
 from control.api.kind import Kind
 from control.api.printers import printer_of
+from control.api.printers.custom import cells_of, columns_of
+from control.api.serialization.encode import encode
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceColumnDefinition
 
 META = {"apiVersion": "meta.k8s.io/v1"}

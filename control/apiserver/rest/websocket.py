@@ -10,7 +10,7 @@ from control.api import errors
 from control.tunnel import hijack, wants_upgrade
 from knarr.streams import bearer
 from knarr.streams.websocket.connection import WebSocket
-from knarr.streams.websocket.opening import accept_headers
+from knarr.streams.websocket.handshake import accept_headers
 
 HEARTBEAT_S = 30.0
 INPUT_MESSAGE_BYTES = 32 << 20

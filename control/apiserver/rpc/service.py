@@ -15,29 +15,29 @@ from google.protobuf.message import DecodeError as ProtobufError
 from google.protobuf.message import Message
 
 from control.api import errors
+from control.api.admission.warnings import deprecations
 from control.api.custom.definitions import is_named
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_name
-from control.api.scalars import JSON
-from control.api.warnings import deprecations
-from control.apiserver.admission.remarks import collect_warnings
+from control.api.serialization.scalars import JSON
+from control.apiserver.admission.warnings import collect_warnings
 from control.apiserver.auth.authorization import Attributes, authorize, resolve_impersonation
-from control.apiserver.auth.revoked import require_not_revoked
-from control.apiserver.explaining import insight
+from control.apiserver.auth.revocation import require_not_revoked
+from control.apiserver.diagnostics import insight
 from control.apiserver.nodes.relay import NodeRelay
-from control.apiserver.objects import accounts, pods
+from control.apiserver.objects import account_tokens, pods
 from control.apiserver.objects.apply import require_manager
-from control.apiserver.objects.reading import Event, Listing, select
+from control.apiserver.objects.reader import Event, Listing, select
 from control.apiserver.objects.registry import DeleteOptions, Registry
 from control.apiserver.objects.workload_images import wait_for_change, workload_images
 from control.apiserver.rpc import tables
-from control.apiserver.rpc.answers import CommandServicer
-from control.apiserver.rpc.handling import stream_handler, unary_handler
+from control.apiserver.rpc.commands import CommandServicer
+from control.apiserver.rpc.decorators import stream_handler, unary_handler
 from control.apiserver.store.cache import pack
 from control.apiserver.store.feed import DEFINITIONS
 from control.apiserver.store.identity import User, user_of
-from control.apiserver.ui.serving import WebUI
-from control.client.http.resources import resources_in
+from control.apiserver.ui.server import WebUI
+from control.client.http.discovery import resources_in
 from knarr.offload import compute
 from knarr.process import boot_id
 from knarr.release import VERSION
@@ -229,8 +229,8 @@ class Cluster(CommandServicer):
         token_request, (namespace, name) = TokenRequest(), (request.namespace, request.service_account)
         if not request.request.Unpack(token_request):
             raise errors.BadRequest(f"not an authentication.k8s.io/v1 TokenRequest: {request.request.type_url!r}")
-        user = self._authorize(context, "create", accounts.ACCOUNTS, namespace, name, "token")
-        return _object(await accounts.create_token(self._registry, namespace, name, token_request, user))
+        user = self._authorize(context, "create", account_tokens.ACCOUNTS, namespace, name, "token")
+        return _object(await account_tokens.create_token(self._registry, namespace, name, token_request, user))
 
     @stream_handler
     async def Log(

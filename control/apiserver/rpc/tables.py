@@ -6,12 +6,12 @@ from contextlib import aclosing
 from typing import Any
 
 from control.api import errors
+from control.api.admission.warnings import deprecations
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind
 from control.api.printers.columns import Columns
-from control.api.warnings import deprecations
 from control.apiserver.auth.authorization import Attributes, authorize
-from control.apiserver.objects.reading import select
+from control.apiserver.objects.reader import select
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import User
 from knarr.offload import compute

@@ -14,12 +14,12 @@ from google.protobuf.message import Message
 from control.api import errors
 from control.api.codec import DecodeError, from_json
 from control.api.custom.conversion import build_review, document, parse_response, version_of
-from control.api.custom.settling import normalize
+from control.api.custom.normalization import normalize
 from control.api.kind import Kind
-from control.apiserver.store.basis import NOTHING, Basis
-from control.apiserver.store.sealing import Encryptor
+from control.apiserver.store.encryption import Encryptor
+from control.apiserver.store.preconditions import NOTHING, Basis
 from control.apiserver.store.storage import Changed, KeyPage, Past, Storage, Stored
-from control.apiserver.store.webhookline import WebhookClient
+from control.apiserver.store.webhook_client import WebhookClient
 from knarr.offload import compute
 from raftstore.client import Client
 

@@ -19,8 +19,8 @@ from control.api.errors import ApiError, NotFound, Unavailable
 from control.api.kind import Kind
 from control.api.kinds import KINDS, Kinds, by_name
 from control.apiserver.store.cache import Cache
-from control.apiserver.store.nodegraph import PODS, NodeGraph
-from control.apiserver.store.sealing import Encryptor
+from control.apiserver.store.encryption import Encryptor
+from control.apiserver.store.node_graph import PODS, NodeGraph
 from control.apiserver.store.storage import NO_ENCRYPTION, PAGE, ROOT, Stored, decode
 from knarr.offload import compute
 from protos.etcd import kv_pb2, rpc_pb2

@@ -8,9 +8,9 @@ from typing import Any
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from control.api import nodecertificates
 from control.api.errors import Unauthorized
-from control.api.managedfields import manager_name
+from control.api.fieldmanager.managedfields import manager_name
+from control.api.security import nodecertificates
 from protos.k8s.authentication_v1_pb2 import ExtraValue, UserInfo
 
 MASTERS, AUTHENTICATED, UNAUTHENTICATED = "system:masters", "system:authenticated", "system:unauthenticated"

@@ -12,13 +12,13 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from control.api.codec import MAGIC, DecodeError, from_envelope, from_json, parse_json, to_envelope, to_json
-from control.api.custom.settling import normalize
+from control.api.custom.normalization import normalize
 from control.api.errors import BadRequest, Expired, InternalError, Timeout, TooLarge, Unavailable
 from control.api.kind import Kind
-from control.api.scalars import canonical
-from control.apiserver.store.basis import NOTHING, Basis, Companion, Outdated
+from control.api.serialization.scalars import canonical
+from control.apiserver.store.encryption import Encryptor
 from control.apiserver.store.journal import Journal
-from control.apiserver.store.sealing import Encryptor
+from control.apiserver.store.preconditions import NOTHING, Basis, Companion, Outdated
 from knarr.offload import compute
 from protos.etcd.kv_pb2 import KeyValue
 from protos.etcd.rpc_pb2 import StatusResponse
@@ -29,7 +29,7 @@ ROOT = b"/registry/"
 COMPACTION_KEY = b"/registry/.compact"
 """Below the watched prefix, so that each write advances the revision of the watch caches."""
 TABLES = "/registry/.tables/"
-"""Where the last writes of tables are recorded (see ``basis.py``). The keys have no value; only revisions matter."""
+"""Where the last writes of tables are recorded (see ``preconditions.py``). The keys have no value; only revisions matter."""
 NO_ENCRYPTION = Encryptor()
 PAGE = 500
 """Keys per read of a long range."""

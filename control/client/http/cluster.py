@@ -19,10 +19,10 @@ from control.api.custom.definitions import is_named
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, UnknownKind, by_kind, by_name
 from control.api.status import from_status
-from control.client.http.blocking import BlockingTransport
+from control.client.http.blocking_transport import BlockingTransport
+from control.client.http.discovery import resources_in, synthesize_definitions
 from control.client.http.messages import JSON, PROTOBUF, Call, Reply
 from control.client.http.paths import collection_path, object_path
-from control.client.http.resources import resources_in, synthesize_definitions
 from control.client.messages import pack
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.meta_v1_pb2 import Status
@@ -31,7 +31,7 @@ from protos.knarr import stream_pb2 as stream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from control.client.http.looped import AsyncTransport
+    from control.client.http.async_transport import AsyncTransport
 
 Metadata = Sequence[tuple[str, str]]
 

@@ -34,9 +34,9 @@ class HttpConnection:
 
 def _create_transport(login: Login, blocking: bool, connect_s: float | None = None) -> Any:
     if blocking:
-        from control.client.http.blocking import BlockingTransport
+        from control.client.http.blocking_transport import BlockingTransport
 
         return BlockingTransport(login, connect_s)
-    from control.client.http.looped import AsyncTransport  # loads aiohttp
+    from control.client.http.async_transport import AsyncTransport  # loads aiohttp
 
     return AsyncTransport(login, connect_s)

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from control.api.codec import MAGIC, from_json
 from control.api.errors import ApiError, InternalError, Timeout, Unavailable
 from control.api.status import from_status
-from knarr.rpc.calls import CallFailed
+from knarr.rpc.blocking_client import CallFailed
 from protos.k8s.meta_v1_pb2 import Status
 from protos.k8s.runtime_pb2 import Unknown
 

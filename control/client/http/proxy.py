@@ -7,7 +7,7 @@ from urllib.parse import unquote, urlsplit
 
 from control.client.http.login import Login
 from control.client.http.messages import connection_error
-from knarr.proxies import proxy_of
+from knarr.http_proxy import proxy_of
 from knarr.rpc.tls import default_context
 
 PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}

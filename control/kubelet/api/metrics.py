@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from control.api.times import parse_rfc3339
+from control.api.formats.times import parse_rfc3339
 from control.kubelet.api.summary import disk_fields
 from control.kubelet.api.volumestats import VolumeUsage
 from control.kubelet.worker import PodWorker

@@ -13,11 +13,11 @@ from typing import Any
 
 import grpc
 
-from control.api.nodecertificates import GROUP as NODES
+from control.api.security.nodecertificates import GROUP as NODES
 from control.kubelet.api import targets
 from control.kubelet.api.stats import Stats
 from control.kubelet.api.targets import TargetNotFound, TargetNotReady, worker_of
-from control.kubelet.cri.neighbours import NotShared, export_image
+from control.kubelet.cri.peer_images import NotShared, export_image
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.logs.logformat import Position

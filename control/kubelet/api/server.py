@@ -13,8 +13,8 @@ from typing import Any
 from aiohttp import web
 
 from control.api import errors
-from control.api.encode import to_json
-from control.api.times import parse_rfc3339
+from control.api.formats.times import parse_rfc3339
+from control.api.serialization.encode import to_json
 from control.kubelet.api import logfiles, metrics, targets
 from control.kubelet.api.access import Access
 from control.kubelet.api.summary import SummaryProvider

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from control.api import times
+from control.api.formats import times
 from control.kubelet.api.stats import Sample, rate_nano_cores
 from control.kubelet.api.volumestats import VolumeStats, VolumeUsage
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError

@@ -5,11 +5,11 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from pathlib import Path
 
-from control.kubelet.decisions.config import log_directory
+from control.kubelet.decisions.cri_config import log_directory
 from control.kubelet.decisions.state import Container
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.logs.logformat import Position, Query
-from control.kubelet.logs.logs import read_log
+from control.kubelet.logs.reader import read_log
 from control.kubelet.worker import PodWorker
 from protos.knarr import stream_pb2 as pb
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-from control.api import claims
+from control.api.storage import claims
 from control.kubelet.worker import PodWorker
 
 WAIT_S = 2.0

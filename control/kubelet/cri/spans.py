@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from itertools import count
 from typing import Any, NamedTuple
 
-from control.api.times import format_micros
+from control.api.formats.times import format_micros
 from protos.knarr import insight_pb2 as pb
 
 CALLS_MAX = 4096

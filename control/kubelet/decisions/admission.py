@@ -8,10 +8,10 @@ from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from control.api.podsecurity import SAFE_SYSCTLS
-from control.api.resources import amount, pod_requests
+from control.api.admission.podsecurity import SAFE_SYSCTLS
+from control.api.pods.resources import amount, pod_requests
+from control.kubelet.decisions.eviction.ranking import is_critical
 from control.kubelet.decisions.resize import PendingResize
-from control.kubelet.housekeeping.ranking import is_critical
 from control.scheduler.cache import NodeInfo, record_of
 from control.scheduler.filters import ports
 from protos.k8s import core_v1_pb2 as core

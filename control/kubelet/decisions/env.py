@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from control.api import quantity
+from control.api.formats import quantity
 from control.kubelet.decisions import envfile
 from protos.k8s import core_v1_pb2 as core
 

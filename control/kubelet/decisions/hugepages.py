@@ -5,7 +5,7 @@ Source: Kubernetes' task "Manage HugePages"; the kernel's admin guide, hugetlbpa
 
 from pathlib import Path
 
-from control.api import quantity
+from control.api.formats import quantity
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

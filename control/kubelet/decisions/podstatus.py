@@ -6,8 +6,8 @@ changes. A container that the runtime no longer has keeps its last reported stat
 
 from collections.abc import Iterable
 
-from control.api.resources import pod_requests
-from control.api.restarts import can_restart_all, should_restart
+from control.api.pods.resources import pod_requests
+from control.api.pods.restarts import can_restart_all, should_restart
 from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral_specs, is_terminal
 from control.kubelet.decisions.qos import qos_class
 from control.kubelet.decisions.resize import applied_limits, in_effect, pod_needs_resize, quantities, total_resources

@@ -6,10 +6,10 @@ Shares, quota and oom_score_adj follow Kubernetes' formulas.
 from collections.abc import Mapping
 from functools import lru_cache
 
-from control.api import quantity
-from control.api.qos import RESOURCES as COMPUTE
-from control.api.qos import qos_class
-from control.api.resources import container_total, enforced_limits, pod_requests
+from control.api.formats import quantity
+from control.api.pods.qos import RESOURCES as COMPUTE
+from control.api.pods.qos import qos_class
+from control.api.pods.resources import container_total, enforced_limits, pod_requests
 from control.kubelet.decisions.state import Limits
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core

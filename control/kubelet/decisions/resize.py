@@ -7,8 +7,9 @@ Resources that the node cannot allocate remain only in the spec, as the desired 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from control.api import meta, quantity
-from control.api.resources import Amounts, amounts, enforced_limits, has_pod_level, pod_requests, text_of
+from control.api import meta
+from control.api.formats import quantity
+from control.api.pods.resources import Amounts, amounts, enforced_limits, has_pod_level, pod_requests, text_of
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.state import Container, Limits, PodRuntime
 from protos.k8s import core_v1_pb2 as core

@@ -17,7 +17,7 @@ Only containers of the newest cycle can be triggers, so killing the others canno
 
 from collections.abc import Collection
 
-from control.api.restarts import RESTART_ALL, can_restart_all, rule_action, should_restart
+from control.api.pods.restarts import RESTART_ALL, can_restart_all, rule_action, should_restart
 from control.kubelet.decisions.state import Container, PodRuntime
 from protos.k8s import core_v1_pb2 as core
 

@@ -9,13 +9,11 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 
+from control.kubelet.config.settings import EvictionPolicy
+from control.kubelet.config.thresholds import DISK, SIGNALS, Threshold
 from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.decisions.plan import Eviction, grace_of
-from control.kubelet.housekeeping.collector import ImageCollector, Warn
-from control.kubelet.housekeeping.gauge import SignalReader
-from control.kubelet.housekeeping.meter import UsageMeter
-from control.kubelet.housekeeping.pressure import Levels, State, evaluate, thresholds_met
-from control.kubelet.housekeeping.ranking import (
+from control.kubelet.decisions.eviction.pressure import Levels, State, evaluate, thresholds_met
+from control.kubelet.decisions.eviction.ranking import (
     Disks,
     eviction_message,
     exceeded_limit,
@@ -23,8 +21,10 @@ from control.kubelet.housekeeping.ranking import (
     limits_storage,
     rank,
 )
-from control.kubelet.housekeeping.settings import EvictionPolicy
-from control.kubelet.housekeeping.thresholds import DISK, SIGNALS, Threshold
+from control.kubelet.decisions.plan import Eviction, grace_of
+from control.kubelet.housekeeping.image_gc import ImageCollector, Warn
+from control.kubelet.housekeeping.signals import SignalReader
+from control.kubelet.housekeeping.usage_meter import UsageMeter
 from control.kubelet.worker import PodWorker
 
 log = logging.getLogger(__name__)

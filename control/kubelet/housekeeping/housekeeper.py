@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-from control.kubelet.housekeeping.collector import ImageCollector
+from control.kubelet.config.settings import Settings
+from control.kubelet.config.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.housekeeping.evictor import Evictor
-from control.kubelet.housekeeping.gauge import SignalReader
-from control.kubelet.housekeeping.meter import UsageMeter
-from control.kubelet.housekeeping.podlogs import link_log, link_name
-from control.kubelet.housekeeping.rotator import Rotator, RunningLog
-from control.kubelet.housekeeping.settings import Settings
-from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
+from control.kubelet.housekeeping.image_gc import ImageCollector
+from control.kubelet.housekeeping.signals import SignalReader
+from control.kubelet.housekeeping.usage_meter import UsageMeter
+from control.kubelet.logs.paths import link_log, link_name
+from control.kubelet.logs.rotator import Rotator, RunningLog
 from control.kubelet.services import Services
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core

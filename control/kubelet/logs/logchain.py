@@ -8,8 +8,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import BinaryIO, cast
 
-from control.kubelet.housekeeping.logfiles import rotated_files
 from control.kubelet.logs.logformat import stamp_ns
+from control.kubelet.logs.rotation_plan import rotated_files
 from knarr.crilog import BLOCK, parse, tail_offset
 
 OPEN_TRIES = 5

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from control.api import times
+from control.api.formats import times
 from knarr.crilog import parse
 
 

@@ -4,7 +4,7 @@ import logging
 from collections.abc import Collection
 from pathlib import Path
 
-from control.api.apiservers import KEY, LAN, NAME, NAMESPACE
+from control.api.cluster.apiservers import KEY, LAN, NAME, NAMESPACE
 from control.client import Client, Informer
 from knarr.files import replace_file
 from protos.k8s import core_v1_pb2 as core

@@ -11,13 +11,14 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from control.api import meta, quantity, times
-from control.api.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL
+from control.api import meta
+from control.api.cluster.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL
+from control.api.formats import quantity, times
 from control.client import Client, errors
+from control.kubelet.config.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.cri.podnetwork import PodNetwork
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from control.kubelet.decisions.hugepages import PREFIX
-from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.node.machine import Machine
 from knarr.linux.rights import RIGHTS
 from protos.cri import runtime_pb2 as cri

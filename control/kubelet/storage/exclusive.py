@@ -9,7 +9,7 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from control.api.claims import READ_WRITE_ONCE_POD
+from control.api.storage.claims import READ_WRITE_ONCE_POD
 from protos.k8s import core_v1_pb2 as core
 
 HELD = "exclusive-volumes"

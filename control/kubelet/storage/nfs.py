@@ -8,10 +8,10 @@ import shutil
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from control.api import claims
+from control.api.storage import claims
 from control.kubelet.decisions.env import ConfigError
 from control.kubelet.storage.mounts import mount_points_in
-from knarr import programs
+from knarr import subprocesses
 from protos.k8s import core_v1_pb2 as core
 
 MOUNT_S = 60.0
@@ -52,7 +52,9 @@ async def _mount(share: str, options: list[str], target: Path) -> str:
         return "the server is not a host name or address"
     try:
         async with asyncio.timeout(MOUNT_S):
-            result = await programs.run(["mount", "-t", "nfs", "-o", ",".join(options) or "defaults", share, target])
+            result = await subprocesses.run(
+                ["mount", "-t", "nfs", "-o", ",".join(options) or "defaults", share, target]
+            )
     except TimeoutError:
         return f"the server did not respond within {MOUNT_S:.0f} s"
     if result.returncode and not shutil.which("mount.nfs", path="/sbin:/usr/sbin"):

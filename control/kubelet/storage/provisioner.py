@@ -9,7 +9,8 @@ import logging
 from contextlib import suppress
 from pathlib import Path
 
-from control.api import claims, meta
+from control.api import meta
+from control.api.storage import claims
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder, reference_to
 from control.kubelet.storage.cloning import clone_directory

@@ -17,17 +17,18 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from control.api import claims, quantity
-from control.api.references import containers_of
-from control.kubelet.allocation.userns import shift_of
-from control.kubelet.csi.ownership import group_of
+from control.api.formats import quantity
+from control.api.pods.references import containers_of
+from control.api.storage import claims
 from control.kubelet.decisions import hugepages, qos
-from control.kubelet.decisions.config import fqdn_of
+from control.kubelet.decisions.cri_config import fqdn_of
 from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
 from control.kubelet.decisions.hostpaths import relocate
 from control.kubelet.storage import exclusive
+from control.kubelet.storage.csi.ownership import group_of
 from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
+from control.kubelet.userns import shift_of
 from knarr.linux.rights import RIGHTS
 from protos.k8s import core_v1_pb2 as core
 

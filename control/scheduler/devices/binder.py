@@ -5,10 +5,11 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
-from control.api import devices, meta
+from control.api import meta
+from control.api.pods import devices
 from control.client import Client, Informer, errors
 from control.client.lazy import LazyInformers
-from control.scheduler.devices.claimed import PodClaims, pod_claims_of, taken_by
+from control.scheduler.devices.claims import PodClaims, pod_claims_of, taken_by
 from control.scheduler.devices.inventory import Inventory, inventory_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, ResourceClaim, ResourceSlice

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
-from control.api import quantity, selectors
+from control.api.formats import quantity, selectors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import resource_v1_pb2 as resource
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Any
 
-from control.api import quantity, semver
+from control.api.formats import quantity, semver
 from control.scheduler.devices.inventory import PoolDevice
 from protos.k8s import resource_v1_pb2 as resource
 

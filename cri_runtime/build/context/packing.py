@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cri_runtime.build.context.ignore import Ignore
 from cri_runtime.build.errors import BuildError
-from cri_runtime.images.tarheader import header_bytes
+from cri_runtime.images.layers.header_encoder import header_bytes
 
 CHUNK_BYTES = 1 << 18
 _TAR_MAGIC_AT = 257

@@ -61,7 +61,7 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
     import urllib.request
 
     from cri_runtime.build.git import without_login
-    from knarr.proxies import open_url
+    from knarr.http_proxy import open_url
 
     url, login = without_login(url)
     request = urllib.request.Request(url, headers={"Accept-Encoding": "identity", "User-Agent": "knarr"})

@@ -21,7 +21,7 @@ from cri_runtime.engine.api import (
     system,
     volumes,
 )
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.httputils import (
     ENGINE,
     NEWEST,
     OLDEST,

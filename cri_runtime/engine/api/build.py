@@ -8,7 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.httputils import (
     HijackedResponse,
     JsonLinesResponse,
     bool_param,
@@ -23,7 +23,7 @@ from cri_runtime.engine.api.wire import (
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
 from cri_runtime.engine.images.names import new_name
 from cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
-from cri_runtime.engine.shapes import Map, Pointer, conform
+from cri_runtime.engine.json_schema import Map, Pointer, conform
 from cri_runtime.images.errors import ImageError
 from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
@@ -64,10 +64,12 @@ async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
         raise BadRequest(f"invalid version {version}")
     outputs = _json(request, "outputs", [{"Type": str, "Attrs": Map(str)}]) or []
     if version == "2":
-        from cri_runtime.engine.build.buildkit import posted
+        from cri_runtime.engine.build.buildkit import http_build
 
         session_id = query.get("session", "")
-        return await posted.build(engine, start, remote, body, session_id, outputs, warnings_of(request), lines.send)
+        return await http_build.build(
+            engine, start, remote, body, session_id, outputs, warnings_of(request), lines.send
+        )
     from cri_runtime.engine.build import classic
 
     if outputs:

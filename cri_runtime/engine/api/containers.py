@@ -7,7 +7,7 @@ from contextlib import aclosing, suppress
 from aiohttp import web
 
 from cri_runtime.engine import events
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
     body_of,
     bool_param,
@@ -20,14 +20,14 @@ from cri_runtime.engine.api.wire import (
     no_content,
     warnings_of,
 )
-from cri_runtime.engine.containers import settings, views
-from cri_runtime.engine.containers.record import Container, Document
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound, Unsupported
 from cri_runtime.engine.filters import Filters, parse_time
+from cri_runtime.engine.json_schema import Map
+from cri_runtime.engine.model import settings, views
+from cri_runtime.engine.model.record import Container, Document
 from cri_runtime.engine.networks.endpoints import ENDPOINT, unsupported_options
-from cri_runtime.engine.shapes import Map
-from knarr.rpc.calls import CallFailed
+from knarr.rpc.blocking_client import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
 

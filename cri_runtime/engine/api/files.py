@@ -7,8 +7,8 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import bool_param, container_of, engine_of, json_response
-from cri_runtime.engine.containers.record import Container
+from cri_runtime.engine.api.httputils import bool_param, container_of, engine_of, json_response
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.streams.files import clean_path, stat_of, stream_archive
 
 routes = web.RouteTableDef()

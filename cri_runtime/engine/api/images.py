@@ -5,7 +5,7 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.httputils import (
     JsonLinesResponse,
     body_of,
     bool_param,
@@ -16,11 +16,11 @@ from cri_runtime.engine.api.wire import (
     version_of,
     warnings_of,
 )
-from cri_runtime.engine.containers.settings import CONFIG
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
 from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.images import creating, listing, names, registries
-from cri_runtime.engine.shapes import NoAction
+from cri_runtime.engine.images import archives, listing, names, registries
+from cri_runtime.engine.json_schema import NoAction
+from cri_runtime.engine.model.settings import CONFIG
 from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
 
@@ -57,7 +57,7 @@ async def _search(request: web.Request) -> web.Response:
 async def _save(request: web.Request) -> web.StreamResponse:
     requested = [request.match_info["name"]] if "name" in request.match_info else request.query.getall("names", [])
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
-    async for data in creating.save(engine_of(request), [await _require_platform(request, name) for name in requested]):
+    async for data in archives.save(engine_of(request), [await _require_platform(request, name) for name in requested]):
         await response.prepare(request)
         await response.write(data)
     return response
@@ -106,7 +106,7 @@ async def _create(request: web.Request) -> web.StreamResponse:
     url = "" if source == "-" else source if "://" in source else f"http://{source}"
     start = pb.ImportStart(image=_new_image(request, "message"), platform=platform, url=url)
     lines = JsonLinesResponse(request)
-    await lines.send({"status": await creating.import_archive(engine, start, _body(request))})
+    await lines.send({"status": await archives.import_archive(engine, start, _body(request))})
     return lines
 
 
@@ -121,7 +121,7 @@ async def _push(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/images/load")
 async def _load(request: web.Request) -> web.StreamResponse:
-    return await _stream_progress(request, creating.load(engine_of(request), _body(request)), is_streamed=True)
+    return await _stream_progress(request, archives.load(engine_of(request), _body(request)), is_streamed=True)
 
 
 @routes.post("/commit")
@@ -131,7 +131,7 @@ async def _commit(request: web.Request) -> web.Response:
     new, config = _new_image(request, "comment"), await body_of(request, CONFIG)
     discarded_input(request).extend(name for name, value in config.items() if value and name not in IMAGE_CONFIG_FIELDS)
     return json_response(
-        {"Id": await creating.commit(engine, container, new, config, bool_param(request, "pause", True))}, 201
+        {"Id": await archives.commit(engine, container, new, config, bool_param(request, "pause", True))}, 201
     )
 
 

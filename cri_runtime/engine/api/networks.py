@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.httputils import (
     body_of,
     container_of,
     discarded_input,
@@ -13,14 +13,14 @@ from cri_runtime.engine.api.wire import (
     version_of,
     warnings_of,
 )
-from cri_runtime.engine.containers.record import Document
-from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import BadRequest, NotFound
+from cri_runtime.engine.json_schema import NoAction
+from cri_runtime.engine.model.record import Document
+from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.networks import endpoints
 from cri_runtime.engine.networks.definition import REQUEST, Network, unsupported_settings
 from cri_runtime.engine.networks.networks import Networks
-from cri_runtime.engine.shapes import NoAction
-from cri_runtime.finishing import shielded
+from cri_runtime.shielding import shielded
 
 routes = web.RouteTableDef()
 

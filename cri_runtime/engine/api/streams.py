@@ -5,8 +5,8 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api.clients import WebSocketClient, content_type, frame, hijack_client
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.attach_clients import WebSocketClient, content_type, frame, hijack_client
+from cri_runtime.engine.api.httputils import (
     HijackedResponse,
     JsonLinesResponse,
     body_of,
@@ -16,13 +16,13 @@ from cri_runtime.engine.api.wire import (
     int_param,
     json_response,
 )
-from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import parse_time
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.streams import execs
+from cri_runtime.engine.streams.client_io import OutputBuffer, parse_keys
 from cri_runtime.engine.streams.logs import LogOptions, details_of
 from cri_runtime.engine.streams.streams import AttachOptions
-from cri_runtime.engine.streams.taps import OutputBuffer, parse_keys
 from knarr.streams.channels import STDERR, STDOUT
 
 routes = web.RouteTableDef()

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import json_response
+from cri_runtime.engine.api.httputils import json_response
 from cri_runtime.engine.errors import NotFound, Unavailable, Unsupported
 
 routes = web.RouteTableDef()

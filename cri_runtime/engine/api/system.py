@@ -13,15 +13,15 @@ from aiohttp import web
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine.api.containers import sizes
-from cri_runtime.engine.api.wire import NEWEST, OLDEST, engine_of, json_response, version_of
+from cri_runtime.engine.api.httputils import NEWEST, OLDEST, engine_of, json_response, version_of
 from cri_runtime.engine.build import cache
-from cri_runtime.engine.containers import views
-from cri_runtime.engine.containers.settings import LOG_DRIVERS
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images import listing
-from cri_runtime.images.manifest import Platform
+from cri_runtime.engine.model import views
+from cri_runtime.engine.model.settings import LOG_DRIVERS
+from cri_runtime.images.oci.manifest import Platform
 from knarr.linux.rights import RIGHTS
 from knarr.release import release
 from protos.cri import runtime_pb2 as cri

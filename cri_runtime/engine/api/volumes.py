@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import (
+from cri_runtime.engine.api.httputils import (
     body_of,
     bool_param,
     engine_of,
@@ -15,7 +15,7 @@ from cri_runtime.engine.api.wire import (
     warnings_of,
 )
 from cri_runtime.engine.errors import Conflict, NotFound, Unsupported
-from cri_runtime.engine.shapes import Map
+from cri_runtime.engine.json_schema import Map
 
 routes = web.RouteTableDef()
 CREATE_REQUEST = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str), "ClusterVolumeSpec": object}

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterable, Iterator, Sequence
 from contextlib import ExitStack, aclosing
 from typing import Any
 
-from cri_runtime.engine.build import building
+from cri_runtime.engine.build import builder
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.engine.images.names import publish_tags
-from cri_runtime.images.dockers import familiar
-from knarr.rpc.calls import CallFailed
+from cri_runtime.images.docker_format import familiar
+from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
 
 _RED, _PLAIN = "\x1b[91m", "\x1b[0m"
@@ -33,7 +33,7 @@ async def build(
     context: AsyncIterable[bytes],
     warnings: Sequence[str],
     quiet: bool,
-    send: building.Send,
+    send: builder.Send,
 ) -> None:
     """Build from ``remote``, or else from ``context``. The output starts with ``warnings``.
 
@@ -43,12 +43,12 @@ async def build(
     latest, exited = "", None
     with ExitStack() as stack:
         if remote:
-            file = await building.fetch(engine, stack, remote)
-            start.dockerfile = building.maybe_dockerfile(file) or b""
-            context = building.chunks_of(None if start.dockerfile else file)
+            file = await builder.fetch(engine, stack, remote)
+            start.dockerfile = builder.maybe_dockerfile(file) or b""
+            context = builder.chunks_of(None if start.dockerfile else file)
         start.hide_ignored = True
         try:
-            async with aclosing(building.build(engine, start, context)) as messages:
+            async with aclosing(builder.build(engine, start, context)) as messages:
                 async for progress in messages:
                     latest = progress.id if progress.status == "running" else latest
                     exited = exited or (progress if progress.status == "exited" else None)

@@ -13,23 +13,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.engine.containers import translate
-from cri_runtime.engine.containers.mounts import with_shm
-from cri_runtime.engine.containers.record import Attempt, Container, Mount
-from cri_runtime.engine.containers.settings import SHARED_MODES, security_options
-from cri_runtime.engine.containers.translate import SandboxConnections
+from cri_runtime.engine.containers.rootfs import fill_volumes
 from cri_runtime.engine.errors import BadRequest, NotFound
+from cri_runtime.engine.model import translate
+from cri_runtime.engine.model.mounts import with_shm
+from cri_runtime.engine.model.record import Attempt, Container, Mount
+from cri_runtime.engine.model.settings import SHARED_MODES, security_options
+from cri_runtime.engine.model.translate import SandboxConnections
 from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.roots import fill_volumes
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.pod import extensions
-from cri_runtime.pod.documents import read_spec
+from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.users import read_from_layers
 from knarr.files import make_directory, replace_file, sync_directory
+from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.mount import mount, umount2
-from knarr.linux.syncing import sync_tree
 from protos.cri import runtime_pb2 as cri
 
 RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}

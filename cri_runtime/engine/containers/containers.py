@@ -15,21 +15,21 @@ from typing import Any
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine import own_socket, stored
-from cri_runtime.engine.containers import record, settings, support, takeover, translate
 from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
+from cri_runtime.engine.containers.journal import Journal, JournalEntry
 from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
-from cri_runtime.engine.containers.mounts import MountRequest, requested_mounts
-from cri_runtime.engine.containers.names import check_name, random_name
-from cri_runtime.engine.containers.pending import Journal, JournalEntry
-from cri_runtime.engine.containers.record import Attempt, Container, Document, Mount
-from cri_runtime.engine.containers.restarts import check_policy, has_policy
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.engine.events import Events
+from cri_runtime.engine.model import legacy_format, record, settings, support, translate
+from cri_runtime.engine.model.mounts import MountRequest, requested_mounts
+from cri_runtime.engine.model.names import check_name, random_name
+from cri_runtime.engine.model.record import Attempt, Container, Document, Mount
+from cri_runtime.engine.model.restarts import check_policy, has_policy
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
-from cri_runtime.finishing import shielded
 from cri_runtime.pod.extensions import CONTAINER, is_restartable
-from knarr.rpc.calls import CallFailed
+from cri_runtime.shielding import shielded
+from knarr.rpc.blocking_client import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
 
@@ -236,7 +236,7 @@ class Containers(Lifecycle):
             image: Document = {}
             with suppress(NotFound):
                 image = (await self._image(row["image_id"]))[1].get("config") or {}
-            takeover.convert(row, image, directory)
+            legacy_format.convert(row, image, directory)
         return record.read(row, directory)
 
     async def converge(self) -> None:

@@ -29,7 +29,7 @@ Why it is safe:
   never yield to the event loop, and a new engine reads the paused state from the cgroup freezer.
 - **Intent is saved before it takes effect.** A stop saves ``stopped_at`` before it sends a signal, so the next engine
   does not mistake the exit for a crash. A start saves its ports and restart count first. A removal first writes a
-  journal entry (``pending.py``), and the next engine completes it.
+  journal entry (``journal.py``), and the next engine completes it.
 - **Cleanup is idempotent,** and a new engine repeats it for every container that has exited. Restart times are
   computed from the record, so a scheduled restart survives a crash.
 - **Operations are shielded from cancellation,** so a client that disconnects cannot interrupt a transition.
@@ -47,11 +47,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from cri_runtime.cgroups import detect
-from cri_runtime.engine.containers import restarts
 from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
-from cri_runtime.engine.containers.pending import Journal, JournalEntry
-from cri_runtime.engine.containers.record import Container, Mount
-from cri_runtime.engine.containers.settings import parse_signal
+from cri_runtime.engine.containers.journal import Journal, JournalEntry
 from cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -63,12 +60,15 @@ from cri_runtime.engine.errors import (
     to_engine_error,
 )
 from cri_runtime.engine.events import Events
+from cri_runtime.engine.model import restarts
+from cri_runtime.engine.model.record import Container, Mount
+from cri_runtime.engine.model.settings import parse_signal
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.finishing import run_all, shielded
 from cri_runtime.pod.lifecycle import LOST_CODE
+from cri_runtime.shielding import run_all, shielded
 from knarr.linux import compat
 from knarr.linux.trees import remove_tree
-from knarr.rpc.calls import CallFailed
+from knarr.rpc.blocking_client import CallFailed
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

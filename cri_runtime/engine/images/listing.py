@@ -9,7 +9,7 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images.names import find, inspect, report_removal
-from cri_runtime.images.dockers import document_of, familiar, filter_images
+from cri_runtime.images.docker_format import document_of, familiar, filter_images
 from cri_runtime.images.errors import ImageInputError
 from protos.knarr import images_pb2 as pb
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
-from cri_runtime.images.dockers import familiar, repository
+from cri_runtime.images.docker_format import familiar, repository
 from cri_runtime.images.errors import InvalidReference
-from cri_runtime.images.reference import Reference, parse
-from knarr.rpc.calls import CallFailed, run_blocking
+from cri_runtime.images.oci.reference import Reference, parse
+from knarr.rpc.blocking_client import CallFailed, run_blocking
 from protos.knarr import images_pb2 as pb
 
 log = logging.getLogger(__name__)
@@ -71,7 +71,7 @@ async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
 
 async def replicate(engine: Engine, names: list[str]) -> None:
     """Copy images to the cluster's other nodes. A node that fails gets them at the next ``ctl up``."""
-    from knarr.spread import replica_endpoints, replicate_images
+    from knarr.image_replication import replica_endpoints, replicate_images
 
     endpoint = engine.runtime.endpoint
     others = replica_endpoints(engine.state_dir, Path(endpoint.removeprefix("unix://")).parent)

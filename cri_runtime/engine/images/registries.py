@@ -10,9 +10,9 @@ from typing import Any
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unauthorized
 from cri_runtime.engine.images.names import find, inspect, reference_of
-from cri_runtime.images.dockers import repository
-from cri_runtime.images.reference import Reference
-from knarr.rpc.calls import CallFailed
+from cri_runtime.images.docker_format import repository
+from cri_runtime.images.oci.reference import Reference
+from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
 
 _PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}

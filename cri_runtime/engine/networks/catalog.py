@@ -15,9 +15,9 @@ from ipaddress import ip_network
 from pathlib import Path
 
 from cri_runtime.engine import stored
-from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
 from cri_runtime.engine.events import Events
+from cri_runtime.engine.model.record import Document
 from cri_runtime.engine.networks.bridges import Bridges, allocation_lock
 from cri_runtime.engine.networks.definition import (
     NAME,
@@ -35,7 +35,7 @@ from cri_runtime.network.errors import AddressTaken, NetworkError
 from cri_runtime.network.node import USER_BRIDGES
 from cri_runtime.pod import files
 from knarr.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
-from knarr.stored import from_stored
+from knarr.stored_records import from_stored
 
 log = logging.getLogger(__name__)
 

@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 
-from cri_runtime.engine.containers.record import Container, Document, Port
 from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.json_schema import Map, NoAction, Pointer, conform
+from cri_runtime.engine.model.record import Container, Document, Port
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
-from cri_runtime.engine.shapes import Map, NoAction, Pointer, conform
 from cri_runtime.linux.links import Address, mac_of
 
 ENDPOINT = {

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from cri_runtime.engine.containers.record import Container, Document
+from cri_runtime.engine.model.record import Container, Document
 from cri_runtime.engine.networks.ports import exposed
 from cri_runtime.pod import files
 from knarr.linux import resolver

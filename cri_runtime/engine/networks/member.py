@@ -6,8 +6,8 @@ from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
-from cri_runtime.engine.containers.record import Container, Document, Port
-from cri_runtime.engine.containers.translate import port_mapping
+from cri_runtime.engine.model.record import Container, Document, Port
+from cri_runtime.engine.model.translate import port_mapping
 from cri_runtime.engine.networks import endpoints
 from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
 from cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, Network

@@ -9,8 +9,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cri_runtime.engine.containers.record import Container, Document
-from cri_runtime.engine.containers.translate import SandboxConnections
 from cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
     BadRequest,
@@ -21,19 +19,21 @@ from cri_runtime.engine.errors import (
     Unsupported,
 )
 from cri_runtime.engine.events import Events
+from cri_runtime.engine.json_schema import conform
+from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.model.translate import SandboxConnections
 from cri_runtime.engine.networks import endpoints, files, ports
 from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, HOST_BINDING, NONE, POD_NETWORKS, Network
 from cri_runtime.engine.networks.member import Member
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.shapes import conform
 from cri_runtime.pod.files import LOCALHOST, write
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
 
 if TYPE_CHECKING:
-    from cri_runtime.engine.networks.names import View
+    from cri_runtime.engine.networks.dns import View
 
 log = logging.getLogger(__name__)
 
@@ -202,9 +202,9 @@ class Networks:
             member.files[name] = text
 
     async def _serve_names(self, member: Member, netns: Path) -> None:
-        from cri_runtime.engine.networks import names
+        from cri_runtime.engine.networks import dns
 
-        member.dns = await names.start(netns, partial(self._view, member))
+        member.dns = await dns.start(netns, partial(self._view, member))
 
     def _choose_ports(self, container: Container, gateway: Network | None) -> None:
         requested = ports.requested_ports(
@@ -280,20 +280,20 @@ class Networks:
         return ""
 
     def _view(self, client: Member) -> "View":
-        from cri_runtime.engine.networks import names
+        from cri_runtime.engine.networks import dns
 
         container = client.container
 
-        def hosts(network: Network) -> Iterator[names.Host]:
+        def hosts(network: Network) -> Iterator[dns.Host]:
             endpoint = container.endpoints.get(network.name) or {}
             links = endpoints.links([*(endpoint.get("Links") or ()), *(container.host["Links"] or ())])
             for member in self.members(network):
                 known = endpoints.dns_names(member.container, member.container.endpoints[network.name])
-                yield names.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
+                yield dns.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
 
         named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
-        return names.View(named, container.host["Dns"] or (), client.gateway is None, cluster_dns)
+        return dns.View(named, container.host["Dns"] or (), client.gateway is None, cluster_dns)
 
     # --- the API
 

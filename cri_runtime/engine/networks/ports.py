@@ -12,10 +12,10 @@ from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
 
-from cri_runtime.engine.containers.record import Port
-from cri_runtime.engine.containers.settings import parse_port
-from cri_runtime.engine.containers.translate import PROTOCOLS
 from cri_runtime.engine.errors import BadRequest, EngineError
+from cri_runtime.engine.model.record import Port
+from cri_runtime.engine.model.settings import parse_port
+from cri_runtime.engine.model.translate import PROTOCOLS
 from cri_runtime.engine.networks.definition import try_parse
 from cri_runtime.network import hostports
 from cri_runtime.network.hostports import HostPort

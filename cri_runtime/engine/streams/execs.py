@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from cri_runtime.engine.containers.lifecycle import Lifecycle
-from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
+from cri_runtime.engine.json_schema import NoAction, StringOrList, conform
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.shapes import NoAction, StringOrList, conform
-from cri_runtime.engine.streams.links import AT_ONCE, StreamConnection, open_connection
-from cri_runtime.engine.streams.taps import Client, OutputBuffer, forward_input, parse_keys, race
+from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys, race
+from cri_runtime.engine.streams.connection import AT_ONCE, StreamConnection, open_connection
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
 from protos.cri import runtime_pb2 as cri

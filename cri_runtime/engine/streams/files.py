@@ -13,19 +13,19 @@ from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
 from cri_runtime.engine.containers.attempts import resolve_subpath
-from cri_runtime.engine.containers.record import Container
-from cri_runtime.engine.containers.views import timestamp
+from cri_runtime.engine.containers.rootfs import Bind, mount_root, root_of_running
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
+from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.roots import Bind, mount_root, root_of_running
 from cri_runtime.engine.volumes import Volumes
-from cri_runtime.finishing import shielded
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.tree import Rel, resolve, split
+from cri_runtime.images.layers.tree import Rel, resolve, split
+from cri_runtime.shielding import shielded
 from knarr.linux.archives import BadArchive, pack, unpack
-from knarr.linux.changes import changes_in
+from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
-from knarr.linux.syncing import sync_tree
 
 T = TypeVar("T")
 KINDS = "CAD"

@@ -13,12 +13,12 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from cri_runtime.engine.filters import regex_search
-from cri_runtime.engine.streams.taps import race
+from cri_runtime.engine.streams.client_io import race
 from knarr.crilog import Entry, parse
 from knarr.linux.libc import syscall
 from knarr.logreader import LogReader
-from knarr.programs import wait_readable
 from knarr.streams.channels import STDERR, STDOUT
+from knarr.subprocesses import wait_readable
 
 BATCH_BYTES = 64 << 10
 """How much of the file goes into one batch. A stalled client keeps a few batches in memory."""

@@ -9,15 +9,15 @@ from typing import Any
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine.containers.containers import Containers
-from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import Conflict, Unsupported
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams import usage
-from cri_runtime.engine.streams.consoles import Console
+from cri_runtime.engine.streams import stats
+from cri_runtime.engine.streams.attach import Console
+from cri_runtime.engine.streams.client_io import Client, OutputBuffer, race
 from cri_runtime.engine.streams.execs import Execs, require_running
 from cri_runtime.engine.streams.files import Files
 from cri_runtime.engine.streams.logs import LogOptions, read_log
-from cri_runtime.engine.streams.taps import Client, OutputBuffer, race
 from cri_runtime.engine.volumes import Volumes
 
 SAMPLE_S = 1.0
@@ -125,11 +125,11 @@ class Streams:
     async def stats_of(self, container: Container) -> AsyncGenerator[dict[str, Any], None]:
         """Yield Docker's stats immediately and then every second, until the container is removed."""
         cgroups, has_network = detect(), container.host["NetworkMode"] != "host"
-        previous = usage.sample(cgroups, "", 0, has_network)
+        previous = stats.sample(cgroups, "", 0, has_network)
         removed = self._containers.wait(container, "removed")
         try:
             while not removed.done():
-                now = usage.sample(cgroups, container.cgroup, container.pid, has_network)
+                now = stats.sample(cgroups, container.cgroup, container.pid, has_network)
                 names = {"name": f"/{container.name}", "id": container.id}
                 yield {**now, "preread": previous["read"], "precpu_stats": previous["cpu_stats"], **names}
                 previous = now
@@ -140,6 +140,6 @@ class Streams:
     async def top(self, container: Container, ps_args: str) -> dict[str, Any]:
         """List the processes in a container's cgroup, excluding others that share its PID namespace."""
         require_running(container)
-        processes = await usage.top(detect().pids(container.cgroup) if container.cgroup else [], ps_args)
+        processes = await stats.top(detect().pids(container.cgroup) if container.cgroup else [], ps_args)
         self._containers.announce(container, "top")
         return processes

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from io import BytesIO
 
 from cri_runtime.images.errors import HostProgramError
-from cri_runtime.images.layer import LayerWriter, directory_entry, file_entry, symlink_entry
+from cri_runtime.images.layers.layer import LayerWriter, directory_entry, file_entry, symlink_entry
 
 _LINKS_MAX = 40
 

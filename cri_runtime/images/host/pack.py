@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
-from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import HostProgramError
 from cri_runtime.images.host.layout import Directory, Layout, Link, Text, write
 from cri_runtime.images.host.libraries import CACHE, Libraries
@@ -21,15 +20,12 @@ from cri_runtime.images.host.programs import (
     query_python,
 )
 from cri_runtime.images.host.python import add_python
-from cri_runtime.images.image import Image
-from cri_runtime.images.layer import LayerWriter, WrittenLayer
-from cri_runtime.images.manifest import (
-    HistoryEntry,
-    ImageConfig,
-    Platform,
-)
-from cri_runtime.images.reference import normalize
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
+from cri_runtime.images.oci.reference import normalize
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Libraries that others open by name at run time."""

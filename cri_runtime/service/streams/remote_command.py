@@ -12,7 +12,7 @@ from cri_runtime.service.streams.descriptors import read_some, write_all
 from cri_runtime.session import Session, discard
 from knarr.streams import status
 from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
-from knarr.streams.sizes import SizeReader
+from knarr.streams.resize import SizeReader
 
 LINGER_S = 0.5
 """How long to wait for further output after a command's exit, seconds: a background child may keep the pipe open

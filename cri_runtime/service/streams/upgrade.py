@@ -20,7 +20,7 @@ from knarr.streams.spdy.forwarding import PORT_FORWARD, TUNNEL, SpdyForwarder
 from knarr.streams.spdy.link import MessageStream, SpdyLink
 from knarr.streams.transport import SocketStream
 from knarr.streams.websocket.connection import WebSocket
-from knarr.streams.websocket.opening import accept_headers
+from knarr.streams.websocket.handshake import accept_headers
 
 Opener = Callable[[], Awaitable[Session]]
 """Starts the process or attaches to it, once the client is connected. Raises OSError or PodError; the client sees their

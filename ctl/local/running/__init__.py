@@ -1,1 +1,1 @@
-"""The cluster's processes: startup, health checks, supervision and cleanup."""
+"""Entry points that the supervisors of earlier releases run until ``ctl upgrade`` replaces them."""

@@ -1,51 +1,6 @@
-"""Records restarts by the supervisor as events on the node: ``python -m ctl.local.running.news STATE_DIR MESSAGE...``.
+"""The former name of ``ctl.local.host.restart_events``."""
 
-The supervisor runs this after it has restarted components. It does not load an API client itself, to stay small.
-"""
-
-import asyncio
-import sys
-import time
-from collections.abc import Sequence
-from pathlib import Path
-
-from control.client import errors
-from ctl.local.running.health import wait_until_healthy
-from ctl.local.running.servers import client_of
-from ctl.local.state.components import apiserver
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
-from protos.k8s import core_v1_pb2 as core
-
-DEADLINE_S = 60.0
-REASON = "ComponentRestarted"
-
-
-def event_of(node: str, message: str, now: float) -> core.Event:
-    """The event for a restarted component of ``node``. Pure."""
-    event = core.Event(type="Warning", reason=REASON, message=message, count=1, reportingComponent="supervisor")
-    event.metadata.namespace, event.metadata.name = "default", f"{node}.{int(now * 1e9):x}"
-    involved = event.involvedObject
-    # The uid is the node's name, as in the kubelet's events.
-    involved.apiVersion, involved.kind, involved.name, involved.uid = "v1", "Node", node, node
-    event.source.component, event.source.host = "supervisor", node
-    event.firstTimestamp.seconds = event.lastTimestamp.seconds = int(now)
-    return event
-
-
-async def record_events(layout: Layout, messages: Sequence[str]) -> None:
-    """Record an event for each message, once the apiserver is healthy. Raises TimeoutError, errors.ApiError."""
-    settings = read_settings(layout)
-    async with asyncio.timeout(DEADLINE_S):
-        if not settings.is_guest:
-            await wait_until_healthy(apiserver(layout, settings), layout)
-        async with client_of(layout, settings) as client:
-            for message in messages:
-                await client.create(event_of(settings.node_name, message, time.time()))
-
+import runpy
 
 if __name__ == "__main__":
-    try:
-        asyncio.run(record_events(Layout(Path(sys.argv[1])), sys.argv[2:]))
-    except (TimeoutError, errors.ApiError) as err:
-        sys.exit(f"cannot record the event for a restart: {err}")
+    runpy.run_module("ctl.local.host.restart_events", run_name="__main__")

@@ -8,7 +8,7 @@ from enum import Enum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ctl.defaults import rootless_user
+from ctl.lib.defaults import rootless_user
 from ctl.local.state import mirror
 from ctl.local.state.layout import PEER, Layout
 from ctl.local.state.nodes import Node, nodes

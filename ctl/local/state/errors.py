@@ -14,8 +14,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.errors import CtlError
-from ctl.sudo import with_sudo
+from ctl.lib.errors import CtlError
+from ctl.lib.sudo import with_sudo
 
 
 class LabError(CtlError):

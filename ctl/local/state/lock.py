@@ -12,9 +12,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import BinaryIO
 
-from ctl.local.state.contents import check_unused
 from ctl.local.state.errors import NotWritable
 from ctl.local.state.layout import Layout
+from ctl.local.state.owned_files import check_unused
 from knarr.files import make_directory
 from knarr.linux import locks
 

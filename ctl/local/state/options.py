@@ -41,7 +41,7 @@ def size_limit(text: str) -> int:
 
 def log_size(text: str) -> int:
     """The number of bytes in Kubernetes' notation. Raises ValueError if it is too small for a log."""
-    from control.api.quantity import parse
+    from control.api.formats.quantity import parse
 
     try:
         size = int(parse(text))
@@ -92,7 +92,7 @@ def host_and_port(text: str) -> str:
 
 def policy_text(file: str) -> str:
     """The content of an audit policy file; empty for no file. Raises ValueError."""
-    from control.api.auditpolicy import parse_rules
+    from control.api.security.auditpolicy import parse_rules
 
     try:
         if text := file and Path(file).read_text():

@@ -8,7 +8,7 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-from ctl.defaults import RUN_DIR
+from ctl.lib.defaults import RUN_DIR
 
 TABLE = Path(f"{RUN_DIR}-networks")
 

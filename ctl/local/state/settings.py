@@ -11,11 +11,12 @@ from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
 from ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from ctl.local.state.lock import claim_network
-from ctl.local.state.notes import mark_current
 from ctl.local.state.options import (
     BACKUPS,
     NODES,
@@ -30,8 +31,7 @@ from ctl.local.state.options import (
     size_limit,
 )
 from ctl.local.state.reservations import is_reserved, offsets
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
+from ctl.local.state.upgrade_notes import mark_current
 from knarr.files import replace_file
 from knarr.linux.rights import NO_CONTAINERS, may_isolate
 

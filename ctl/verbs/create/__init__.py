@@ -2,14 +2,14 @@
 
 from collections.abc import Sequence
 
-from ctl.command import dry_run, filenames, output, resolve_files, save_config, validation
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.learning import KindDiscovery
-from ctl.objects.manifests import read_manifests
-from ctl.parsing import cli
-from ctl.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.create.storing import create_objects
+from ctl.client.command import dry_run, filenames, output, resolve_files, save_config, validation
+from ctl.client.context import Context
+from ctl.client.objects.discovery import KindDiscovery
+from ctl.client.objects.manifests import read_manifests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.verbs.create.common import create_objects
 
 
 @cli.command("create")
@@ -54,8 +54,8 @@ def from_files(
 create = cli.Group(
     str(from_files.text),
     {
-        "clusterrole": "ctl.verbs.create.access:cluster_role",
-        "clusterrolebinding": "ctl.verbs.create.access:cluster_role_binding",
+        "clusterrole": "ctl.verbs.create.rbac:cluster_role",
+        "clusterrolebinding": "ctl.verbs.create.rbac:cluster_role_binding",
         "configmap": "ctl.verbs.create.configuration:config_map",
         "cronjob": "ctl.verbs.create.workloads:cron_job",
         "deployment": "ctl.verbs.create.workloads:deployment",
@@ -65,8 +65,8 @@ create = cli.Group(
         "poddisruptionbudget": "ctl.verbs.create.limits:disruption_budget",
         "priorityclass": "ctl.verbs.create.limits:priority_class",
         "quota": "ctl.verbs.create.limits:quota",
-        "role": "ctl.verbs.create.access:role",
-        "rolebinding": "ctl.verbs.create.access:role_binding",
+        "role": "ctl.verbs.create.rbac:role",
+        "rolebinding": "ctl.verbs.create.rbac:role_binding",
         "secret": "ctl.verbs.create.secrets:secret",
         "service": "ctl.verbs.create.services:service",
         "serviceaccount": "ctl.verbs.create.configuration:service_account",

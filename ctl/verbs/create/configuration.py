@@ -5,10 +5,10 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from ctl.console.envfiles import env_lines
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.verbs.create.storing import generator
+from ctl.lib.console.envfiles import env_lines
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.create.common import generator
 from protos.k8s import core_v1_pb2 as core
 
 ENV_NAME = re.compile(r"[-._a-zA-Z][-._a-zA-Z0-9]*")

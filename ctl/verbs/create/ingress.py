@@ -3,10 +3,10 @@
 import re
 from collections.abc import Sequence
 
-from ctl.errors import CtlError
-from ctl.objects.generators import parse_pairs
-from ctl.parsing import cli
-from ctl.verbs.create.storing import generator
+from ctl.client.objects.generators import parse_pairs
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.create.common import generator
 from protos.k8s import networking_v1_pb2 as networking
 
 RULE = re.compile(

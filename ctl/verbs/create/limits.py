@@ -1,9 +1,9 @@
 """``ctl create quota``, ``priorityclass`` and ``poddisruptionbudget``."""
 
-from ctl.errors import CtlError
-from ctl.objects.generators import parse_pairs
-from ctl.parsing import cli
-from ctl.verbs.create.storing import generator
+from ctl.client.objects.generators import parse_pairs
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.create.common import generator
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
 from protos.k8s import scheduling_v1_pb2 as scheduling

@@ -5,10 +5,10 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.errors import CtlError
-from ctl.parsing import cli
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.create.common import generator
 from ctl.verbs.create.configuration import ENV_FILE, FILE, LITERAL, entries
-from ctl.verbs.create.storing import generator
 from protos.k8s import core_v1_pb2 as core
 
 DOCKER_HUB = "https://index.docker.io/v1/"

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from ctl.errors import CtlError
-from ctl.objects.generators import RFC1035_LABEL, check_name, check_port, target_port
-from ctl.parsing import cli
-from ctl.verbs.create.storing import generator
+from ctl.client.objects.generators import RFC1035_LABEL, check_name, check_port, target_port
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.create.common import generator
 from protos.k8s import core_v1_pb2 as core
 
 PORTS = cli.option("--tcp", "ports", multiple=True, metavar="PORT[:TARGET]", help="Port, and target port of the pods.")

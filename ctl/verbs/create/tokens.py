@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.parsing import cli
-from ctl.parsing.durations import parse_duration
-from ctl.parsing.flags import output
-from ctl.printing.output import format_objects, parse_output
-from knarr.rpc.calls import run_blocking
+from ctl.client.context import Context
+from ctl.client.objects.output import format_objects, parse_output
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.parsing.flags import output
+from knarr.rpc.blocking_client import run_blocking
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 
 BOUND = ("Pod", "Secret", "Node")

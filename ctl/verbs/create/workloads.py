@@ -4,15 +4,15 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from ctl.command import dry_run, output, save_config
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
-from ctl.objects.generators import check_name, check_port
-from ctl.objects.resources import one_object
-from ctl.parsing import cli
-from ctl.parsing.flags import implied_validation
-from ctl.verbs.create.storing import create_objects, generator
-from knarr.rpc import calls
+from ctl.client.command import dry_run, output, save_config
+from ctl.client.context import Context
+from ctl.client.objects.generators import check_name, check_port
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import implied_validation
+from ctl.verbs.create.common import create_objects, generator
+from knarr.rpc import blocking_client
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
@@ -90,7 +90,7 @@ def job(
         raise CtlError("cannot specify --from and command")
     obj = batch.Job(metadata={"name": check_name(name, "job")})
     if source:
-        calls.run_blocking(_instantiate(context, source, obj))
+        blocking_client.run_blocking(_instantiate(context, source, obj))
     else:
         _template(obj.spec.template, name, image, command, "Never")
     create_objects(context, [obj], dry_run, output_format, saves)

@@ -24,16 +24,16 @@ _LAZY_MODULES = {
 """The submodule of each exported name that is not defined in ``call``."""
 
 __all__ = [
+    "Aborted",
     "Broken",
     "Call",
     "Channel",
     "OutgoingStream",
     "Pieces",
-    "Aborted",
     "Server",
     "UnaryCall",
-    "open_stream",
     "fast_path",
+    "open_stream",
 ]
 
 

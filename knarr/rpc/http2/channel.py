@@ -14,7 +14,7 @@ from typing import Any, Self
 import grpc
 
 from knarr.rpc.http2 import headers
-from knarr.rpc.http2.caller import ClientConnection, connect
+from knarr.rpc.http2.client_connection import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
 from knarr.rpc.targets import NOT_CONNECTED, target_of
 from knarr.rpc.tls import TLS, Reloading

@@ -1,6 +1,6 @@
 """The server side of an HTTP/2 connection (RFC 9113): its interface to the transport and the server.
 
-``receiving.py`` handles the client's frames, and ``sending.py`` sends the responses. Everything runs on the event
+``receiver.py`` handles the client's frames, and ``sender.py`` sends the responses. Everything runs on the event
 loop, in the callback that receives the bytes. While a client does not read our responses, we do not read its requests.
 """
 
@@ -16,8 +16,8 @@ from knarr.rpc.http2 import frames
 from knarr.rpc.http2.call import Call
 from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
 from knarr.rpc.http2.interfaces import ServerLike
-from knarr.rpc.http2.receiving import STREAMS_MAX, Receiver
-from knarr.rpc.http2.sending import Sender
+from knarr.rpc.http2.receiver import STREAMS_MAX, Receiver
+from knarr.rpc.http2.sender import Sender
 
 log = logging.getLogger(__name__)
 

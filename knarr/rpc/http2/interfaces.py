@@ -8,7 +8,7 @@ from knarr.rpc.http2.headers import Head
 
 
 class ServerLike(Protocol):
-    """See :class:`server.Server`."""
+    """See :class:`client.Server`."""
 
     receive_bytes_max: int
     stream_window_bytes: int
@@ -29,7 +29,7 @@ class ServerLike(Protocol):
 
 
 class SenderLike(Protocol):
-    """See :class:`sending.Sender`."""
+    """See :class:`sender.Sender`."""
 
     initial_window: int
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from knarr.rpc.http2 import headers
-from knarr.rpc.http2.caller import ClientConnection, connect
+from knarr.rpc.http2.client_connection import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
 
 if TYPE_CHECKING:

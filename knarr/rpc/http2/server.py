@@ -10,7 +10,7 @@ import grpc
 
 from knarr.rpc.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from knarr.rpc.http2.headers import Head
-from knarr.rpc.http2.listening import BACKLOG, Listener, listeners
+from knarr.rpc.http2.listeners import BACKLOG, Listener, listeners
 
 _WINDOW_SLACK_BYTES = 64 * 1024
 

@@ -11,7 +11,7 @@ from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Events
 from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
 from knarr.rpc.http2.headers import BlockReader
-from knarr.rpc.http2.writing import Writer
+from knarr.rpc.http2.writer import Writer
 from proxy.ingress.http2.fields import interpret
 from proxy.ingress.http2.streams import STREAM_WINDOW_BYTES, Stream
 from proxy.sockets import keep_alive
@@ -22,7 +22,7 @@ CONNECTION_WINDOW_BYTES = 16 << 20
 
 
 class Session(asyncio.Protocol, Events):
-    """A connection. ``client.py`` and ``upstream.py`` define how streams open, and when the connection closes."""
+    """A connection. ``proxy/ingress/http2_client.py`` and ``proxy/ingress/http2_upstream.py`` define how streams open, and when the connection closes."""
 
     is_client = False
 

@@ -25,7 +25,7 @@ import pytest
 from claims import NetworkNumber
 from leftovers import sandboxes_ahead
 
-from cri_runtime.pod.ahead import POOL_SIZE_MAX
+from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
 from cri_runtime.shim.supervisor import SPARE
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc

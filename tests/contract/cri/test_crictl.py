@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from ctl.errors import report
+from ctl.lib.errors import report
 from ctl.main import run
 
 pytestmark = pytest.mark.root

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl.connecting.config import merge_config, render_config
-from ctl.errors import CtlError
+from ctl.client.config import merge_config, render_config
+from ctl.lib.errors import CtlError
 from ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")

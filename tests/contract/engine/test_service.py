@@ -18,7 +18,7 @@ import pytest
 import requests
 
 from cri_runtime.engine import arguments
-from ctl.local.running import docker as dockers
+from ctl.local.host import docker_socket as dockers
 from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_docker_pki, ensure_pki
 from ctl.local.state.settings import Settings

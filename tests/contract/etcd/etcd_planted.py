@@ -14,9 +14,9 @@ from typing import Any
 
 from protos.etcd import rpc_pb2 as pb
 from raftstore import __main__, limits, state_machine
-from raftstore.auth.identity import CLUSTER
 from raftstore.command import Kind
 from raftstore.errors import EtcdError, LeaseNotFound
+from raftstore.identity import CLUSTER
 from raftstore.lease import Lessor
 from raftstore.leaseclock import LeaseClock
 from raftstore.member import Member

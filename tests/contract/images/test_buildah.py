@@ -17,8 +17,8 @@ import pytest
 
 from cri_runtime.build.context.packing import tar_directory
 from cri_runtime.build.execute import BuildRequest
-from cri_runtime.images.export import export
-from ctl.image.context import read_ignore
+from cri_runtime.images.layers.export import export
+from ctl.client.images.context import read_ignore
 
 pytestmark = pytest.mark.root
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.registry.collect import Policy
+from cri_runtime.registry.garbage_collection import Policy
 from cri_runtime.registry.serve import Options, running
 
 SUITE = os.environ.get("OCI_CONFORMANCE", "")

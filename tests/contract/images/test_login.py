@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from ctl.image.contract import images_at
-from ctl.image.contract import pb as contract
-from knarr.rpc.calls import run_blocking
+from ctl.client.images.client import images_at
+from ctl.client.images.client import pb as contract
+from knarr.rpc.blocking_client import run_blocking
 from protos.knarr import images_pb2 as pb
 
 pytestmark = pytest.mark.root

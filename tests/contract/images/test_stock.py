@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.hosts import load_registries
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.remote import Session
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.client.hosts import load_registries
+from cri_runtime.images.client.remote import Session
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.transfer.pull import Puller
 from cri_runtime.registry.serve import Options
 from cri_runtime.registry.serve import running as mirroring
 from protos.knarr import images_pb2 as pb

@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from control.api import meta
-from control.kubelet.housekeeping import collector, evictor
+from control.kubelet.housekeeping import evictor, image_gc
 from knarr.rpc.serving import open_channel
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import images_pb2, images_pb2_grpc, stream_pb2
@@ -49,7 +49,7 @@ def work() -> Iterator[Path]:
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Looks several times a second."""
     monkeypatch.setattr(evictor, "INTERVAL_S", 0.2)
-    monkeypatch.setattr(collector, "INTERVAL_S", 0.2)
+    monkeypatch.setattr(image_gc, "INTERVAL_S", 0.2)
 
 
 async def _chunks(plane: Any, request: stream_pb2.LogRequest) -> AsyncGenerator[bytes, None]:

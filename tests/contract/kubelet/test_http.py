@@ -10,7 +10,7 @@ import grpc
 import pytest
 from kubeletpods import FOREVER, Manifest, log_is, log_of, run_in
 
-from control.api import nodes
+from control.api.cluster import nodes
 from control.client import errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.metrics_v1beta1_pb2 import PodMetrics

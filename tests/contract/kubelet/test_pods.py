@@ -9,7 +9,7 @@ import pytest
 from kubeletpods import CALM, FOREVER, Manifest, log_is, log_of, pod_in_phase, run_in, waiting_pod
 
 from control.api.codec import from_json
-from control.api.staticpods import MIRROR
+from control.api.pods.staticpods import MIRROR
 from control.client import errors
 from control.kubelet.cri import cgroups
 from protos.k8s import core_v1_pb2 as core

@@ -16,7 +16,7 @@ from storagedriver import HostPath
 
 from control.api.codec import from_json
 from control.kubelet.cri.runtime import Runtime
-from control.kubelet.csi import plugins
+from control.kubelet.storage.csi import plugins
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice

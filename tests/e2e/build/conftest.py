@@ -14,12 +14,12 @@ from cri_runtime.build.execute import Builder, BuildRequest
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
 from cri_runtime.images.host.pack import from_host
-from cri_runtime.images.image import Image
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
-from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.records import Records
-from cri_runtime.pod.world import RuntimeState
+from cri_runtime.pod.shim_client import Zygote
+from cri_runtime.pod.state import RuntimeState
 
 PROGRAMS = ("sh", "rm", "mv", "mkdir", "ln", "touch", "chmod", "chown", "id", "cat", "ls", "sleep", "grep", "tr")
 Build = Callable[..., Awaitable[Image]]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from cri_runtime.images.host.pack import from_host
-from cri_runtime.pod.world import RuntimeState
+from cri_runtime.pod.state import RuntimeState
 
 pytestmark = pytest.mark.root
 

@@ -12,9 +12,9 @@ from cri_runtime.build.errors import StepFailed
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import Limits
 from cri_runtime.images.errors import ImageInputError
-from cri_runtime.images.image import Image
+from cri_runtime.images.storage.image import Image
 from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod.world import RuntimeState
+from cri_runtime.pod.state import RuntimeState
 
 pytestmark = pytest.mark.root
 Build = Callable[..., Awaitable[Image]]

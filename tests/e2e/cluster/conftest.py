@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import preloaded
 import pytest
 
-from ctl.connecting.context import environment_for
+from ctl.client.context import environment_for
 from ctl.lab import cluster as lab
 from knarr.ours import NAMES
 

@@ -18,9 +18,9 @@ import preloaded
 import pytest
 from claims import free_port
 
-from ctl.connecting.context import KUBECONFIG_VARIABLE
+from ctl.client.context import KUBECONFIG_VARIABLE
 from ctl.lab.cluster import Cluster
-from ctl.local.etcd.access import health
+from ctl.local.external_etcd.connection import health
 from ctl.local.state.layout import ETCD, ETCD_CA
 from ctl.local.state.pki import ensure_pki
 from ctl.local.state.settings import Settings, read_settings

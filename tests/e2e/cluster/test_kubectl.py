@@ -22,8 +22,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from knarr.streams.spdy import opening as spdy
-from knarr.streams.websocket import opening as websocket
+from knarr.streams.spdy import handshake as spdy
+from knarr.streams.websocket import handshake as websocket
 from protos.k8s import core_v1_pb2
 from protos.knarr import stream_pb2
 

@@ -15,8 +15,8 @@ from typing import NamedTuple
 import gatewayapi
 import pytest
 
-from ctl.connecting.context import KUBECONFIG_VARIABLE
-from ctl.lab.offset import free_offset, release_offset
+from ctl.client.context import KUBECONFIG_VARIABLE
+from ctl.local.host.port_offset import free_offset, release_offset
 from ctl.local.state.layout import Layout
 
 pytestmark = pytest.mark.timeout(400)

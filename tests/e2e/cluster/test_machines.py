@@ -49,7 +49,7 @@ spec:
 HOLD = """
 import os, time
 from pathlib import Path
-from ctl.local.machines.clusterlock import upgrade_lock
+from ctl.local.membership.upgrade_lock import upgrade_lock
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 layout = Layout(Path(os.environ["KNARR_STATE_DIR"]))

@@ -14,7 +14,7 @@ import pytest
 from machines import wait_for
 
 from ctl.lab.cluster import Cluster
-from ctl.local.running import processes
+from ctl.local.host import processes
 from ctl.local.state.components import components
 from ctl.local.state.settings import read_settings
 

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from control.api.jointokens import TYPE as TOKEN_TYPE
+from control.api.security.jointokens import TYPE as TOKEN_TYPE
 from ctl.local.state.layout import STORE_CLIENT
 from ctl.local.state.settings import read_settings
 from knarr.rpc.serving import TLS, open_channel

@@ -17,12 +17,12 @@ from urllib.request import urlopen
 import gatewayapi
 import pytest
 
-from ctl.local.running import supervision
+from ctl.local.host import supervisor_client
 from ctl.local.state.components import components
 from ctl.local.state.settings import read_settings
 from ctl.metrics.dashboard import PANELS
-from ctl.supervisor.part import ComponentSpec
 from ctl.supervisor.probe import LivenessProbe
+from ctl.supervisor.spec import ComponentSpec
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 SERVER = "import http.server as h; h.ThreadingHTTPServer(('', 8000), h.SimpleHTTPRequestHandler).serve_forever()"
@@ -53,7 +53,7 @@ def test_every_component_and_the_supervisor_are_healthy(cluster: Any) -> None:
 
 def test_every_component_answers_the_supervisor(cluster: Any, eventually: Callable[..., Any]) -> None:
     for component in components(cluster.layout, read_settings(cluster.layout)):
-        part = ComponentSpec(supervision.part_of(component, cluster.layout, {}))
+        part = ComponentSpec(supervisor_client.part_of(component, cluster.layout, {}))
         question = LivenessProbe(part, cluster.pid(component.name))
         eventually(lambda asked=question: asked.is_answered() or None, f"{component.name} answers")
 

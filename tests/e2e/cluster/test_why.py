@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from brokenthings import IMAGE, THINGS, WAIT, Broken
 
-from ctl.connecting.context import KUBECONFIG_VARIABLE
+from ctl.client.context import KUBECONFIG_VARIABLE
 
 pytestmark = [
     pytest.mark.skipif("KNARR_TEST_WHY" not in os.environ, reason="takes minutes: make test-why runs it"),

@@ -25,7 +25,7 @@ from leftovers import sandboxes_ahead
 
 from cri_runtime.network import BridgeNetwork
 from cri_runtime.registry.users import crypt
-from ctl.errors import report
+from ctl.lib.errors import report
 from ctl.main import run
 
 Done = subprocess.CompletedProcess[str]

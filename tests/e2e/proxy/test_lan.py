@@ -12,7 +12,7 @@ import uvloop
 from machines import wait_for
 
 from proxy.lan import LanAddresses, owner_of
-from proxy.machines import is_local
+from proxy.nodes import is_local
 from proxy.routes import AnyIPRoutes, own_addresses
 
 pytestmark = pytest.mark.root

@@ -15,12 +15,12 @@ from claims import free_port
 from dnslib import DNSRecord
 from podservers import named
 
-from control.api.ingress import CONTROLLER
+from control.api.networking.ingress import CONTROLLER
 from control.client import Client, errors
 from protos.k8s.core_v1_pb2 import Node, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
-from proxy import arp, neighbours
+from proxy import arp, heartbeats
 
 pytestmark = pytest.mark.root
 
@@ -308,8 +308,8 @@ async def test_pods_of_a_silent_machine_are_no_backends(ns, start_proxy, apiserv
     async def has_backends(count, says=None):
         if says is not None:
             with ns.call(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM) as link:
-                message = neighbours.encode(zlib.crc32(b"10.96.0.0/16"), "192.0.2.2", says)
-                ns.call(link.sendto, message, ("far", neighbours.ETHERTYPE, 0, 0, arp.BROADCAST))
+                message = heartbeats.encode(zlib.crc32(b"10.96.0.0/16"), "192.0.2.2", says)
+                ns.call(link.sendto, message, ("far", heartbeats.ETHERTYPE, 0, 0, arp.BROADCAST))
         return [len(each.backends) for each in await proxy.listeners() if each.service == "web"] == [count]
 
     await eventually(lambda: has_backends(1, says=[]))  # the other machine hears nobody

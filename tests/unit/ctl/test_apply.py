@@ -5,17 +5,17 @@ from typing import Any
 
 import pytest
 
-from control.answers.applying import LAST_APPLIED, create_patch, set_last_applied
-from control.api.documents import Manifest, parse_manifests
 from control.api.errors import BadRequest
 from control.api.kinds import by_message
+from control.api.serialization.documents import Manifest, parse_manifests
 from control.apiserver.objects.patching import apply_patch
-from ctl.connecting.context import Context
-from ctl.errors import CtlError
+from control.commands.apply import LAST_APPLIED, create_patch, set_last_applied
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.parser import read
 from ctl.main import ROOT, run
-from ctl.parsing import cli
-from ctl.parsing.words import read
-from ctl.quick.server import uses_only
+from ctl.verbs.fastpath.client import uses_only
 
 
 def manifest_of(kind: str, spec: str, version: str = "v1") -> Manifest:

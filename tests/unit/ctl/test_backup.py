@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ctl.local.backup import FORMAT, settings_of, unpack
+from ctl.admin.backup import FORMAT, settings_of, unpack
 from ctl.local.state.errors import LabError
 from ctl.local.state.nodes import nodes
 from ctl.local.state.settings import own_address

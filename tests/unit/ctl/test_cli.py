@@ -13,13 +13,13 @@ from typing import NamedTuple
 import pytest
 
 from control.api import errors
-from ctl.connecting.context import Context
-from ctl.errors import explain, report, unreachable
+from ctl.client.context import Context
+from ctl.lib.errors import explain, report, unreachable
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.cli import Command
+from ctl.lib.sudo import with_sudo
 from ctl.local.state.errors import NotRoot
 from ctl.main import ROOT, run
-from ctl.parsing import cli
-from ctl.parsing.cli import Command
-from ctl.sudo import with_sudo
 from ctl.verbs.version import document
 from knarr import ours
 from protos.knarr.cluster_pb2 import VersionResponse
@@ -378,7 +378,7 @@ def test_the_runtime_endpoint_is_flag_then_variable_then_state_directory(
 
 def test_only_a_socket_that_nobody_serves_leads_to_a_start(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("CONTAINER_RUNTIME_ENDPOINT", raising=False)
-    monkeypatch.setattr("ctl.local.running.runtime.ensure_runtime", lambda layout: "started")
+    monkeypatch.setattr("ctl.local.host.runtime.ensure_runtime", lambda layout: "started")
     context = Context(state_dir=tmp_path)
     assert context.ensure_runtime() == "started"
     (tmp_path / "run").mkdir()

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.completion.answer import render
-from ctl.completion.line import LAZY_COMMANDS, Cursor, locate_cursor, split
-from ctl.completion.scripts import SCRIPTS
-from ctl.connecting.config import render_config
+from ctl.client.config import render_config
+from ctl.complete import render
+from ctl.completion.cursor import LAZY_COMMANDS, Cursor, locate_cursor, split
+from ctl.lib.parsing.cli import Group, load
+from ctl.lib.parsing.completion_scripts import SCRIPTS
 from ctl.main import FLAGS, ROOT, run
-from ctl.parsing.cli import Group, load
 
 BREAKS = " \t\n\"'><=;|&(:"
 """bash's own."""

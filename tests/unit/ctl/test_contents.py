@@ -2,9 +2,9 @@
 
 import pytest
 
+from ctl.admin.down import purge_state
 from ctl.lab.lab import Lab
-from ctl.local.down import purge_state
-from ctl.local.state import contents, reservations
+from ctl.local.state import owned_files, reservations
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
@@ -37,7 +37,7 @@ def use(layout):
 def test_purge_keeps_the_users_files_from_before_and_after(layout):
     write(layout.state_dir, *USERS[:3])
     use(layout)
-    write(layout.state_dir, *USERS[3:], "pki/ca.key", "up.new", "0a1b2c.lock", f"{contents.SCRATCH_PREFIX}x/ca.key")
+    write(layout.state_dir, *USERS[3:], "pki/ca.key", "up.new", "0a1b2c.lock", f"{owned_files.SCRATCH_PREFIX}x/ca.key")
     assert purge_state(layout) == [".profile", "certs.d", "notes.new", "photos", "store.txt"]
     assert files_in(layout.state_dir) == sorted(USERS)
 
@@ -68,7 +68,7 @@ def test_a_prepared_registries_file_is_accepted(layout):
 def test_every_path_of_the_layout_is_known_as_ours(layout):
     paths = [getattr(layout, name) for name, member in vars(Layout).items() if isinstance(member, property)]
     direct = [path for path in paths if getattr(path, "parent", None) == layout.state_dir]
-    assert len(direct) > 15 and [path.name for path in direct if not contents.is_ours(path)] == []
+    assert len(direct) > 15 and [path.name for path in direct if not owned_files.is_ours(path)] == []
 
 
 def test_removing_a_lab_keeps_other_files(tmp_path):
@@ -83,7 +83,7 @@ def test_removing_a_lab_keeps_other_files(tmp_path):
 def test_a_new_state_directory_may_have_a_copy_of_an_image_store(tmp_path):
     (tmp_path / "cri/images").mkdir(parents=True)
     (tmp_path / "cri/images/catalog.json").write_text("{}")
-    contents.check_unused(Layout(tmp_path))
+    owned_files.check_unused(Layout(tmp_path))
     (tmp_path / "cri/notes.txt").write_text("mine")
     with pytest.raises(LabError, match="contains cri"):
-        contents.check_unused(Layout(tmp_path))
+        owned_files.check_unused(Layout(tmp_path))

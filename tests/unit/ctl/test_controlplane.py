@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from control.api import jointokens
-from ctl.local.machines import parcel
-from ctl.local.machines.controlplane import fault_tolerance, removal_blocker, settings_of
-from ctl.local.machines.invitation import read_shared, write_shared
-from ctl.local.machines.members import api_servers, format_members
+from control.api.security import jointokens
+from ctl.local.membership import join_bundle
+from ctl.local.membership.cluster_info import read_shared, write_shared
+from ctl.local.membership.controlplane import fault_tolerance, removal_blocker, settings_of
+from ctl.local.membership.members import api_servers, format_members
 from ctl.local.state import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -22,7 +22,9 @@ from protos.k8s import core_v1_pb2 as core
 from raftstore.peerclient import Report
 
 FIRST = Settings("a", "192.0.2.1", rest=True, tokens=True, members="a=https://192.0.2.1:2380")
-PARCEL = parcel.JoinBundle({"ca.key": b"secret"}, ["a=https://192.0.2.1:2380"], {"encrypt": True, "node_grace_s": 20.0})
+PARCEL = join_bundle.JoinBundle(
+    {"ca.key": b"secret"}, ["a=https://192.0.2.1:2380"], {"encrypt": True, "node_grace_s": 20.0}
+)
 
 
 def member(name: str, is_learner: bool = False) -> Member:
@@ -35,21 +37,21 @@ def reports(*answering: str, of: str = "abc", leader: int = 1) -> list[Report]:
 
 
 def test_only_the_key_of_the_command_opens_the_keys_of_the_cluster() -> None:
-    key = parcel.new_key()
-    sealed = parcel.seal(PARCEL, key)
-    assert parcel.unseal(sealed, key) == PARCEL
+    key = join_bundle.new_key()
+    sealed = join_bundle.seal(PARCEL, key)
+    assert join_bundle.unseal(sealed, key) == PARCEL
     assert b"secret" not in sealed and b"192.0.2.1" not in sealed
-    for wrong in (parcel.new_key(), "abc", "no hexadecimal number"):
+    for wrong in (join_bundle.new_key(), "abc", "no hexadecimal number"):
         with pytest.raises(ValueError):
-            parcel.unseal(sealed, wrong)
+            join_bundle.unseal(sealed, wrong)
 
 
 def test_the_keys_wait_for_the_holder_of_one_token_and_end_with_it() -> None:
     token = jointokens.Token("abcdef", "0123456789abcdef")
     owner = core.Secret(metadata={"name": "bootstrap-token-abcdef", "uid": "1"})
-    secret, role, binding = parcel.objects(b"sealed", token, owner)
+    secret, role, binding = join_bundle.objects(b"sealed", token, owner)
     assert {each.metadata.ownerReferences[0].uid for each in (secret, role, binding)} == {"1"}
-    assert parcel.path_of(token).endswith(f"/{secret.metadata.name}")
+    assert join_bundle.path_of(token).endswith(f"/{secret.metadata.name}")
     assert [*role.rules[0].resourceNames] == [secret.metadata.name] and [*role.rules[0].verbs] == ["get"]
     assert [each.name for each in binding.subjects] == ["system:bootstrap:abcdef"]
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from ctl.demo import traces
-from ctl.demo.stage import StepFailed, expect
+from ctl.demo import leaks
+from ctl.demo.leaks import HostSnapshot, Markers, find_leaks
+from ctl.demo.runner import StepFailed, expect
 from ctl.demo.terminal import TerminalSession
-from ctl.demo.traces import HostSnapshot, Markers, find_leaks
 from ctl.demo.traffic import Traffic, http_get
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -28,7 +28,7 @@ def marks() -> Markers:
     return instance
 
 
-def new_things(marks: Markers, *new: traces.Resource, strict: bool = False) -> list[traces.Resource]:
+def new_things(marks: Markers, *new: leaks.Resource, strict: bool = False) -> list[leaks.Resource]:
     before = HostSnapshot(frozenset({("mount", "/proc (proc, mount 1)")}))
     return find_leaks(before, HostSnapshot(before.things | set(new)), marks, strict)[0]
 
@@ -54,7 +54,7 @@ def test_nothing_new_is_nothing_left(marks: Markers) -> None:
     ],
     ids=lambda thing: thing[1],
 )
-def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Markers, thing: traces.Resource) -> None:
+def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Markers, thing: leaks.Resource) -> None:
     assert new_things(marks, thing) == [thing]
 
 
@@ -75,13 +75,13 @@ def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Markers
     ],
     ids=lambda thing: thing[1],
 )
-def test_things_of_others_count_only_in_strict_mode(marks: Markers, thing: traces.Resource) -> None:
+def test_things_of_others_count_only_in_strict_mode(marks: Markers, thing: leaks.Resource) -> None:
     assert new_things(marks, thing) == []
     assert new_things(marks, thing, strict=True) == [thing]
 
 
 def test_this_machine_has_some_of_each_sort(tmp_path: Path) -> None:
-    things = traces.take_snapshot(tmp_path)
+    things = leaks.take_snapshot(tmp_path)
     counts = things.counts()
     assert all(counts[sort] > 0 for sort in ("process", "mount", "network namespace", "link", "file"))
     assert any(str(os.getpid()) == name.split()[0] for sort, name in things.things if sort == "process")

@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 
 from control.api.describers import addresses
-from control.api.describers.access import describe_binding, describe_role, describe_service_account
 from control.api.describers.config import describe_config_map
 from control.api.describers.generic import describe_object, title
 from control.api.describers.job import describe_job
 from control.api.describers.pod import describe_pod
+from control.api.describers.rbac import describe_binding, describe_role, describe_service_account
 from control.api.describers.service import describe_service
 from control.api.describers.workload import describe_replicas
-from ctl.printing import tabs
+from ctl.lib.printing import tabwriter
 
 Manifest = Callable[[str], Any]
 
@@ -49,7 +49,7 @@ message: assigned
 lastTimestamp: "CREATED"
 """)
     assert (
-        "\n" + tabs.layout(describe_pod(pod, [event], now_s))
+        "\n" + tabwriter.layout(describe_pod(pod, [event], now_s))
         == """
 Name:             kubia-x
 Namespace:        default
@@ -107,7 +107,7 @@ status: {replicas: 2}
 """)
     pods = [make_pod("{phase: Running}"), make_pod("{phase: Pending}")]
     assert (
-        "\n" + tabs.layout(describe_replicas(rc, pods, [], now_s))
+        "\n" + tabwriter.layout(describe_replicas(rc, pods, [], now_s))
         == """
 Name:         kubia
 Namespace:    default
@@ -161,7 +161,7 @@ endpoints:
 - {addresses: [10.244.0.6], conditions: {ready: false}}
 """)
     assert (
-        "\n" + tabs.layout(describe_service(service, [endpoints], [], now_s))
+        "\n" + tabwriter.layout(describe_service(service, [endpoints], [], now_s))
         == """
 Name:                     kubia-http
 Namespace:                default
@@ -187,7 +187,7 @@ Events:                   <none>
 
 def test_a_config_map_shows_its_entries(manifest: Manifest, now_s: float) -> None:
     config = manifest("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: x, namespace: default}\ndata: {a.b: c}")
-    assert tabs.layout(describe_config_map(config, [], now_s)) == (
+    assert tabwriter.layout(describe_config_map(config, [], now_s)) == (
         "Name:         x\nNamespace:    default\nLabels:       <none>\nAnnotations:  <none>\n\n"
         "Data\n====\na.b:\n----\nc\n\n\nBinaryData\n====\n\nEvents:  <none>\n"
     )
@@ -198,7 +198,7 @@ def test_any_other_kind_shows_its_fields(manifest: Manifest, now_s: float) -> No
         "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {name: x, namespace: default, uid: u}\n"
         "rules: [{verbs: [get], resources: [pods]}]"
     )
-    text = tabs.layout(describe_object(role, None, now_s))
+    text = tabwriter.layout(describe_object(role, None, now_s))
     assert "Kind:         Role\nMetadata:\n" in text and "  UID:" in text
     assert "Rules:\n  Resources:\n    pods\n  Verbs:\n    get\n" in text
 
@@ -229,7 +229,7 @@ status:
   completedIndexes: 1,3,5,7,9,11,13,15,17,19,21,23,25,27,29,31,33,35,37,39,41,43,45,47,49
 """)
     assert (
-        "\n" + tabs.layout(describe_job(job, [], now_s))
+        "\n" + tabwriter.layout(describe_job(job, [], now_s))
         == """
 Name:                     pi
 Namespace:                default
@@ -274,7 +274,7 @@ rules:
 - {nonResourceURLs: [/api, /api/*], verbs: [get]}
 """)
     assert (
-        tabs.layout(describe_role(role, None, now_s))
+        tabwriter.layout(describe_role(role, None, now_s))
         == """\
 Name:         reader
 Labels:       <none>
@@ -299,7 +299,7 @@ metadata: {name: read, namespace: team}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: reader}
 subjects: [{kind: ServiceAccount, name: robot, namespace: team}]
 """)
-    assert tabs.layout(describe_binding(binding, None, now_s)).endswith("""
+    assert tabwriter.layout(describe_binding(binding, None, now_s)).endswith("""
 Role:
   Kind:  ClusterRole
   Name:  reader
@@ -313,7 +313,7 @@ Subjects:
         "imagePullSecrets: [{name: a}, {name: b}]"
     )
     assert (
-        tabs.layout(describe_service_account(account, [], now_s))
+        tabwriter.layout(describe_service_account(account, [], now_s))
         == """\
 Name:                robot
 Namespace:           team
@@ -336,7 +336,7 @@ ports: [{name: "", port: 8080, protocol: TCP}]
 endpoints:
 - {addresses: [10.244.0.5], conditions: {ready: false}, nodeName: n1, targetRef: {kind: Pod, name: web-x}}
 """)
-    assert tabs.layout(addresses.describe_slice(endpoint_slice, [], now_s)).endswith("""
+    assert tabwriter.layout(addresses.describe_slice(endpoint_slice, [], now_s)).endswith("""
 AddressType:  IPv4
 Ports:
   Name     Port  Protocol
@@ -361,4 +361,4 @@ Events:         <none>
         obj = manifest(f"apiVersion: networking.k8s.io/v1\nmetadata: {{name: x}}\n{text}")
         describe = {"IngressClass": addresses.describe_ingress_class, "IPAddress": addresses.describe_ip_address}
         lines = describe.get(type(obj).__name__, addresses.describe_service_cidr)(obj, [], now_s)
-        assert line in tabs.layout(lines).splitlines()
+        assert line in tabwriter.layout(lines).splitlines()

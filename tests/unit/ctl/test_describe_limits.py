@@ -6,7 +6,7 @@ from typing import Any
 from control.api.describers.limits import describe_limit_range, describe_quota
 from control.api.describers.namespace import describe_namespace
 from control.api.describers.pod import describe_pod
-from ctl.printing import tabs
+from ctl.lib.printing import tabwriter
 
 Manifest = Callable[[str], Any]
 
@@ -27,7 +27,7 @@ spec: {limits: [{type: Pod, max: {memory: 2Gi}, maxLimitRequestRatio: {cpu: "4"}
 
 def test_a_quota_tells_its_scopes_and_what_is_used(manifest: Manifest, now_s: float) -> None:
     quota = manifest(QUOTA)
-    lines = tabs.layout(describe_quota(quota, [], now_s)).splitlines()
+    lines = tabwriter.layout(describe_quota(quota, [], now_s)).splitlines()
     assert lines[:3] == ["Name:       few", "Namespace:  default", "Scopes:     BestEffort, NotTerminating"]
     assert lines[3].startswith(" * Matches all pods that do not have resource requirements")
     assert lines[5:] == [
@@ -37,7 +37,7 @@ def test_a_quota_tells_its_scopes_and_what_is_used(manifest: Manifest, now_s: fl
         "requests.cpu  0     4",
     ]
     namespace = manifest("apiVersion: v1\nkind: Namespace\nmetadata: {name: default}")
-    text = tabs.layout(describe_namespace(namespace, [quota], [manifest(LIMITS)]))
+    text = tabwriter.layout(describe_namespace(namespace, [quota], [manifest(LIMITS)]))
     assert "  Scopes:  BestEffort, NotTerminating\n  * Matches" in text and "\nResource Limits\n Type " in text
 
 
@@ -45,7 +45,7 @@ def test_a_namespace_tells_what_keeps_it(manifest: Manifest) -> None:
     left = {"type": "NamespaceContentRemaining", "status": "True", "reason": "SomeResourcesRemain", "message": "pods."}
     namespace = manifest("apiVersion: v1\nkind: Namespace\nmetadata: {name: old}\nstatus: {phase: Terminating}")
     namespace.status.conditions.add(**left)
-    lines = tabs.layout(describe_namespace(namespace, [], [])).splitlines()
+    lines = tabwriter.layout(describe_namespace(namespace, [], [])).splitlines()
     start = lines.index("Conditions:")
     assert lines[start - 1].split() == ["Status:", "Terminating"]
     assert lines[start + 1].split() == ["Type", "Status", "LastTransitionTime", "Reason", "Message"]
@@ -53,7 +53,7 @@ def test_a_namespace_tells_what_keeps_it(manifest: Manifest) -> None:
 
 
 def test_a_limit_range_is_a_table(manifest: Manifest, now_s: float) -> None:
-    text = tabs.layout(describe_limit_range(manifest(LIMITS), [], now_s))
+    text = tabwriter.layout(describe_limit_range(manifest(LIMITS), [], now_s))
     assert [line.split() for line in text.splitlines()[4:]] == [
         ["Pod", "cpu", "-", "-", "-", "-", "4"],
         ["Pod", "memory", "-", "2Gi", "-", "-", "-"],
@@ -65,5 +65,5 @@ def test_a_pod_tells_of_its_ephemeral_containers(make_pod: Callable[..., Any], n
         "{ephemeralContainerStatuses: [{name: look, restartCount: 0, state: {terminated: {exitCode: 3}}}]}",
         ", ephemeralContainers: [{name: look, image: busybox}]",
     )
-    text = tabs.layout(describe_pod(pod, None, now_s))
+    text = tabwriter.layout(describe_pod(pod, None, now_s))
     assert "\nEphemeral Containers:\n  look:\n" in text and "Exit Code:    3\n" in text

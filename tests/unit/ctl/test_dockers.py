@@ -4,10 +4,10 @@ import re
 
 import pytest
 
+from ctl.lib.parsing.cli import Group
+from ctl.lib.parsing.docker_hints import BUILD, COMMANDS, RUN, advice
+from ctl.lib.parsing.parser import UsageError
 from ctl.main import ROOT, run
-from ctl.parsing.cli import Group
-from ctl.parsing.dockers import BUILD, COMMANDS, RUN, advice
-from ctl.parsing.words import UsageError
 
 # The options of docker run, release 29, and of docker buildx build, release 0.30.
 RUN_FLAGS = """

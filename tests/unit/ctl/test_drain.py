@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.verbs.drain import Rules, plan
+from ctl.client.objects.nodes import Rules, plan
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference
 

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.console.envfiles import env_lines
-from ctl.container import flags
-from ctl.errors import CtlError
+from ctl.client.docker import flags
+from ctl.lib.console.envfiles import env_lines
+from ctl.lib.errors import CtlError
 from ctl.verbs.create.configuration import entries
 
 CLEAN = "# who\n\nFIRST=1\n  TWO = \nBARE\n"

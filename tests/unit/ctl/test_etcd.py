@@ -10,11 +10,11 @@ import grpc
 import pytest
 from claims import free_port
 
-from ctl.local.etcd import access, copies, flags, mark
-from ctl.local.machines.controlplane import fault_tolerance_on_etcd, settings_of
-from ctl.local.machines.controlplane import removal_blocker as leaving
-from ctl.local.machines.overview import Machine, Member, advice, rows
-from ctl.local.machines.parcel import JoinBundle, shared
+from ctl.local.external_etcd import connection, flags, ownership, transfer
+from ctl.local.membership.controlplane import fault_tolerance_on_etcd, settings_of
+from ctl.local.membership.controlplane import removal_blocker as leaving
+from ctl.local.membership.join_bundle import JoinBundle, shared
+from ctl.local.membership.overview import Machine, Member, advice, rows
 from ctl.local.state import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -105,21 +105,21 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
     ],
 )
 def test_the_objects_of_others_are_left_alone(marked: str, count: int, was_up: bool, why: str) -> None:
-    said = mark.ownership_conflict(ETCD, marked, count, "sha256:own", was_up)
+    said = ownership.ownership_conflict(ETCD, marked, count, "sha256:own", was_up)
     assert why in said and bool(why) == bool(said)
 
 
 def test_a_transaction_is_no_larger_than_etcd_accepts() -> None:
     objects = [(b"%d" % number, bytes(size)) for number, size in enumerate([1] * 250 + [700_000] * 3 + [2_000_000])]
-    parts = copies.batches(objects)
+    parts = transfer.batches(objects)
     assert [each for part in parts for each in part] == objects
     assert [len(part) for part in parts] == [100, 100, 51, 1, 1, 1]
-    assert copies.batches([]) == []
+    assert transfer.batches([]) == []
 
 
 def test_a_copy_has_only_what_another_store_can_use() -> None:
     keys = {b"/registry/pods/a": 0, b"/registry/events/a": 7, b"/registry/.journal/1": 0, b"/other": 0}
-    assert [key for key, lease in keys.items() if copies.is_copied(KeyValue(key=key, lease=lease))] == [
+    assert [key for key, lease in keys.items() if transfer.is_copied(KeyValue(key=key, lease=lease))] == [
         b"/registry/pods/a"
     ]
 
@@ -163,7 +163,7 @@ def old_etcd() -> Iterator[str]:
 
 def test_an_old_etcd_and_a_silent_one_are_reported(old_etcd: str, tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"is etcd 3\.3\.27, and knarr needs 3\.4"):
-        asyncio.run(access.member_statuses(Layout(tmp_path), replace(ETCD, store=old_etcd)))
+        asyncio.run(connection.member_statuses(Layout(tmp_path), replace(ETCD, store=old_etcd)))
     nobody = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")
-    with pytest.raises(access.EtcdUnavailable, match="Connection refused"):
-        asyncio.run(access.member_statuses(Layout(tmp_path), nobody))
+    with pytest.raises(connection.EtcdUnavailable, match="Connection refused"):
+        asyncio.run(connection.member_statuses(Layout(tmp_path), nobody))

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 from ctl.main import run
 from ctl.verbs.explain import _schema_lines
 

@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 from cri_runtime.linux.links import add_bridge
-from ctl.errors import Failure
-from ctl.local.running import filters
+from ctl.lib.errors import Failure
+from ctl.local.host import firewall
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 from ctl.main import run
 from knarr.linux.netlink import Netlink
-from proxy.filters import ServiceFilter, table_of
+from proxy.firewall import ServiceFilter, table_of
 from tests.firewalls import load, saved
 
 pytestmark = [
@@ -41,15 +41,15 @@ def machine() -> Iterator[None]:
 
 def test_an_obstacle_is_reported_with_its_remedy(machine: None) -> None:
     load("docker")
-    assert filters.obstacles(SETTINGS) == []  # it is down
+    assert firewall.obstacles(SETTINGS) == []  # it is down
     with Netlink() as kernel:
         kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
-    messages = [str(each) for each in filters.obstacles(SETTINGS)]
+    messages = [str(each) for each in firewall.obstacles(SETTINGS)]
     assert len(
         messages
     ) == 3 and "pods cannot reach external hosts: chain FORWARD of table ip filter drops" in "\n".join(messages)
     assert all("Run: nft insert rule ip filter FORWARD" in each for each in messages)
-    assert filters.predict_obstacles(SETTINGS) == []  # the cluster opens it
+    assert firewall.predict_obstacles(SETTINGS) == []  # the cluster opens it
 
 
 def test_filters_of_services_count_when_there_is_a_proxy(machine: None) -> None:
@@ -57,16 +57,16 @@ def test_filters_of_services_count_when_there_is_a_proxy(machine: None) -> None:
     load("ufw")
     with Netlink() as kernel:
         kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
-    assert "services" not in "".join(str(each) for each in filters.obstacles(SETTINGS))
+    assert "services" not in "".join(str(each) for each in firewall.obstacles(SETTINGS))
     with ServiceFilter([SETTINGS.service_cidr]):
         load("ufw")  # a reload takes the proxy's rule away
-        assert "services" in "".join(str(each) for each in filters.obstacles(SETTINGS))
+        assert "services" in "".join(str(each) for each in firewall.obstacles(SETTINGS))
 
 
 def test_up_and_status_end_with_a_warning(
     machine: None, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(filters, "obstacles", lambda settings: [f"in the way of {settings.bridge}"])
+    monkeypatch.setattr(firewall, "obstacles", lambda settings: [f"in the way of {settings.bridge}"])
     Layout(tmp_path).settings.write_text(json.dumps(asdict(SETTINGS)))
     with pytest.raises(Failure):  # nothing runs
         run(["--state-dir", str(tmp_path), "status"])
@@ -81,5 +81,5 @@ def test_the_leftovers_of_a_killed_proxy_are_removed(machine: None) -> None:
         name = table_of([SETTINGS.service_cidr], kind)
         subprocess.run(["nft", "add", "table", "inet", name], check=True)
     assert "knarr: services" in saved() and "knarr_services_" in saved()
-    filters.remove(SETTINGS)
+    firewall.remove(SETTINGS)
     assert saved() == before

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import ctl
 from ctl.cri.options import with_template
+from ctl.lib.parsing import cli
 from ctl.main import ROOT
-from ctl.parsing import cli
-from ctl.quick.server import fallback
+from ctl.verbs.fastpath.client import fallback
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 

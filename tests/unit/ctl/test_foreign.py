@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl.connecting.context import Context
-from ctl.local.running import foreign
+from ctl.client.context import Context
+from ctl.local.host import external_runtime
 from ctl.local.state.components import components, runtime
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -33,13 +33,13 @@ def test_the_kubelet_uses_it_and_none_of_ours_starts(tmp_path: Path) -> None:
 
 def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    assert foreign.choose_runtime(layout, None) is None
-    assert foreign.choose_runtime(layout, SOCKET) == f"unix://{SOCKET}"
-    assert foreign.choose_runtime(layout, layout.runtime_endpoint) == ""
+    assert external_runtime.choose_runtime(layout, None) is None
+    assert external_runtime.choose_runtime(layout, SOCKET) == f"unix://{SOCKET}"
+    assert external_runtime.choose_runtime(layout, layout.runtime_endpoint) == ""
     with pytest.raises(LabError, match="is not a socket"):
-        foreign.choose_runtime(layout, "containerd.sock")
+        external_runtime.choose_runtime(layout, "containerd.sock")
     with pytest.raises(LabError, match="no runtime responds at"):
-        foreign.check(f"unix://{tmp_path}/none.sock")
+        external_runtime.check(f"unix://{tmp_path}/none.sock")
     with pytest.raises(LabError, match="several nodes need a runtime each"):
         check(replace(ON_CONTAINERD, nodes=2))
 
@@ -47,10 +47,10 @@ def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
 def test_a_node_keeps_its_runtime(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(ON_CONTAINERD, runtime=""))
-    assert foreign.choose_runtime(layout, SOCKET)  # only 'ctl image' was used here
+    assert external_runtime.choose_runtime(layout, SOCKET)  # only 'ctl image' was used here
     layout.config.touch()
     with pytest.raises(LabError, match="runs its pods with the built-in runtime, which cannot be changed"):
-        foreign.choose_runtime(layout, SOCKET)
+        external_runtime.choose_runtime(layout, SOCKET)
 
 
 def test_commands_use_the_runtime_of_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

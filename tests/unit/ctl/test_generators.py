@@ -4,8 +4,8 @@ import pytest
 
 from control.api.codec import to_json
 from control.api.kinds import by_name
-from ctl.errors import CtlError
-from ctl.objects.generators import autoscaler, container, parse_pairs, pod, replication_controller, service
+from ctl.client.objects.generators import autoscaler, container, parse_pairs, pod, replication_controller, service
+from ctl.lib.errors import CtlError
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

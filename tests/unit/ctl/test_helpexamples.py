@@ -4,11 +4,11 @@ import shlex
 from collections.abc import Iterator
 from typing import Any
 
-from ctl.connecting.context import Context
+from ctl.client.context import Context
+from ctl.lib.parsing.cli import Group
+from ctl.lib.parsing.helpexamples import EXAMPLES
+from ctl.lib.parsing.parser import read
 from ctl.main import ROOT, help_of
-from ctl.parsing.cli import Group
-from ctl.parsing.helpexamples import EXAMPLES
-from ctl.parsing.words import read
 
 
 def paths(command: Any = ROOT, path: tuple[str, ...] = ()) -> Iterator[tuple[str, ...]]:

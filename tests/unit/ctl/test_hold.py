@@ -7,7 +7,7 @@ import time
 import pytest
 from forked import in_child
 
-from ctl.local.running.hold import hold_connections
+from ctl.local.host.connection_hold import hold_connections
 from ctl.local.state.settings import Settings
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.libc import libc

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from control.client import errors
-from ctl.errors import CtlError
-from ctl.verbs import joining
+from ctl.lib.errors import CtlError
+from ctl.verbs import attach_session
 
 
 class Server:
@@ -36,8 +36,8 @@ async def test_the_output_of_a_container_is_read_when_it_has_ended(
     async def refuse(*_: Any) -> int:
         raise refusal
 
-    monkeypatch.setattr(joining, "attach_to", refuse)
+    monkeypatch.setattr(attach_session, "attach_to", refuse)
     ended = "{name: tools, state: {terminated: {exitCode: 3}}}"
     server: Any = Server(make_pod(f"{{ephemeralContainerStatuses: [{ended}]}}"))
-    assert await joining.attach_or_print_log(server, server.pod, "tools", stdin=True, tty=False) == 3
+    assert await attach_session.attach_or_print_log(server, server.pod, "tools", stdin=True, tty=False) == 3
     assert capfd.readouterr().out == "all\n"

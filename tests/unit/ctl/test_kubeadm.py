@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from control.api import jointokens, nodecertificates
-from control.kubelet.node.rotation import NodeCertificate
-from ctl.local.machines import discovery, kubeadm
+from control.api.security import jointokens, nodecertificates
+from control.kubelet.node.certificate_rotation import NodeCertificate
+from ctl.local.membership import discovery, kubeadm
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout

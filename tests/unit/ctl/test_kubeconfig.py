@@ -18,13 +18,13 @@ from claims import free_port
 
 from control.client.config import read_config
 from control.client.kubeconfig import entries, extension
-from ctl import sudo
-from ctl.connecting.config import NoCluster, render_config
-from ctl.connecting.context import Context
-from ctl.connecting.kubeconfig import change, parse, render
-from ctl.errors import CtlError, Failure
-from ctl.local import kubectl
-from ctl.local.running.gateway import decide
+from ctl.client import cluster_kubeconfig
+from ctl.client.config import NoCluster, render_config
+from ctl.client.context import Context
+from ctl.client.kubeconfig import change, parse, render
+from ctl.lib import sudo
+from ctl.lib.errors import CtlError, Failure
+from ctl.local.host.http_api import decide
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, write_settings
 from ctl.main import run
@@ -69,7 +69,9 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def tell(state: Path, **wishes: Any) -> str:
     """The closing message of ``ctl up``."""
     settings = Settings("node", "127.0.0.1", rest=wishes.pop("rest", True))
-    return "\n".join(kubectl.add_cluster(Layout(state), settings, wishes.get("kubeconfig"), wishes.get("keep_context")))
+    return "\n".join(
+        cluster_kubeconfig.add_cluster(Layout(state), settings, wishes.get("kubeconfig"), wishes.get("keep_context"))
+    )
 
 
 def without_ours(text: str) -> Any:
@@ -94,9 +96,9 @@ def test_up_adds_to_what_others_have_and_purge_takes_back_only_that(home: Path) 
     assert without_ours(text.replace("current-context: knarr-2", "current-context: prod")) == render(parse(THEIRS))
     assert tell(home.parent / "state").endswith(f"(context knarr-2 in {file})")
     assert file.read_text() == text, "twice is once"
-    assert list(kubectl.release_context(Layout(home.parent / "state"), is_purged=False)) == []
+    assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=False)) == []
     assert file.read_text() == text.replace("current-context: knarr-2", "current-context: prod")
-    assert list(kubectl.release_context(Layout(home.parent / "state"), is_purged=True)) == []
+    assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=True)) == []
     assert file.read_text() == render(parse(THEIRS))
 
 
@@ -125,7 +127,7 @@ def test_kubectl_reads_writes_and_keeps_it(home: Path) -> None:
     assert '"https://127.0.0.1:6443"' in ask("view", "--minify", "-o", "json")
     tell(home.parent / "state")
     assert ask("view", "-o", "jsonpath={.contexts[*].context.namespace} {.clusters[*].name}") == "team knarr other"
-    list(kubectl.release_context(Layout(home.parent / "state"), is_purged=True))
+    list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=True))
     assert ask("view", "-o", "jsonpath={.clusters[*].name}{.users}{.contexts}") in ("other", "othernullnull")
 
 
@@ -168,7 +170,7 @@ def test_down_goes_back_only_to_a_context_that_up_has_replaced(
         tell(state)
         tell(state)
         change(file, edit)
-        assert list(kubectl.release_context(Layout(state), is_purged=True)) == []
+        assert list(cluster_kubeconfig.release_context(Layout(state), is_purged=True)) == []
         return str(read_config(file)["current-context"])
 
     assert current_after_down(lambda config: None) == "prod"
@@ -184,12 +186,12 @@ def test_a_new_user_gets_a_context_that_takes_nobodys_name(home: Path, tmp_path:
     write_settings(layout, Settings("node", "127.0.0.1", rest=True))
     tell(layout.state_dir)
     for user in ("ann", "prod", "ann"):
-        assert list(kubectl.add_user(layout, user, layout.admin_tls())) == []
+        assert list(cluster_kubeconfig.add_user(layout, user, layout.admin_tls())) == []
     tell(layout.state_dir)
     users = {name: said["user"] for name, said in entries(read_config(file), "contexts").items()}
     assert users == {name: name for name in ("prod", "knarr-2", "ann", "knarr-2-prod")}
     change(file, lambda config: config.update({"current-context": "ann"}))
-    list(kubectl.release_context(layout, is_purged=True))
+    list(cluster_kubeconfig.release_context(layout, is_purged=True))
     assert file.read_text() == render(parse(THEIRS))
 
 
@@ -197,7 +199,7 @@ def test_a_new_user_gets_a_context_that_takes_nobodys_name(home: Path, tmp_path:
 def test_a_second_terminal_learns_whose_the_context_is_and_starts_nothing(
     home: Path, tmp_path: Path, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("ctl.connecting.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
+    monkeypatch.setattr("ctl.client.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
     monkeypatch.setattr("ctl.local.state.layout.DEFAULT_RUN_DIR", tmp_path / "run")
     tell(other := (tmp_path / "state").rename(tmp_path / "other"))
     with suppress(Failure):
@@ -289,7 +291,7 @@ def config_of(server: str, grpc: str = "", current: str = "") -> dict[str, Any]:
 @pytest.fixture
 def files(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """``state`` is the local cluster, ``far`` one of ours, ``prod`` another's."""
-    monkeypatch.setattr("ctl.connecting.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setattr("ctl.client.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
     state = tmp_path / "state"
     rendered = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
     (state / "config").write_text(json.dumps(rendered))
@@ -356,7 +358,7 @@ def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
             raise PermissionError(13, "Permission denied", str(path))
         return read_config(path)
 
-    monkeypatch.setattr("ctl.connecting.contexts.read_config", read)
+    monkeypatch.setattr("ctl.client.config_source.read_config", read)
     with pytest.raises(NoCluster, match=r"permission denied reading the config .*: run sudo"):
         server()
     (files / "home/.kube/config").write_text((files / "prod").read_text())
@@ -402,7 +404,7 @@ def test_names_stay_as_they_are_in_any_locale(tmp_path: Path) -> None:
     path = tmp_path / "config"
     path.write_text("contexts:\n- name: Büro\n  context: {cluster: x}\n", encoding="utf-8")
     edit = "config.update({'current-context': 'x'})"
-    program = "import sys, pathlib, ctl.connecting.kubeconfig as k\n"
+    program = "import sys, pathlib, ctl.client.kubeconfig as k\n"
     program += f"k.change(pathlib.Path(sys.argv[1]), lambda config: {edit})"
     locale = {**os.environ, "LC_ALL": "C", "PYTHONCOERCECLOCALE": "0"}
     subprocess.run([sys.executable, "-X", "utf8=0", "-c", program, path], env=locale, check=True)

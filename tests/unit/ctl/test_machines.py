@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from ctl.errors import CtlError
 from ctl.lab import timeline
-from ctl.lab.announcing import best_connected, event_of
 from ctl.lab.cluster import Cluster
-from ctl.lab.forwarding import forward
+from ctl.lab.events import best_connected, event_of
 from ctl.lab.lab import Lab
 from ctl.lab.machine import Machine
+from ctl.lab.port_forward import forward
 from ctl.lab.timeline import Entry
+from ctl.lib.errors import CtlError
 from ctl.local.state.errors import LabError
 from ctl.main import run
 from ctl.verbs.history import merge_lab_events

@@ -8,8 +8,8 @@ from threading import Thread
 
 import pytest
 
-from ctl.errors import CtlError
-from ctl.objects.manifests import read_objects
+from ctl.client.objects.manifests import read_objects
+from ctl.lib.errors import CtlError
 
 
 @pytest.fixture

@@ -6,15 +6,15 @@ from pathlib import Path
 import pytest
 from gatewayapi import VERSION, crds, gateway, route
 
-from control.api.addons import INSTALL_URL
 from control.api.codec import from_json
 from control.api.custom.definitions import kinds_of
 from control.api.custom.status import accept_names
 from control.api.defaults import set_defaults
+from control.api.groups.addons import INSTALL_URL
 from control.api.kinds import KNOWN, Kinds, UnknownKind
-from ctl.errors import CtlError
-from ctl.objects.manifests import read_manifests
-from ctl.objects.resources import parse_requests
+from ctl.client.objects.manifests import read_manifests
+from ctl.client.objects.resources import parse_requests
+from ctl.lib.errors import CtlError
 
 
 @pytest.fixture(autouse=True)

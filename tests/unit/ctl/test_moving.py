@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from control.api.apiservers import LAN
+from control.api.cluster.apiservers import LAN
 from control.kubelet.node.apiservers import move
-from ctl.local.running import patience
+from ctl.local.host import readiness
 from ctl.local.state.addresses import range_error
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, resolve_settings, write_settings
-from ctl.supervisor.follower import RETRY_S_MIN, AddressWatcher
+from ctl.supervisor.address_watcher import RETRY_S_MIN, AddressWatcher
 
 LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
 PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:2380,b=https://{LOST}0:2380")
@@ -112,9 +112,9 @@ def test_the_supervisor_runs_its_program_until_a_change_is_followed(tmp_path: Pa
 
 def test_a_long_wait_says_what_it_is_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lines, is_said = [], threading.Event()
-    monkeypatch.setattr(patience, "REMINDER_S", 0.01)
-    monkeypatch.setattr(patience, "echo", lambda line, err: (lines.append(line), "no route" in line and is_said.set()))
-    with patience.waiting_for("the kubelet", log := tmp_path / "log"):
+    monkeypatch.setattr(readiness, "REMINDER_S", 0.01)
+    monkeypatch.setattr(readiness, "echo", lambda line, err: (lines.append(line), "no route" in line and is_said.set()))
+    with readiness.waiting_for("the kubelet", log := tmp_path / "log"):
         log.write_text("starting\nno route\n")
         assert is_said.wait(60)
     assert lines[-1].startswith("waiting for the kubelet (") and lines[-1].endswith("last log line: no route")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.state import notes
+from ctl.local.state import upgrade_notes
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, write_settings
 
@@ -22,7 +22,7 @@ def state(path, *files, is_old=True):
 
 def printed(layout):
     lines = []
-    with notes.report_after(layout, lines.append):
+    with upgrade_notes.report_after(layout, lines.append):
         (layout.pki / "store.crt").unlink(missing_ok=True)  # as the upgrade does
     return "\n".join(lines)
 
@@ -48,11 +48,11 @@ def test_only_the_notes_that_apply_are_printed(tmp_path):
 
 def test_notes_stay_due_after_a_failed_upgrade(tmp_path):
     layout = state(tmp_path, "pki/ca.crt")
-    with pytest.raises(OSError), notes.report_after(layout, pytest.fail):
+    with pytest.raises(OSError), upgrade_notes.report_after(layout, pytest.fail):
         raise OSError
     assert "ReadWriteOncePod" in printed(layout)
 
 
 def test_the_manual_has_a_section_for_each_note():
     manual = (Path(__file__).parents[3] / "docs/upgrading.md").read_text()
-    assert [note.title for note in notes.NOTES if f"### {note.title}\n" not in manual] == []
+    assert [note.title for note in upgrade_notes.NOTES if f"### {note.title}\n" not in manual] == []

@@ -5,10 +5,10 @@ from dataclasses import asdict, fields
 
 import pytest
 
-from ctl.local.machines.invitation import read_shared, write_shared
+from ctl.admin.up import up
+from ctl.local.membership.cluster_info import read_shared, write_shared
 from ctl.local.state.options import BACKUPS, PLANES
 from ctl.local.state.settings import Settings, settings_for
-from ctl.local.up import up
 
 MACHINE = Settings("b", "192.0.2.2")
 

@@ -2,12 +2,12 @@
 
 import pytest
 
-from control.api.nodes import RELEASE
-from ctl.local.machines.clusterlock import LEASE_S, holder
-from ctl.local.machines.order import are_compatible, upgrade_blockers
-from ctl.local.machines.overview import Machine, Member
-from ctl.local.rolling import next_steps
-from ctl.local.running.upgrade import restart_groups
+from control.api.cluster.nodes import RELEASE
+from ctl.admin.upgrade import next_steps
+from ctl.local.host.restart import restart_groups
+from ctl.local.membership.overview import Machine, Member
+from ctl.local.membership.upgrade_lock import LEASE_S, holder
+from ctl.local.membership.upgrade_order import are_compatible, upgrade_blockers
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.settings import Settings
 from protos.k8s import core_v1_pb2 as core

@@ -1,6 +1,6 @@
 """Which ports of a cluster without root appear on the machine, and the reverse."""
 
-from ctl.outside.plan import Port, plan_inward, plan_outward
+from ctl.local.host.port_forwarder.plan import Port, plan_inward, plan_outward
 
 OWN = ["192.0.2.5"]
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from control.api import errors
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 from ctl.verbs.edit import merge_patch, save_on_failure
 from ctl.verbs.label import check_overwrites, outcome, split_changes
 from ctl.verbs.run import apply_patch

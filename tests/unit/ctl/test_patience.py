@@ -5,8 +5,8 @@ import os
 
 import pytest
 
-from ctl.local.running import patience
-from ctl.local.running.processes import identify
+from ctl.local.host import readiness
+from ctl.local.host.processes import identify
 
 
 async def work() -> str:
@@ -18,9 +18,9 @@ async def work() -> str:
 async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
     monkeypatch: pytest.MonkeyPatch, starved: bool
 ) -> None:
-    monkeypatch.setattr(patience, "CHECK_INTERVAL_S", 0.05)
-    monkeypatch.setattr(patience.children, "activity", lambda _: (0.0, starved))
-    waiting = patience.wait_adjusted_for_load(work(), lambda: identify(os.getpid()), 0.2)
+    monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(readiness.children, "activity", lambda _: (0.0, starved))
+    waiting = readiness.wait_adjusted_for_load(work(), lambda: identify(os.getpid()), 0.2)
     if starved:
         assert await waiting == "done"
     else:
@@ -29,6 +29,6 @@ async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
 
 
 async def test_a_component_without_a_process_is_not_waited_for_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "CHECK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
     with pytest.raises(TimeoutError):
-        await patience.wait_adjusted_for_load(work(), lambda: None, 0.1)
+        await readiness.wait_adjusted_for_load(work(), lambda: None, 0.1)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from control.client import errors
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 from ctl.verbs.port_forward import Forward, _listen, find_port, parse_forward
 
 

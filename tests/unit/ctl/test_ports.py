@@ -5,10 +5,10 @@ from itertools import permutations, product
 import pytest
 
 from ctl.lab.cluster import OFFSETS
-from ctl.local.running.ports import PORT_OFFSETS, free_shift, shift_of, with_port_offset
-from ctl.local.running.servers import api_server_of
+from ctl.lib.sudo import as_typed, with_sudo
+from ctl.local.host.clients import api_server_of
+from ctl.local.host.ports import PORT_OFFSETS, free_shift, shift_of, with_port_offset
 from ctl.local.state.settings import PORTS, Settings, avoid_port_collisions
-from ctl.sudo import as_typed, with_sudo
 
 
 def test_no_port_of_one_cluster_meets_a_port_of_another() -> None:

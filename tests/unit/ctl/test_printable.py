@@ -5,12 +5,11 @@ from collections.abc import Callable
 import pytest
 
 from control.api.codec import from_json
-from ctl import errors
-from ctl.cri import show
-from ctl.parsing import cli
-from ctl.printable import cell, printable
-from ctl.printing import rows, tabs
-from ctl.printing.table import render
+from ctl.lib import errors
+from ctl.lib.parsing import cli
+from ctl.lib.printing import docker_format, formatting, tabwriter
+from ctl.lib.printing.table import render
+from ctl.lib.sanitize import cell, printable
 from ctl.verbs.events import _table
 
 RED, TITLE, CLEAR = "\x1b[31m", "\x1b]0;mine\x07", "\x1b[2J\x9b2J"
@@ -38,7 +37,7 @@ def test_a_cell_is_one_line_and_as_wide_as_it_looks() -> None:
     )
 
 
-@pytest.mark.parametrize("table", [show.table, rows.table])
+@pytest.mark.parametrize("table", [formatting.table, docker_format.table])
 def test_containers_and_images_are_listed_without_codes_of_others(table: Callable[..., str]) -> None:
     """An image says what its command is, and who built it what its name is."""
     text = table([("COMMAND", "NAME"), (f"{RED}run", f"a\nb{CLEAR}")])
@@ -51,7 +50,7 @@ def test_events_descriptions_warnings_and_errors_keep_the_terminal(capsys: pytes
         {"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": f"{RED}a\r\nb", "reason": TITLE}
     )
     assert "\x1b" not in _table([event], False, True) and "^[[31ma\\r\\nb\n" in _table([event], False, True)
-    assert tabs.layout([f"Message:\t{CLEAR}"]) == "Message:  ^[[2J\\u009b2J\n"
+    assert tabwriter.layout([f"Message:\t{CLEAR}"]) == "Message:  ^[[2J\\u009b2J\n"
     cli.echo(f"Warning: {RED}", err=True)
     cli.echo(f"{RED}data", raw=True)
     errors.report(errors.CtlError(TITLE))

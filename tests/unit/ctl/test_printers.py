@@ -9,8 +9,8 @@ from control.api.describers.autoscaler import describe_autoscaler
 from control.api.kinds import KINDS, by_message
 from control.api.printers import printer_of
 from control.api.printers.pods import status_of
-from ctl.printing import tabs
-from ctl.printing.table import render
+from ctl.lib.printing import tabwriter
+from ctl.lib.printing.table import render
 
 Manifest = Callable[[str], Any]
 
@@ -267,7 +267,7 @@ NAME    REFERENCE          TARGETS                          MINPODS   MAXPODS   
 kubia   Deployment/kubia   cpu: 50%/80%, 7/10 + 2 more...   <unset>   5         2          3m20s
 """
     )
-    text = tabs.layout(describe_autoscaler(scaler, [], now_s))
+    text = tabwriter.layout(describe_autoscaler(scaler, [], now_s))
     shown = [" ".join(line.split()) for line in text.partition("target )\n")[2].splitlines()[:4]]
     assert shown == [
         'resource cpu of container "c" on pods (as a percentage of request): 50% (50m) / 80%',

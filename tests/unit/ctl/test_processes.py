@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 from claims import free_port
 
-from ctl.local.running import processes
-from ctl.local.running.converge import converge, missing, prepare
-from ctl.local.running.ports import check_network
+from ctl.local.host import processes
+from ctl.local.host.converge import converge, missing, prepare
+from ctl.local.host.ports import check_network
 from ctl.local.state import reservations
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.errors import AddressTaken, ComponentFailed, LabError, NetworkTaken

@@ -10,8 +10,8 @@ import pytest
 
 from control.api.codec import DecodeError, from_yaml_documents, yaml_documents
 from control.client.config import read_target
-from ctl.errors import CtlError
-from ctl.objects.manifests import read_objects
+from ctl.client.objects.manifests import read_objects
+from ctl.lib.errors import CtlError
 from ctl.verbs.patch import parse_patch
 
 MANIFEST = """# Grüße 🚀

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from control.api.authorities import covers
-from ctl.local.machines.renewal import renew_worker
-from ctl.local.running.certificates import overdue_files, served_problem
+from control.api.security.ca_certificates import covers
+from ctl.local.host.certificates import overdue_files, served_problem
+from ctl.local.membership.worker_certificates import renew_worker
 from ctl.local.state import pki
 from ctl.local.state.components import SERVING, apiserver
 from ctl.local.state.layout import Layout

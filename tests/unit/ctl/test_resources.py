@@ -3,8 +3,8 @@
 import pytest
 
 from control.api.kinds import KINDS
-from ctl.errors import CtlError
-from ctl.objects.resources import Request, format_name, one_object, parse_requests, resolve_kind
+from ctl.client.objects.resources import Request, format_name, one_object, parse_requests, resolve_kind
+from ctl.lib.errors import CtlError
 
 
 def kinds(*words: str) -> list[tuple[str, tuple[str, ...]]]:

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from ctl.errors import CtlError
-from ctl.verbs.progress import progress
+from ctl.lib.errors import CtlError
 from ctl.verbs.rollout import REVISION, annotations_with, revision_of, template_in
+from ctl.verbs.rollout_status import progress
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.defaults import directories
-from ctl.local.rootless.ids import mapping, ranges_in
-from ctl.local.running import boot
+from ctl.lib.defaults import directories
+from ctl.local.host import systemd
+from ctl.local.host.rootless.id_mapping import mapping, ranges_in
 from ctl.local.state.layout import Layout
 
 NO_LOGIN = 987_654
@@ -42,7 +42,7 @@ def test_the_users_ranges_follow_their_own_id_without_damaged_and_repeated_lines
 
 
 def test_a_users_unit_starts_and_stops_the_cluster_by_commands(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(boot, "IS_USER_UNIT", True)
-    lines = boot.unit_text(Layout(Path("/home/ann/x")), ["/the/supervisor"]).splitlines()
+    monkeypatch.setattr(systemd, "IS_USER_UNIT", True)
+    lines = systemd.unit_text(Layout(Path("/home/ann/x")), ["/the/supervisor"]).splitlines()
     commands = [line.split()[-2:] for line in lines if line.startswith("Exec")]
     assert commands == [["start", "/home/ann/x"], ["stop", "/home/ann/x"]] and "WantedBy=default.target" in lines

@@ -35,13 +35,13 @@ def modules_of(*words: str) -> set[str]:
             "click control protos google http ctl.container.create ctl.cri.containers grpc asyncio yaml",
         ),
         ("container run --help", "ctl.container.create", "ctl.container.listing grpc control.client"),
-        ("container rm a", "ctl.container.lifecycle", "click ctl.container.attached grpc asyncio control.client"),
+        ("container rm a", "ctl.container.lifecycle", "click ctl.client.docker.streams grpc asyncio control.client"),
         (
             "image push a",
-            "ctl.image.transfer knarr.rpc.plain",
-            "click google dataclasses inspect ctl.image.build ctl.cri asyncio json logging subprocess",
+            "ctl.image.transfer knarr.rpc.lite_protobuf",
+            "click google dataclasses inspect ctl.client.images.build ctl.cri asyncio json logging subprocess",
         ),
-        ("image build .", "ctl.image.build knarr.rpc.plain", "click google grpc asyncio"),
+        ("image build .", "ctl.client.images.build knarr.rpc.lite_protobuf", "click google grpc asyncio"),
         (
             "image ls",
             "ctl.image.listing",
@@ -50,13 +50,13 @@ def modules_of(*words: str) -> set[str]:
         (
             "get pods -o yaml",
             "control.client protos.k8s.core_v1_pb2",
-            "click grpc asyncio logging yaml control.api.jsonpath control.client.informer ctl.container "
+            "click grpc asyncio logging yaml control.api.formats.jsonpath control.client.informer ctl.container "
             "protos.k8s.apps_v1_pb2 protos.cri aiohttp raftstore cri_runtime",
         ),
         ("delete deployment a", "protos.k8s.apps_v1_pb2", "click grpc asyncio logging yaml protos.k8s.batch_v1_pb2"),
         ("create job a --image=b", "protos.k8s.batch_v1_pb2", "click grpc asyncio yaml"),
-        ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.console.streams"),
-        ("exec a ls", "grpc asyncio ctl.console.streams", "click yaml"),
+        ("logs a", "protos.knarr.stream_pb2", "click grpc asyncio yaml ctl.lib.console.streams"),
+        ("exec a ls", "grpc asyncio ctl.lib.console.streams", "click yaml"),
         ("version --client", "ctl.verbs.version", "click grpc protos.k8s yaml"),
     ],
 )
@@ -71,6 +71,6 @@ def test_a_push_loads_no_module_that_takes_longer_than_the_push() -> None:
         command = [sys.executable, "-c", f"{statement}; import sys; print(*sys.modules)"]
         return set(subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split())
 
-    loaded = modules_after("import ctl.main, ctl.errors, ctl.image.transfer") - modules_after("pass")
+    loaded = modules_after("import ctl.main, ctl.lib.errors, ctl.image.transfer") - modules_after("pass")
     foreign = {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")}
     assert foreign <= {"__future__", "_socket", "_struct", "gc", "struct", "types"}

@@ -3,8 +3,8 @@
 import pytest
 
 from control.api import meta
-from control.api.nodes import MACHINE, RELEASE
-from ctl.local.machines.overview import Member, advice, machines, rows
+from control.api.cluster.nodes import MACHINE, RELEASE
+from ctl.local.membership.overview import Member, advice, machines, rows
 from protos.k8s import core_v1_pb2 as core
 
 SILENT = "Kubelet stopped posting node status."

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from pyroute2 import IPRoute
 
-from ctl.local.down import purge_state
-from ctl.local.running import sweep
+from ctl.admin.down import purge_state
+from ctl.local.host import cleanup
 from ctl.local.state import reservations
 from ctl.local.state.components import kubelet
 from ctl.local.state.layout import Layout
@@ -36,21 +36,21 @@ def routes() -> Iterator[list[str]]:
         for cidr in cidrs:
             ip.route("replace", dst=cidr, table=255, type="local", scope="host", proto=75, oif=1)
     yield cidrs
-    sweep.remove_routes(SETTINGS)
+    cleanup.remove_routes(SETTINGS)
 
 
 def test_the_proxys_routes_are_found_and_removed(routes: list[str], tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    assert sorted(sweep.leftovers(layout, SETTINGS)) == sorted(f"route local {cidr} dev lo" for cidr in routes)
-    assert not list(sweep.leftovers(layout, Settings("node", "127.0.0.1", network=7)))
-    sweep.remove_routes(SETTINGS)
-    assert not list(sweep.leftovers(layout, SETTINGS))
-    sweep.remove_routes(SETTINGS)
+    assert sorted(cleanup.leftovers(layout, SETTINGS)) == sorted(f"route local {cidr} dev lo" for cidr in routes)
+    assert not list(cleanup.leftovers(layout, Settings("node", "127.0.0.1", network=7)))
+    cleanup.remove_routes(SETTINGS)
+    assert not list(cleanup.leftovers(layout, SETTINGS))
+    cleanup.remove_routes(SETTINGS)
 
 
 def test_a_purge_takes_the_logs_of_its_pods_and_leaves_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
-    monkeypatch.setattr(sweep, "POD_LOGS", str(tmp_path / "log/pods"))
+    monkeypatch.setattr(cleanup, "POD_LOGS", str(tmp_path / "log/pods"))
     layout, settings = Layout(tmp_path / "state"), replace(SETTINGS, nodes=2)
     layout.state_dir.mkdir()
     write_settings(layout, settings)
@@ -80,13 +80,13 @@ def test_the_cgroups_of_pods_are_removed_and_another_clusters_stay(tmp_path: Pat
     try:
         for cgroup in (mine, others):
             cgroup.mkdir(parents=True)
-        assert f"cgroup {mine.parents[2]}" in list(sweep.leftovers(layouts[0], SETTINGS))
-        sweep.remove_pod_cgroups(layouts[0])
-        assert not list(sweep.leftovers(layouts[0], SETTINGS))
+        assert f"cgroup {mine.parents[2]}" in list(cleanup.leftovers(layouts[0], SETTINGS))
+        cleanup.remove_pod_cgroups(layouts[0])
+        assert not list(cleanup.leftovers(layouts[0], SETTINGS))
         assert others.is_dir() and not mine.parents[2].exists()
     finally:
         for layout in layouts:
-            sweep.remove_pod_cgroups(layout)
+            cleanup.remove_pod_cgroups(layout)
     assert not others.parents[2].exists()
 
 
@@ -96,15 +96,15 @@ from pathlib import Path
 from control.kubelet.cri.cgroups import hierarchies
 from cri_runtime import teardown
 from cri_runtime.cgroups import detect
-from ctl.doctor.facts import Facts
-from ctl.local.running import sweep
+from ctl.local.doctor.facts import Facts
+from ctl.local.host import cleanup
 from ctl.local.state.layout import Layout
 
 here = Path(sys.argv[1])
 detect()
 assert hierarchies()
 assert here / sys.argv[2] in [Path(mount.target) for mount in Facts(Layout(here)).mounts]
-assert sweep.mounts_below(Layout(here)) == teardown.mounts_below(here) == [here / sys.argv[2]]
+assert cleanup.mounts_below(Layout(here)) == teardown.mounts_below(here) == [here / sys.argv[2]]
 """
 
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from control.api.times import human_duration
-from ctl.errors import CtlError
-from ctl.parsing.durations import parse_duration
-from ctl.printing import tabs, yamltext
-from ctl.printing.table import render
+from control.api.formats.times import human_duration
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.printing import tabwriter, yamltext
+from ctl.lib.printing.table import render
 
 MINUTE, HOUR, DAY = 60, 3600, 86400
 
@@ -55,13 +55,13 @@ def test_columns_are_three_blanks_apart_and_lines_end_with_their_last_cell() -> 
 
 def test_tab_stops_align_within_runs_of_lines_only() -> None:
     lines = ["Name:\tkubia", "Namespace:\tdefault", "Containers:", "  kubia:", "    Port:\t8080/TCP"]
-    assert tabs.layout(lines) == (
+    assert tabwriter.layout(lines) == (
         "Name:       kubia\nNamespace:  default\nContainers:\n  kubia:\n    Port:  8080/TCP\n"
     )
 
 
 def test_a_second_column_is_measured_inside_the_block_of_the_first() -> None:
-    assert tabs.layout(["Port:\t<unset>\t80/TCP", "NodePort:\tx\t30080/TCP", "Type:\tNodePort"]) == (
+    assert tabwriter.layout(["Port:\t<unset>\t80/TCP", "NodePort:\tx\t30080/TCP", "Type:\tNodePort"]) == (
         "Port:      <unset>  80/TCP\nNodePort:  x        30080/TCP\nType:      NodePort\n"
     )
 

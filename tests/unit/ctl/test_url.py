@@ -10,17 +10,17 @@ import pytest
 from gatewayapi import Objects, backend, gateway, listener, manifest, route, tls_secret
 
 from control.api.codec import from_json
-from control.api.custom.messages import content_of, set_content
 from control.api.gateway import status
 from control.api.gateway.gateways import resolve_gateways
 from control.api.gateway.routes import attach_routes
+from control.api.serialization.custom_objects import content_of, set_content
 from control.insight import gatewayapi
-from ctl.errors import CtlError
-from ctl.local.running.ports import have_same_listener
+from ctl.lib.errors import CtlError
+from ctl.local.host.ports import have_same_listener
 from ctl.url import command, reach, targets
 from ctl.url.reach import Shell, Unreachable, local_addresses
 from ctl.url.urls import NotReady, Socket, Target, Url
-from knarr.rpc.calls import run_blocking
+from knarr.rpc.blocking_client import run_blocking
 
 
 def route_urls(*manifests: Any) -> list[Url]:
@@ -139,7 +139,7 @@ def test_the_first_socket_that_accepts_a_connection_is_used(ports: tuple[int, in
 def test_a_program_on_all_addresses_is_not_taken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reach, "_connect", lambda place: None)
     listeners = [("0.0.0.0", 80, ""), ("0.0.0.0", 30080, "")]
-    monkeypatch.setattr("ctl.local.running.ports._listeners", lambda: listeners)
+    monkeypatch.setattr("ctl.local.host.ports._listeners", lambda: listeners)
     target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
     assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"
     listeners[0] = ("127.98.0.1", 80, "")

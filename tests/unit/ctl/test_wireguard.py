@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.machines.invitation import read_shared, write_shared
+from ctl.local.membership.cluster_info import read_shared, write_shared
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from ctl.command import dry_run
-from ctl.connecting.context import Context
+from ctl.client.command import dry_run
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.cli import Command, Group
+from ctl.lib.parsing.parser import HelpRequested, UsageError, read
 from ctl.main import ROOT
-from ctl.parsing import cli
-from ctl.parsing.cli import Command, Group
-from ctl.parsing.words import HelpRequested, UsageError, read
 
 
 @cli.command(usage_code=125)

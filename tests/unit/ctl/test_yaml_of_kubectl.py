@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from ctl.printing.output import json_text, to_yaml
+from control.commands.output import json_text
+from ctl.client.objects.output import to_yaml
 
 KUBECTL = Path(sys.executable).with_name("kubectl")
 TEXTS = (

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from ctl import main
-from ctl.parsing.cli import Command, Group
+from ctl.lib.parsing.cli import Command, Group
 
 ROOT = Path(__file__).resolve().parents[3]
 FOLDERS = ("control", "cri_runtime", "ctl", "docs", "examples", "knarr", "protos", "proxy", "raftstore", "tests")

@@ -13,8 +13,8 @@ from typing import Any
 import grpc
 import pytest
 
-from knarr.rpc import blocking
-from knarr.rpc.calls import CallFailed, Service, methods_of, run_blocking
+from knarr.rpc import blocking_connection
+from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
 from knarr.rpc.serving import new_server
 from protos.knarr import images_pb2 as pb
 from protos.knarr import images_pb2_grpc
@@ -107,7 +107,7 @@ async def test_a_stream_may_be_refused_in_the_middle(ask: Ask) -> None:
 
 
 async def test_credit_is_given_again(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(blocking, "RECEIVE_WINDOW_BYTES", 100_000)
+    monkeypatch.setattr(blocking_connection, "RECEIVE_WINDOW_BYTES", 100_000)
 
     async def work(images: Any) -> int:
         return sum([len((await images.Inspect(pb.InspectRequest(image="x"))).config) for _ in range(5)])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr.linux.changes import changes, visible
+from knarr.linux.layer_diff import changes, visible
 
 
 @pytest.mark.root

@@ -7,7 +7,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.rpc.plain import load_protos
+from knarr.rpc.lite_protobuf import load_protos
 from protos.knarr import images_pb2, images_plain_pb2
 
 PLAIN = load_protos(images_plain_pb2)

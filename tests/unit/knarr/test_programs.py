@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from knarr.programs import run, start, wait_for_exit
+from knarr.subprocesses import run, start, wait_for_exit
 
 
 async def test_a_programs_output_and_exit_code_are_returned() -> None:

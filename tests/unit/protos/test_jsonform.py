@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from grpc_tools import protoc
 
-from control.api.scalars import DECODE, ENCODE
+from control.api.serialization.scalars import DECODE, ENCODE
 from protos import jsonform
 
 

@@ -19,9 +19,9 @@ from knarr.dns.server import UDP_BYTES
 from knarr.dns.upstream import Upstream
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from proxy.dns.handover import Handover
 from proxy.dns.records import addresses_of_name, resolve
 from proxy.dns.server import Resolver, serving
-from proxy.dns.turn import Handover
 
 ZONE = "cluster.local"
 

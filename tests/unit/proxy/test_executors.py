@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from proxy import ranges
 from proxy.balancer import Backend, Balancer, Policy
 from proxy.executors import Executors, kernel_supports
 from proxy.kerneltable import KernelTable
-from proxy.policy import ranges
 from proxy.services import Listener
 
 PODS = ranges.network("10.244.0.0/16")

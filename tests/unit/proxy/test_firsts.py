@@ -9,8 +9,8 @@ from claims import free_port
 
 from control.api import errors
 from control.api.codec import from_json
-from proxy import dataplane, firsts
-from proxy.firsts import FirstConnections
+from proxy import dataplane, first_connection
+from proxy.first_connection import FirstConnections
 from proxy.services import Backend, Listener
 
 
@@ -36,7 +36,7 @@ class Client:
 
 
 async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch: Any) -> None:
-    monkeypatch.setattr(firsts, "PAUSE_S", 0)
+    monkeypatch.setattr(first_connection, "PAUSE_S", 0)
     client, slices = Client(), [slice_of("old", "web", "shop")]
     reporter = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]
     reporter.note("10.0.0.1")  # before it is known which pods are old
@@ -53,7 +53,7 @@ async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch
 
 
 async def test_a_connection_may_come_before_the_slices(monkeypatch: Any) -> None:
-    monkeypatch.setattr(firsts, "LOOKUP_RETRY_S", 0.01)
+    monkeypatch.setattr(first_connection, "LOOKUP_RETRY_S", 0.01)
     slices: list[Any] = []
     client = Client()
     reporter = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]

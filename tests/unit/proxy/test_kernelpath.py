@@ -15,9 +15,9 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from proxy.balancer import Backend
 from proxy.dataplane import DataPlane
 from proxy.executors import Executors
-from proxy.kernelnews import FirstConnection, NoResponse, parse_packet
 from proxy.kernelpath import BACKENDS, LISTENERS, OUTSIDE, SELVES
 from proxy.kerneltable import KernelTable
+from proxy.nflog import FirstConnection, NoResponse, parse_packet
 from proxy.services import Listener
 
 WEB = Listener("a", "web", "", "TCP", "10.96.0.10", 80, "ClusterIP", (Backend("10.244.0.2", 8080),))

@@ -14,12 +14,12 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from machines import has_wireguard
 
-from control.api.nodes import MACHINE
+from control.api.cluster.nodes import MACHINE
 from cri_runtime.linux.namespace import setns
 from knarr.linux.constants import CLONE_NEWNET
 from protos.k8s.core_v1_pb2 import Node
 from proxy.lan import owner_of
-from proxy.machines import split
+from proxy.nodes import split
 from proxy.podroutes import Host as Machine
 from proxy.podroutes import PodRoutes
 from proxy.wireguard import Key, Peer, peers_of

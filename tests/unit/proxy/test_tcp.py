@@ -14,8 +14,8 @@ import pytest
 
 from proxy import tcp
 from proxy.balancer import Backend, Balancer
-from proxy.bulk import Pipe, PipePool
 from proxy.reactor import Reactor
+from proxy.splice import Pipe, PipePool
 
 
 class Running:

@@ -11,11 +11,11 @@ from jwt.utils import base64url_encode
 
 from protos.etcd.auth_pb2 import Permission
 from raftstore.auth import jwt, passwords
-from raftstore.auth.identity import ANONYMOUS, Identity
 from raftstore.auth.ranges import Ranges, interval
 from raftstore.auth.store import AuthStore
 from raftstore.auth.tokens import SimpleTokens
 from raftstore.errors import CannotSign, InvalidAuthManagement, OldAuthRevision, PermissionDenied, UserEmpty
+from raftstore.identity import ANONYMOUS, Identity
 from raftstore.mvcc.backend import Backend
 
 KEYS = st.binary(min_size=1, max_size=1).map(lambda key: bytes([key[0] % 8]))

@@ -9,7 +9,7 @@ import pytest
 
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
-from raftstore.server import comparison
+from raftstore.server import corruption_check
 
 
 class Silent(rpc.RaftServicer):
@@ -40,12 +40,12 @@ async def test_a_member_that_goes_while_it_is_asked_ends_no_comparison(monkeypat
         peers=SimpleNamespace(stub=lambda id: rpc.RaftStub(channel)),
     )
 
-    async def hash_of(member: Any, revision: int) -> comparison.Report:
+    async def hash_of(member: Any, revision: int) -> corruption_check.Report:
         compared.set()
-        return comparison.Report(1, 1, 0, 7)
+        return corruption_check.Report(1, 1, 0, 7)
 
-    monkeypatch.setattr(comparison, "hash_of", hash_of)
-    comparing = asyncio.create_task(comparison.compare_repeatedly(member, 0.01))
+    monkeypatch.setattr(corruption_check, "hash_of", hash_of)
+    comparing = asyncio.create_task(corruption_check.compare_repeatedly(member, 0.01))
     async with asyncio.timeout(60):
         await silent.asked.wait()
         await channel.close()  # as when the stream to a member ends

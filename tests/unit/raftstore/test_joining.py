@@ -13,7 +13,7 @@ from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
 from raftstore.config import Config
 from raftstore.errors import JoinRefused
-from raftstore.joining import find_identity
+from raftstore.join import find_identity
 from raftstore.wal.wal import Identity
 
 URL = "http://127.0.0.1:1"

@@ -8,10 +8,10 @@ import pytest
 
 from protos.etcd import rpc_pb2 as pb
 from raftstore import command, limits
-from raftstore.auth.identity import ANONYMOUS
 from raftstore.command import Kind
 from raftstore.config import Config
 from raftstore.errors import LeaderChanged, RequestTimeout, Stopped, TooLarge
+from raftstore.identity import ANONYMOUS
 from raftstore.proposals import Proposals
 from raftstore.raft.errors import ProposalDropped
 from raftstore.raft.message import MsgProp

@@ -10,10 +10,10 @@ import pytest
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd.kv_pb2 import KeyValue
 from raftstore import command, errors
-from raftstore.auth.identity import ANONYMOUS
 from raftstore.auth.tokens import SimpleTokens
 from raftstore.client import compare_version, op_delete, op_put, op_range
 from raftstore.command import Kind
+from raftstore.identity import ANONYMOUS
 from raftstore.mvcc import digest
 from raftstore.mvcc import store as mvcc
 from raftstore.mvcc.backend import Backend

@@ -3,15 +3,15 @@
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, ExitStack, aclosing
 
-from cri_runtime.engine.build.building import spool_stream, temporary_tag
-from cri_runtime.engine.build.buildkit import files
+from cri_runtime.engine.build.builder import spool_stream, temporary_tag
+from cri_runtime.engine.build.buildkit import filesync
 from cri_runtime.engine.build.buildkit.progress import Feed
 from cri_runtime.engine.build.buildkit.session import Session
 from cri_runtime.engine.build.buildkit.support import TRUE, check_exporter
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import Unsupported
 from cri_runtime.engine.images.names import publish_tags
-from cri_runtime.images.reference import normalize
+from cri_runtime.images.oci.reference import normalize
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
@@ -92,13 +92,13 @@ class Exporters:
         with self._feed.step(title), client.stream(_SEND, message, **options) as stream, ExitStack() as opened:
             async with aclosing(chunks):
                 if is_directory:
-                    await files.send(
+                    await filesync.send(
                         stream, await spool_stream(self._engine, opened, (chunk.data async for chunk in chunks))
                     )
                     return
                 async for chunk in chunks:
                     await stream.write(bk.Bytes(data=chunk.data))
-            await files.end_call(stream)
+            await filesync.end_call(stream)
 
 
 def _names(exporter: bk.Exporter) -> list[str]:

@@ -16,18 +16,18 @@ from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
 from cri_runtime.build.plan import plan_build
-from cri_runtime.engine.build import building
-from cri_runtime.engine.build.buildkit import files, session
-from cri_runtime.engine.build.buildkit.needs import EVERYTHING, BuildInputs
+from cri_runtime.engine.build import builder
+from cri_runtime.engine.build.buildkit import filesync, session
+from cri_runtime.engine.build.buildkit.inputs import EVERYTHING, BuildInputs
 from cri_runtime.engine.build.buildkit.options import IMAGE
 from cri_runtime.engine.build.buildkit.progress import Feed, InstructionProgress, Step, error_message
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.images.gather import gather
-from cri_runtime.images.manifest import ImageConfig, Platform, parse_config
-from cri_runtime.images.reference import Reference, normalize
+from cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
+from cri_runtime.images.oci.reference import Reference, normalize
 from knarr.redaction import redact
-from knarr.rpc.calls import CallFailed
+from knarr.rpc.blocking_client import CallFailed
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
@@ -87,7 +87,7 @@ class Frontend:
         self, start: pb.BuildStart, context: IO[bytes] | None, steps: InstructionProgress | None = None
     ) -> str:
         result = ""
-        async with aclosing(building.build(self._engine, start, building.chunks_of(context))) as messages:
+        async with aclosing(builder.build(self._engine, start, builder.chunks_of(context))) as messages:
             async for progress in messages:
                 result = progress.result
                 if steps is not None:
@@ -103,22 +103,22 @@ class Frontend:
             return None
         with self._feed.step("[internal] load remote build context"):
             file = await (
-                building.spool_stream(self._engine, self._open_files, archive) if archive else self._fetch(url)
+                builder.spool_stream(self._engine, self._open_files, archive) if archive else self._fetch(url)
             )
-            plain = building.new_spool(self._engine, self._open_files)
-            if (dockerfile := building.maybe_dockerfile(file)) is not None:
+            plain = builder.new_spool(self._engine, self._open_files)
+            if (dockerfile := builder.maybe_dockerfile(file)) is not None:
                 self._start.dockerfile = dockerfile
             else:
-                await asyncio.to_thread(files.decompress, file, plain)
+                await asyncio.to_thread(filesync.decompress, file, plain)
             return plain
 
     async def _fetch(self, url: str) -> IO[bytes]:
         parts = urlsplit(url)
         if parts.netloc != _UPLOADS:
-            return await building.fetch(self._engine, self._open_files, url)
+            return await builder.fetch(self._engine, self._open_files, url)
         method = "/moby.upload.v1.Upload/Pull"
         with self._client.stream(method, bk.Bytes, urlpath=[parts.path], urlhost=[_UPLOADS]) as stream:
-            return await building.spool_stream(
+            return await builder.spool_stream(
                 self._engine, self._open_files, (message.data async for message in stream)
             )
 
@@ -132,7 +132,7 @@ class Frontend:
         with self._feed.step(f"[internal] load build definition from {path}") as step:
             if context is None or "dockerfilekey" in self._options:
                 context = await self._receive(self._options.get("dockerfilekey", "dockerfile"), step, paths)
-            text, lowercase_text, ignore = await asyncio.to_thread(files.read, context, *paths)
+            text, lowercase_text, ignore = await asyncio.to_thread(filesync.read, context, *paths)
         if text is None and lowercase_text is None:
             raise BuildError(0, f"failed to read dockerfile: open {path}: no such file or directory")
         self._start.dockerfile = text or lowercase_text or b""
@@ -145,7 +145,7 @@ class Frontend:
         if ignore is None:
             with self._feed.step(f"{title.partition('] ')[0]}] load {DOCKERIGNORE}") as step:
                 ignore = Ignore.read(
-                    files.read(await self._receive(name, step, [DOCKERIGNORE]), DOCKERIGNORE)[0] or b""
+                    filesync.read(await self._receive(name, step, [DOCKERIGNORE]), DOCKERIGNORE)[0] or b""
                 )
         with self._feed.step(title) as step:
             return await self._receive(name, step, () if EVERYTHING in paths else sorted(paths), ignore.patterns)
@@ -153,8 +153,8 @@ class Frontend:
     async def _receive(self, name: str, step: Step, only: Iterable[str], without: Iterable[str] = ()) -> IO[bytes]:
         shared = self._options.get(f"local-sessionid:{name}")  # a session that serves a directory to several builds
         client = await session.find(shared) if shared else self._client
-        spool = building.new_spool(self._engine, self._open_files)
-        await files.receive(client, name, spool, partial(step.transfer, f"transferring {name}:"), only, without)
+        spool = builder.new_spool(self._engine, self._open_files)
+        await filesync.receive(client, name, spool, partial(step.transfer, f"transferring {name}:"), only, without)
         return spool
 
     # --- images, secrets and agents
@@ -228,7 +228,7 @@ class Frontend:
         else:
             with self._feed.step(f"[context {name}] {source}"):
                 archive = await self._fetch(source)
-        tag = await self._cleanup.enter_async_context(building.temporary_tag(self._engine))
+        tag = await self._cleanup.enter_async_context(builder.temporary_tag(self._engine))
         return await self._run(pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag]), archive)
 
     async def _add_secrets(self, needs: BuildInputs) -> None:

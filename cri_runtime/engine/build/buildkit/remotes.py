@@ -6,8 +6,8 @@ buildx does so for ``-f URL``, and to look for a policy in a remote context.
 import asyncio
 from contextlib import ExitStack
 
-from cri_runtime.engine.build import building
-from cri_runtime.engine.build.buildkit import files
+from cri_runtime.engine.build import builder
+from cri_runtime.engine.build.buildkit import filesync
 from cri_runtime.engine.build.buildkit.options import NO_LLB
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import NotFound, Unsupported
@@ -42,13 +42,13 @@ class Remote:
         """The content of a file. Raises NotFound, BuildError, OSError."""
         if path not in self._contents:
             with ExitStack() as stack:
-                file = await building.fetch(engine, stack, self._url)
-                if (content := building.maybe_dockerfile(file)) is not None:
+                file = await builder.fetch(engine, stack, self._url)
+                if (content := builder.maybe_dockerfile(file)) is not None:
                     self._contents[path] = content if path.lstrip("/") == self._name else None
                 else:
-                    plain = building.new_spool(engine, stack)
-                    await asyncio.to_thread(files.decompress, file, plain)
-                    [self._contents[path]] = await asyncio.to_thread(files.read, plain, path)
+                    plain = builder.new_spool(engine, stack)
+                    await asyncio.to_thread(filesync.decompress, file, plain)
+                    [self._contents[path]] = await asyncio.to_thread(filesync.read, plain, path)
         if (content := self._contents[path]) is None:
             raise NotFound(f"open {path}: no such file or directory")
         return content

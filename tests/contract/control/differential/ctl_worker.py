@@ -10,8 +10,8 @@ import sys
 from contextlib import redirect_stderr
 from unittest import mock
 
-from ctl.connecting.context import Context
-from ctl.errors import report
+from ctl.client.context import Context
+from ctl.lib.errors import report
 from ctl.main import run
 
 requests, responses = sys.stdin, os.fdopen(os.dup(1), "w")

@@ -27,11 +27,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from control.answers.applying import LAST_APPLIED
 from control.api.codec import yaml_documents
-from ctl.connecting.config import render_config
+from control.commands.apply import LAST_APPLIED
+from ctl.client.config import render_config
+from ctl.lib.parsing.cli import Group
 from ctl.main import ROOT
-from ctl.parsing.cli import Group
 
 HERE = Path(__file__).parent
 FILES = HERE / "files"

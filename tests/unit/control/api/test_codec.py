@@ -11,12 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from control.api import codec
-from control.api.decode import class_of
-from control.api.encode import encode
-from control.api.fields import fields_of
 from control.api.kinds import KINDS, UnknownKind, by_kind, by_name
 from control.api.meta import copy_of, equal
-from control.api.yamltext import load
+from control.api.serialization.decode import class_of
+from control.api.serialization.encode import encode
+from control.api.serialization.fields import fields_of
+from control.api.serialization.yaml_io import load
 from protos import k8s
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import meta_v1_pb2 as meta

@@ -5,11 +5,12 @@ from typing import Any
 
 import pytest
 
-from control.api import kinds, structure
-from control.api.comparison import compare
-from control.api.encode import to_json
-from control.api.fields import fields_of
+from control.api import kinds
+from control.api.fieldmanager import structure
+from control.api.fieldmanager.comparison import compare
 from control.api.meta import copy_of
+from control.api.serialization.encode import to_json
+from control.api.serialization.fields import fields_of
 
 VALUES: dict[str, list[Any]] = {
     "string": ["", "a", "b"],

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api import cron
+from control.api.formats import cron
 
 
 def starts(text: str, since: str, zone: str = "UTC", number: int = 3) -> list[str]:

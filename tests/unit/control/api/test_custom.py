@@ -7,21 +7,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api import kinds, structure
+from control.api import kinds
+from control.api.checks.field_errors import FieldErrors
+from control.api.checks.string_formats import has_format
 from control.api.codec import from_json, to_json
-from control.api.custom.columns import CustomPrinter, cells_of
 from control.api.custom.defaulting import set_defaults
 from control.api.custom.definitions import kinds_of, priority
-from control.api.custom.pruning import prune
 from control.api.custom.status import accept_names
 from control.api.defaults import set_defaults as set_object_defaults
-from control.api.encode import encode
+from control.api.fieldmanager import structure
+from control.api.formats.patterns import regex
 from control.api.meta import find_condition
-from control.api.patterns import regex
+from control.api.printers.custom import CustomPrinter, cells_of
+from control.api.serialization.encode import encode
+from control.api.serialization.pruning import prune
 from control.api.validation import validate
 from control.api.validation.custom import check
-from control.api.validation.faults import FieldErrors
-from control.api.validation.formats import has_format
 
 OBJECT = {"type": "object"}
 SCHEMA: dict[str, Any] = {

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from control.api import fields
+from control.api.serialization import fields
 
 
 def test_a_missing_table_names_the_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

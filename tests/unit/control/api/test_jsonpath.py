@@ -2,7 +2,7 @@
 
 import pytest
 
-from control.api.jsonpath import JSONPathError, find, render
+from control.api.formats.jsonpath import JSONPathError, find, render
 
 DOCUMENT = {
     "kind": "List",

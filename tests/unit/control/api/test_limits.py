@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.api import limits, quotas
+from control.api.admission import limits, quotas
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.kinds import by_name

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.api import patch
+from control.api.patching import patch
 from protos.k8s.core_v1_pb2 import Pod
 
 

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from control.api import limits, quotas
+from control.api.admission import limits, quotas
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.describers.pod import describe_pod
-from control.api.resources import scoring_requests
+from control.api.pods.resources import scoring_requests
 from control.api.validation import validate, validate_resize_update
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from control.api.codec import from_json, to_json
 from control.api.defaults import set_defaults
-from control.api.qos import qos_class
-from control.api.resources import pod_requests
+from control.api.pods.qos import qos_class
+from control.api.pods.resources import pod_requests
 
 BOTH = {"cpu": "1", "memory": "1Gi"}
 

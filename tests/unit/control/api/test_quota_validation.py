@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from control.api.checks.field_errors import FieldErrors
 from control.api.codec import from_json
 from control.api.validation import validate_update
-from control.api.validation.faults import FieldErrors
 from control.api.validation.quotas import validate_limit_range, validate_quota, validate_quota_update
 
 

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from control.api import claims
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
+from control.api.storage import claims
 from control.api.validation import validate, validate_update
 
 CLAIM = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}

@@ -11,14 +11,15 @@ from typing import Any
 import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
-from control.api import fields, ingressaccess
 from control.api.codec import from_json
-from control.api.decode import class_of
 from control.api.defaults import set_defaults
 from control.api.kind import MEASURED
 from control.api.kinds import SERVED, by_name
-from control.api.nodecertificates import SERVING
-from control.api.schemas import schemas_of
+from control.api.networking import ingress_annotations
+from control.api.openapi import schemas_of
+from control.api.security.nodecertificates import SERVING
+from control.api.serialization import fields
+from control.api.serialization.decode import class_of
 from control.api.support.check import UNLISTED, classify_fields, find_unsupported, table_name
 from control.api.support.implemented import IMPLEMENTED, PASSIVE, parse_table
 from control.api.support.unsupported import BALANCE, BALANCING_POLICIES, GAPS, LIMITS
@@ -233,24 +234,26 @@ def test_no_comment_says_that_an_implemented_field_is_ignored() -> None:
 def test_the_proxies_read_the_supported_annotations() -> None:
     def strings() -> Iterator[str]:
         yield from names_read_by("proxy/ingress")
-        code = (ROOT / "control/api/ingressaccess.py").read_text().partition("class AccessError")[2]
+        code = (ROOT / "control/api/networking/ingress_annotations.py").read_text().partition("class AccessError")[2]
         yield from re.findall(r"\{NGINX\}([\w-]+)", code)
         yield from (f"{name}-source-range" for name in re.findall(r'"(\w+list)"', code))
 
-    assert {name.removeprefix(ingressaccess.NGINX) for name in ingressaccess.SUPPORTED} - set(strings()) == set()
-    assert set(ingressaccess.BACKEND_PROTOCOLS) == {"HTTP", *PROTOCOLS}
+    assert {name.removeprefix(ingress_annotations.NGINX) for name in ingress_annotations.SUPPORTED} - set(
+        strings()
+    ) == set()
+    assert set(ingress_annotations.BACKEND_PROTOCOLS) == {"HTTP", *PROTOCOLS}
     assert (BALANCE, set(BALANCING_POLICIES)) == (POLICY_ANNOTATION, {policy.value for policy in Policy})
 
 
 @pytest.mark.parametrize(
     ("key", "value", "count"),
     [
-        (f"{ingressaccess.NGINX}backend-protocol", "grpc", 0),
-        (f"{ingressaccess.NGINX}backend-protocol", "FCGI", 1),
+        (f"{ingress_annotations.NGINX}backend-protocol", "grpc", 0),
+        (f"{ingress_annotations.NGINX}backend-protocol", "FCGI", 1),
         ("knarr.dev/rewrite-target", "/", 0),
         ("knarr.dev/rewrite", "/", 1),
         ("cert-manager.io/issuer", "ca", 0),
     ],
 )
 def test_ingress_annotations_that_have_no_effect(key: str, value: str, count: int) -> None:
-    assert len(list(ingressaccess.ignored_annotations(Ingress(**annotated(key, value))))) == count
+    assert len(list(ingress_annotations.ignored_annotations(Ingress(**annotated(key, value))))) == count

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from control.api import defaults
+from control.api.admission.warnings import warnings_of
 from control.api.codec import from_json
 from control.api.kinds import by_message
-from control.api.warnings import warnings_of
 
 
 def warned(kind: str, api_version: str, spec: dict[str, Any], name: str = "x", **annotations: str) -> list[str]:

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from control.api import nodecertificates, renewaltokens, revocations
 from control.api.kinds import by_name
+from control.api.security import nodecertificates, renewaltokens, revocations
 from control.apiserver.main import Options, advertised_address, apiserver
 from control.client import Client, errors
 from knarr import jwt

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.api.errors import InternalError
-from control.apiserver.objects.addresses import Allocator, NotAvailable, claims_of
+from control.apiserver.objects.service_allocator import Allocator, NotAvailable, claims_of
 from protos.k8s.core_v1_pb2 import Service
 
 

@@ -17,11 +17,11 @@ from aiohttp import web
 
 from control.api.codec import from_json
 from control.apiserver.rest.aggregation import identity_headers
-from control.apiserver.rest.others import api_group, sort_by_priority
+from control.apiserver.rest.extension_discovery import api_group, sort_by_priority
 from control.apiserver.store.identity import User
 from control.client import Client, errors
 from control.client.kubeconfig import extension
-from ctl.connecting.config import render_config
+from ctl.client.config import render_config
 from protos.k8s.apiregistration_v1_pb2 import APIService
 from protos.k8s.core_v1_pb2 import ConfigMap, Namespace, Service
 from protos.k8s.meta_v1_pb2 import ObjectMeta

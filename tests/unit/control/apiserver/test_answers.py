@@ -12,14 +12,14 @@ from typing import Any
 import pytest
 
 from control.client import Client
-from ctl.connecting.config import render_config
+from ctl.client.config import render_config
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apps_v1_pb2 import Deployment
 
 RUN = """
 import io, json, sys
 from contextlib import redirect_stderr, redirect_stdout
-from ctl.errors import report
+from ctl.lib.errors import report
 from ctl.main import run
 told = []
 for line in json.loads(sys.argv[2]):

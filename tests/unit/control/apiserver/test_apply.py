@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from control.answers.applying import apply_one
 from control.api.codec import to_json
-from control.api.documents import Manifest
+from control.api.serialization.documents import Manifest
 from control.client import Client, errors
+from control.commands.apply import apply_one
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.admission.automount import MOUNT_PATH, assign_service_account
+from control.apiserver.admission.service_account import MOUNT_PATH, assign_service_account
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from control.api.codec import from_json
 from control.api.kinds import by_name
-from control.apiserver.jobs import presence
+from control.apiserver.background import endpoint_reconciler
 from control.apiserver.store.feed import Feed
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
@@ -149,15 +149,15 @@ async def test_a_new_policy_holds_at_the_other(addresses: list[str]) -> None:
 
 
 async def test_a_slow_store_ends_no_watch(store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(presence, "ROUND_S", 0.1)
-    monkeypatch.setattr(presence, "STORE_TIMEOUT_S", 0.5)
-    ask = presence.EndpointReconciler._servers
+    monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
+    monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 0.5)
+    ask = endpoint_reconciler.EndpointReconciler._servers
 
-    async def slowly(self: presence.EndpointReconciler) -> list[presence.Address]:
+    async def slowly(self: endpoint_reconciler.EndpointReconciler) -> list[endpoint_reconciler.Address]:
         await asyncio.sleep(0.3)  # longer than a round, shorter than a silence
         return await ask(self)
 
-    monkeypatch.setattr(presence.EndpointReconciler, "_servers", slowly)
+    monkeypatch.setattr(endpoint_reconciler.EndpointReconciler, "_servers", slowly)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client:
@@ -173,8 +173,8 @@ async def test_a_server_without_its_store_ends_its_watches(
     store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a kubelet would wait for news at a server that gets none."""
-    monkeypatch.setattr(presence, "ROUND_S", 0.2)
-    monkeypatch.setattr(presence, "STORE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.2)
+    monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 0.5)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client, asyncio.timeout(60):

@@ -9,8 +9,8 @@ import pytest
 
 from control.api import kinds
 from control.api.codec import from_json, to_json
-from control.api.custom.messages import set_content
 from control.api.kinds import by_kind, by_name
+from control.api.serialization.custom_objects import set_content
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac

@@ -6,10 +6,10 @@ from typing import Any
 import aiohttp
 import pytest
 
-from control.apiserver.requests import fairqueues
-from control.apiserver.requests.fairqueues import Full, Level
-from control.apiserver.requests.flowmatching import flow_of, matches, sort_by_precedence
-from control.apiserver.requests.flows import built_in
+from control.apiserver.requests import fair_queuing
+from control.apiserver.requests.default_flows import built_in
+from control.apiserver.requests.fair_queuing import Full, Level
+from control.apiserver.requests.flow_matching import flow_of, matches, sort_by_precedence
 from control.apiserver.requests.request import Attributes
 from control.apiserver.store.identity import AUTHENTICATED, LOCAL, User, account_groups
 from control.client import Client, errors
@@ -68,7 +68,7 @@ async def test_flows_take_turns() -> None:
 
 
 async def test_a_request_is_refused_when_it_would_wait_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(fairqueues, "WAIT_S", 0.01)
+    monkeypatch.setattr(fair_queuing, "WAIT_S", 0.01)
     level = Level("one", seats=1, queues=1, length_max=2)
     assert level.enter()
     waiting = [asyncio.create_task(level.wait("a")) for _ in range(2)]

@@ -9,12 +9,12 @@ import pytest
 
 from control.api import errors
 from control.api.kinds import by_name
-from control.apiserver.objects import reading
+from control.apiserver.objects import reader
 from control.apiserver.store.compaction import Retention, run_compaction
 from control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_of
 from control.client import Client
 from control.insight.changes import changes
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 from ctl.verbs import undo
 from protos.k8s.core_v1_pb2 import ConfigMap
 from protos.knarr import cluster_pb2 as cluster
@@ -84,7 +84,7 @@ async def test_a_list_cannot_be_continued_for_long_although_its_version_is_known
         await client.create(ConfigMap(metadata={"name": name, "namespace": "default"}))
     page = await client.list(ConfigMap, namespace="default", limit=1)
     assert (await client.list(ConfigMap, namespace="default", continue_token=page.continue_token)).items
-    monkeypatch.setattr(reading, "TOKEN_S", 0.0)
+    monkeypatch.setattr(reader, "TOKEN_S", 0.0)
     async with asyncio.timeout(60):
         with pytest.raises(errors.Expired, match="too old for a consistent list") as caught:
             while True:

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from control.api import revocations
 from control.api.codec import from_json
+from control.api.security import revocations
 from control.client import Client, errors
 from knarr.rpc.serving import TLS
 from protos.k8s import core_v1_pb2 as core

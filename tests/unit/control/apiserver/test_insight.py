@@ -8,7 +8,7 @@ from aiohttp import web
 
 from control.api import errors, meta
 from control.api.codec import from_yaml_documents
-from control.apiserver.jobs import exporting
+from control.apiserver.background import trace_export
 from control.client import Client
 from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import insight_pb2 as pb
@@ -95,7 +95,7 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
 async def test_a_collector_gets_the_trace_of_a_pod_that_is_ready(
     store: Any, make_server: Any, free_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(exporting, "SETTLE_S", 0.0)
+    monkeypatch.setattr(trace_export, "SETTLE_S", 0.0)
     got: asyncio.Queue[Any] = asyncio.Queue()
 
     async def take(request: web.Request) -> web.Response:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.objects.misfits import type_error_message
+from control.apiserver.objects.type_errors import type_error_message
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

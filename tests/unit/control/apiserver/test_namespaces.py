@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.jobs import namespaces
+from control.apiserver.background import namespace_deletion
 from control.client import Client, errors
 from protos.k8s.core_v1_pb2 import Namespace
 
@@ -18,7 +18,7 @@ def store_kind() -> str:
 async def test_a_namespace_does_not_wait_for_another_that_takes_long(
     store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begun, may_end, empty = asyncio.Event(), asyncio.Event(), namespaces._empty
+    begun, may_end, empty = asyncio.Event(), asyncio.Event(), namespace_deletion._empty
 
     async def slowly(registry: Any, namespace: Namespace) -> None:
         if namespace.metadata.name == "a":
@@ -26,7 +26,7 @@ async def test_a_namespace_does_not_wait_for_another_that_takes_long(
             await may_end.wait()
         await empty(registry, namespace)
 
-    monkeypatch.setattr(namespaces, "_empty", slowly)
+    monkeypatch.setattr(namespace_deletion, "_empty", slowly)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client:

@@ -3,7 +3,7 @@
 from ipaddress import ip_network
 from random import Random
 
-from control.apiserver.objects.podranges import NODES, PodRanges
+from control.apiserver.objects.pod_cidrs import NODES, PodRanges
 from control.apiserver.store.cache import Cache
 from control.apiserver.store.storage import Stored
 from protos.k8s.core_v1_pb2 import Node

@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from control.apiserver.rest import links
+from control.apiserver.rest import link_rewriting
 
 HERE = "/api/v1/namespaces/default"
 
@@ -149,5 +149,5 @@ async def test_requests_that_cannot_be_passed_on_say_why(http: aiohttp.ClientSes
 def test_only_addresses_of_the_same_server_are_moved() -> None:
     page = """<!doctype html>\n<script>if (a < b) { x = '<a href="/no">' }</script>
 <img src='/a.png'><a title="/a" href="http://server/b&amp;c">x</a><a href=http://other/d>y</a>\n"""
-    moved = links.rewrite(page, "/p/", "server")
+    moved = link_rewriting.rewrite(page, "/p/", "server")
     assert moved == page.replace("'/a.png'", "'/p/a.png'").replace("http://server/b&amp;c", "/p/b&amp;c")

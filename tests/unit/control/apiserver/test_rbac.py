@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
+from control.apiserver.auth.default_roles import AUTOUPDATE, EDIT, VIEW, built_in, reconcile_role
 from control.apiserver.auth.rbac import allows, covers
-from control.apiserver.auth.roles import AUTOUPDATE, EDIT, VIEW, built_in, reconcile_role
 from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 

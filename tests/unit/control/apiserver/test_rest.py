@@ -9,8 +9,9 @@ from typing import Any
 import aiohttp
 import pytest
 
-from control.api import meta, times
+from control.api import meta
 from control.api.codec import MAGIC, from_envelope, to_envelope, to_json
+from control.api.formats import times
 from control.api.kinds import KNOWN, by_name
 from control.apiserver.rest import bodies, negotiation, paths, swagger
 from control.apiserver.rest.health import Health

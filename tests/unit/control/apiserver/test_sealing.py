@@ -11,7 +11,7 @@ from control.api.codec import DecodeError
 from control.api.errors import NotFound
 from control.api.kinds import by_name
 from control.apiserver.main import Options, apiserver
-from control.apiserver.store.sealing import ConfigError, read_encryptor
+from control.apiserver.store.encryption import ConfigError, read_encryptor
 from ctl.local.state.encryption import write_encryption
 from protos.k8s import core_v1_pb2 as core
 from raftstore.client import Client as Etcd

@@ -12,13 +12,13 @@ import pytest
 from control.api import errors
 from control.api.codec import to_envelope
 from control.api.kinds import by_name
-from control.apiserver.jobs import presence
-from control.apiserver.jobs.ranges import repair
+from control.apiserver.background import endpoint_reconciler
+from control.apiserver.background.service_cidrs import repair
 from control.apiserver.main import Options, apiserver
-from control.apiserver.objects import settlement
-from control.apiserver.objects.addresses import claims_of
-from control.apiserver.objects.reading import select
+from control.apiserver.objects import allocation
+from control.apiserver.objects.reader import select
 from control.apiserver.objects.registry import Registry
+from control.apiserver.objects.service_allocator import claims_of
 from control.apiserver.store.storage import Storage, key_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
@@ -205,8 +205,8 @@ async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[R
 
 
 async def test_the_service_kubernetes_has_every_living_server(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(presence, "TTL_S", 1)
-    monkeypatch.setattr(presence, "ROUND_S", 0.1)
+    monkeypatch.setattr(endpoint_reconciler, "TTL_S", 1)
+    monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
 
     async def shown(server: Registry, *wanted: str) -> None:
         async with asyncio.timeout(15):
@@ -230,7 +230,7 @@ async def test_the_service_kubernetes_has_every_living_server(store: Any, monkey
             async with Etcd([store.url]) as etcd:  # one more, which dies without a word
                 lease = (await etcd.lease_grant(1)).ID
                 dead = core.Endpoints(subsets=[{"addresses": [{"ip": "192.0.2.4"}], "ports": [{"port": 6443}]}])
-                await etcd.put(presence.PREFIX + b"192.0.2.4", to_envelope(dead), lease)
+                await etcd.put(endpoint_reconciler.PREFIX + b"192.0.2.4", to_envelope(dead), lease)
             await shown(first, *(f"192.0.2.{n}:6443" for n in (1, 2, 4)), "192.0.2.3:7443")
             await shown(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
         stored = await first.get(by_name("endpoints"), "default", "kubernetes")  # gone at once, not with a lease
@@ -241,10 +241,12 @@ async def test_the_service_kubernetes_has_every_living_server(store: Any, monkey
 async def test_endpoints_of_an_early_release_get_the_label_that_ends_their_mirrored_slice(store: Any) -> None:
     options = Options((store.url,), "127.0.0.1:1", rest_listen="192.0.2.1:6443")
     async with apiserver(options) as before:
-        await before.patch(presence.ENDPOINTS, "default", "kubernetes", "merge", {"metadata": {"labels": None}})
+        await before.patch(
+            endpoint_reconciler.ENDPOINTS, "default", "kubernetes", "merge", {"metadata": {"labels": None}}
+        )
         async with apiserver(options) as after:
-            endpoints = await after.get(presence.ENDPOINTS, "default", "kubernetes")
-    assert endpoints.metadata.labels == {presence.SKIP_MIRROR: "true"}
+            endpoints = await after.get(endpoint_reconciler.ENDPOINTS, "default", "kubernetes")
+    assert endpoints.metadata.labels == {endpoint_reconciler.SKIP_MIRROR: "true"}
 
 
 async def test_a_new_service_costs_no_look_at_the_others(
@@ -253,6 +255,6 @@ async def test_a_new_service_costs_no_look_at_the_others(
     server, looks = servers[0], []
     for number in range(20):
         await server.create(service(f"s{number}"))
-    monkeypatch.setattr(settlement, "claims_of", lambda each: looks.append(each) or claims_of(each))
+    monkeypatch.setattr(allocation, "claims_of", lambda each: looks.append(each) or claims_of(each))
     await server.create(service("last"))
     assert 0 < len(looks) < 20

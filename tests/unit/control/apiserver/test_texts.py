@@ -8,12 +8,12 @@ import pytest
 
 from control.api.codec import from_envelope, to_json
 from control.api.kinds import by_name
-from control.apiserver.objects.reading import Event, Listing
-from control.apiserver.rest.answers import STEP, list_response
+from control.apiserver.objects.reader import Event, Listing
+from control.apiserver.rest.json_cache import STORED, JsonCache
 from control.apiserver.rest.negotiation import PROTOBUF, Form
+from control.apiserver.rest.responses import STEP, list_response
 from control.apiserver.rest.tables import partial
-from control.apiserver.rest.texts import STORED, JsonCache
-from control.apiserver.rest.watching import Renderer
+from control.apiserver.rest.watch import Renderer
 from control.apiserver.store.cache import Change
 from protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
 

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from control.apiserver.requests.turns import WritePacer
+from control.apiserver.requests.write_pacing import WritePacer
 
 
 async def test_reads_are_answered_between_writes() -> None:

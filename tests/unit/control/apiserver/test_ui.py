@@ -13,7 +13,7 @@ import pytest
 from control.apiserver.store.identity import User
 from control.apiserver.ui.sessions import INVITATION_S, SESSION_S, Sessions
 from control.client import Client, errors
-from knarr.linux.peers import find_owner, owner_of
+from knarr.linux.socket_owner import find_owner, owner_of
 from knarr.streams import bearer
 
 ANN = User("ann", ("staff",))

@@ -9,7 +9,7 @@ import pytest
 
 from control.api.codec import from_json, to_json
 from control.api.kinds import by_name
-from control.apiserver.admission.remarks import check_and_warn
+from control.apiserver.admission.warnings import check_and_warn
 from control.client import Client, errors
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core

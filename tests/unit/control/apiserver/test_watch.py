@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.apiserver.rest.answers import status_json
+from control.apiserver.rest.responses import status_json
 from control.client import Client, WatchEvent, errors
 from protos.k8s import core_v1_pb2 as core
 from raftstore.client import Client as Etcd

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from control.api.admission.matching import Resource, matches_rules
 from control.api.codec import from_json, to_json
-from control.api.matching import Resource, matches_rules
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.admissionregistration_v1_pb2 import (

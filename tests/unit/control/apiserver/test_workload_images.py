@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from control.api import errors
-from control.api.decode import from_json
+from control.api.serialization.decode import from_json
 from control.apiserver.objects.workload_images import KINDS, images_of
 from control.client import Client
 from protos.k8s.apps_v1_pb2 import ControllerRevision

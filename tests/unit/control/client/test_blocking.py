@@ -9,10 +9,10 @@ import pytest
 
 from control.api.errors import not_found
 from control.api.kinds import by_name
-from control.apiserver.rpc.wire import abort
+from control.apiserver.rpc.grpc_errors import abort
 from control.client import Client, errors
-from knarr.rpc.calls import CallFailed, Service, methods_of, run_blocking
-from knarr.rpc.quicktls import Files
+from knarr.rpc.blocking_client import CallFailed, Service, methods_of, run_blocking
+from knarr.rpc.lite_tls import Files
 from knarr.rpc.serving import TLS, new_server
 from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import cluster_pb2 as pb

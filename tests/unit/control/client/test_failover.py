@@ -16,7 +16,7 @@ from claims import free_port
 
 from control.client import Client, Informer, errors
 from control.client.failover import READS, STREAMS, Failover
-from knarr.rpc.calls import CallFailed, run_blocking
+from knarr.rpc.blocking_client import CallFailed, run_blocking
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import cluster_pb2 as pb
 from protos.knarr.stream_pb2 import LogChunk, LogRequest

@@ -16,7 +16,7 @@ from claims import free_port as another_port
 
 from control.client import Client, errors
 from control.client.config import read_target
-from control.client.http import looped
+from control.client.http import async_transport
 
 NODES = {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"}, "items": []}
 
@@ -115,7 +115,7 @@ async def test_a_renewed_certificate_is_used_without_a_restart(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As the kubelet renews the one of its node, which other programs of the machine use, too."""
-    monkeypatch.setattr(looped, "CHECK_S", 0.0)
+    monkeypatch.setattr(async_transport, "CHECK_S", 0.0)
     server, requests = asked
     user = {"client-certificate": "node.crt", "client-key": "node.key"}
     path = config(tmp_path / "config", server, user, **{"certificate-authority": str(authority.ca)})

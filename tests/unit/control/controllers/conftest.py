@@ -14,22 +14,22 @@ from claims import free_port
 from control.api.codec import from_json
 from control.apiserver.main import Options, serve_options
 from control.client import Client, errors
-from control.controllers.autoscaler import AutoscalerController
+from control.controllers.autoscaling.autoscaler import AutoscalerController
+from control.controllers.cleanup.garbage_collector import GarbageCollector
+from control.controllers.cleanup.pod_gc import PodGCController
 from control.controllers.controller import Environment
-from control.controllers.daemonset import DaemonSetController
-from control.controllers.deployment import DeploymentController
-from control.controllers.disruption import DisruptionController
-from control.controllers.endpoints import EndpointsController
-from control.controllers.endpointslices import EndpointSliceController
-from control.controllers.garbage import GarbageCollector
-from control.controllers.gateway import GatewayController
-from control.controllers.ingress import IngressController
-from control.controllers.mirroring import MirroringController
-from control.controllers.node import NodeController
-from control.controllers.podgc import PodGCController
-from control.controllers.replication import ReplicaSetController, ReplicationManager
-from control.controllers.servicelb import ServiceLBController
-from control.controllers.statefulset import StatefulSetController
+from control.controllers.network.endpoints import EndpointsController
+from control.controllers.network.endpointslices import EndpointSliceController
+from control.controllers.network.gateway import GatewayController
+from control.controllers.network.ingress import IngressController
+from control.controllers.network.load_balancer import ServiceLBController
+from control.controllers.network.mirroring import MirroringController
+from control.controllers.nodes.lifecycle import NodeController
+from control.controllers.workloads.daemonset import DaemonSetController
+from control.controllers.workloads.deployment import DeploymentController
+from control.controllers.workloads.disruption import DisruptionController
+from control.controllers.workloads.replicaset import ReplicaSetController, ReplicationManager
+from control.controllers.workloads.statefulset import StatefulSetController
 from protos.k8s import core_v1_pb2 as core
 
 NOW = 1_000_000.0

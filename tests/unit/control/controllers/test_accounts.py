@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from control.client import Client, errors
-from control.controllers.accounts import AccountController
+from control.controllers.auth.service_accounts import AccountController
 from control.controllers.controller import Environment
 from protos.k8s import core_v1_pb2 as core
 

@@ -9,17 +9,18 @@ from typing import Any
 import pytest
 from storagedriver import NAME, ZONE, HostPath, Sidecars
 
-from control.api import claims, meta
-from control.api.attachments import attachment_name, name_on_node
+from control.api import meta
 from control.api.codec import from_json
+from control.api.storage import claims
+from control.api.storage.attachments import attachment_name, name_on_node
 from control.client import Client, errors
-from control.controllers.attachments import AttachmentController, plan
-from control.controllers.claims import ClaimController
 from control.controllers.controller import Environment
-from control.controllers.volumes import VolumeController
-from control.kubelet.csi.mounter import Mounter
-from control.kubelet.csi.ownership import set_volume_ownership
-from control.kubelet.csi.plugins import describe
+from control.controllers.storage.attachments import AttachmentController, plan
+from control.controllers.storage.claims import ClaimController
+from control.controllers.storage.volumes import VolumeController
+from control.kubelet.storage.csi.mounter import Mounter
+from control.kubelet.storage.csi.ownership import set_volume_ownership
+from control.kubelet.storage.csi.plugins import describe
 from control.kubelet.storage.mounts import is_mounted, unmount
 from control.scheduler.provisioning import provisioning_of
 from control.scheduler.scheduler import Scheduler

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from control.api import meta
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
-from control.controllers.daemons import Actions, Backoff, node_of, reconcile
-from control.controllers.owned import is_active
+from control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
+from control.controllers.workloads.ownership import is_active
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from control.api import meta
-from control.controllers.disruption import DELETION_S, Scale, assess
+from control.controllers.workloads.disruption import DELETION_S, Scale, assess
 from protos.k8s import core_v1_pb2 as core
 
 Make = Callable[[dict[str, Any]], Any]

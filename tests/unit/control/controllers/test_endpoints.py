@@ -5,9 +5,9 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.controllers import mirroring
-from control.controllers.endpoints import desired_endpoints, desired_subsets
-from control.controllers.endpointslices import ENDPOINTS_MAX, plan_slices
+from control.controllers.network import mirroring
+from control.controllers.network.endpoints import desired_endpoints, desired_subsets
+from control.controllers.network.endpointslices import ENDPOINTS_MAX, plan_slices
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import discovery_v1_pb2 as discovery
 

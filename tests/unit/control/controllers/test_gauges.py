@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from control.client import Client, errors
-from control.controllers.gauges import read_values
-from control.controllers.scaling import MetricUnavailable
+from control.controllers.autoscaling.metrics_client import read_values
+from control.controllers.autoscaling.replica_calculator import MetricUnavailable
 
 Make = Callable[..., Any]
 LENGTH = {"name": "length"}

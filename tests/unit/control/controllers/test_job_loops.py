@@ -10,11 +10,11 @@ import pytest
 
 from control.api import meta
 from control.client import Client
+from control.controllers.cleanup.garbage_collector import GarbageCollector
 from control.controllers.controller import Environment
-from control.controllers.cronjob import CronJobController
-from control.controllers.garbage import GarbageCollector
-from control.controllers.job import JobController, OrphanedPodController
-from control.controllers.tracking import TRACKING
+from control.controllers.jobs.cronjob import CronJobController
+from control.controllers.jobs.job import JobController, OrphanedPodController
+from control.controllers.jobs.tracking import TRACKING
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
 

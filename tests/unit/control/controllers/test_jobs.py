@@ -12,9 +12,9 @@ from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
 from control.apiserver.admission.strategy import prepare_create
-from control.controllers.completion import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
-from control.controllers.failures import FAILURES, backoff_left
-from control.controllers.tracking import INDEX, TRACKING, index_of, is_tracked
+from control.controllers.jobs.failure_policy import FAILURES, backoff_left
+from control.controllers.jobs.job_plan import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
+from control.controllers.jobs.tracking import INDEX, TRACKING, index_of, is_tracked
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import Time
 

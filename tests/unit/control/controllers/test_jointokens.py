@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from control.api import jointokens
+from control.api.security import jointokens
 from control.client import Client, errors
+from control.controllers.auth.bootstrap_tokens import JoinTokenController
 from control.controllers.controller import Environment
-from control.controllers.jointokens import JoinTokenController
 from protos.k8s import core_v1_pb2 as core
 
 TOKEN = jointokens.Token("abcdef", "0123456789abcdef")

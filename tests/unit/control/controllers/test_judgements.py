@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.controllers.garbage import blocking, can_finalize, classify
-from control.controllers.node import assess, evictions, with_taints, with_unknown
-from control.controllers.podgc import plan_garbage
-from control.controllers.servicelb import plan_address
+from control.controllers.cleanup.garbage_collector import blocking, can_finalize, classify
+from control.controllers.cleanup.pod_gc import plan_garbage
+from control.controllers.network.load_balancer import plan_address
+from control.controllers.nodes.lifecycle import assess, evictions, with_taints, with_unknown
 from protos.k8s import core_v1_pb2 as core
 
 NETWORK = ipaddress.ip_network("10.98.0.0/29")

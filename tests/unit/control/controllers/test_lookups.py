@@ -6,9 +6,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.api import meta
-from control.api.selectors import from_message
+from control.api.formats.selectors import from_message
 from control.client.store import Store
-from control.controllers.lookups import SelectorIndex, list_selected
+from control.controllers.indexers import SelectorIndex, list_selected
 from protos.k8s.apps_v1_pb2 import ReplicaSet
 
 KEYS, VALUES = st.sampled_from("abc"), st.sampled_from(["", "x", "y"])

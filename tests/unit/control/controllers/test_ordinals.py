@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from control.api import meta
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
-from control.controllers.ordinals import Actions, reconcile
-from control.controllers.revisions import HASH_LABEL, build_history
+from control.controllers.workloads.revisions import HASH_LABEL, build_history
+from control.controllers.workloads.statefulset_plan import Actions, reconcile
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 

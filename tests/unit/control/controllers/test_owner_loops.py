@@ -7,8 +7,8 @@ from controlledpods import Until, exactly, no_pods
 
 from control.api import meta
 from control.client import Client
+from control.controllers.cleanup.garbage_collector import GarbageCollector
 from control.controllers.controller import Environment
-from control.controllers.garbage import GarbageCollector
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy

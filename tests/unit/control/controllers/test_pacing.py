@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.controllers.pacing import History, Recommendation, apply_behavior
+from control.controllers.autoscaling.behavior import History, Recommendation, apply_behavior
 
 STEP_S = 60
 

@@ -3,7 +3,7 @@
 import pytest
 
 from control.api import meta
-from control.controllers.node import assess, with_taints
+from control.controllers.nodes.lifecycle import assess, with_taints
 from control.scheduler.filters import taints
 from control.scheduler.taints import DISK_PRESSURE, MEMORY_PRESSURE, PID_PRESSURE
 from protos.k8s import core_v1_pb2 as core

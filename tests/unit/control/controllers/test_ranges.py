@@ -6,7 +6,7 @@ from typing import Any
 
 from control.client import Client
 from control.controllers.controller import Environment
-from control.controllers.ranges import NodeIPAMController, free_range, natural_sort_key
+from control.controllers.nodes.ipam import NodeIPAMController, free_range, natural_sort_key
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from control.client import Client
+from control.controllers.auth.csr_cleaner import CSRCleanerController, expires_at
 from control.controllers.controller import Environment
-from control.controllers.requestgc import CSRCleanerController, expires_at
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 

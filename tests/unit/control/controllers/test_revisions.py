@@ -4,9 +4,15 @@ from typing import Any
 
 from control.api import meta
 from control.api.codec import from_json
-from control.api.encode import to_json
-from control.api.patch import strategic
-from control.controllers.revisions import CHANGE_CAUSE, build_history, orphans, revisions_to_delete, template_of
+from control.api.patching.patch import strategic
+from control.api.serialization.encode import to_json
+from control.controllers.workloads.revisions import (
+    CHANGE_CAUSE,
+    build_history,
+    orphans,
+    revisions_to_delete,
+    template_of,
+)
 from protos.k8s import apps_v1_pb2 as apps
 
 

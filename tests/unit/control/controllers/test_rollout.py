@@ -7,7 +7,15 @@ from hypothesis import strategies as st
 
 from control.api import meta
 from control.api.codec import from_json
-from control.controllers.rollout import DESIRED, HASH_LABEL, REVISION, Actions, bounds, is_complete, reconcile
+from control.controllers.workloads.deployment_plan import (
+    DESIRED,
+    HASH_LABEL,
+    REVISION,
+    Actions,
+    bounds,
+    is_complete,
+    reconcile,
+)
 from protos.k8s import apps_v1_pb2 as apps
 
 NOW = 1_000_000.0

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from control.api import meta
-from control.controllers.autoscaler import decide
-from control.controllers.pacing import History
-from control.controllers.scaling import MetricUnavailable, Proposal, propose
+from control.controllers.autoscaling.autoscaler import decide
+from control.controllers.autoscaling.behavior import History
+from control.controllers.autoscaling.replica_calculator import MetricUnavailable, Proposal, propose
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 

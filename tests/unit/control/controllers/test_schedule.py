@@ -8,7 +8,7 @@ import pytest
 from control.api import meta
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
-from control.controllers.schedule import DUE_AT, MANUAL, new_job, reconcile
+from control.controllers.jobs.cronjob_plan import DUE_AT, MANUAL, new_job, reconcile
 
 
 def at(text: str) -> int:

@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from control.api.nodecertificates import host_name
-from control.controllers.signing import NODE, SERVING, Authority, decide, denial_reason
+from control.api.security.nodecertificates import host_name
+from control.controllers.auth.signing import NODE, SERVING, Authority, decide, denial_reason
 from ctl.local.state.pki import create_self_signed
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec

@@ -8,14 +8,15 @@ from typing import Any
 
 import pytest
 
-from control.api import claims, meta
+from control.api import meta
 from control.api.codec import from_json
+from control.api.storage import claims
 from control.client import Client, errors
 from control.client.events import EventRecorder
-from control.controllers.claims import ClaimController, plan
 from control.controllers.controller import Environment
-from control.controllers.ephemeral import EphemeralVolumeController
-from control.controllers.volumes import VolumeController
+from control.controllers.storage.claims import ClaimController, plan
+from control.controllers.storage.ephemeral import EphemeralVolumeController
+from control.controllers.storage.volumes import VolumeController
 from control.kubelet.storage.provisioner import Provisioner
 from control.scheduler.scheduler import Scheduler
 from control.scheduler.storage import storage_of

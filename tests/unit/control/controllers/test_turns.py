@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from control.client import Client, WorkQueue, turns
-from control.client.pace import CREDIT_S, VISIT_S, KeyRateLimiter
+from control.client import Client, WorkQueue, watchdog
+from control.client.rate_limiter import CREDIT_S, VISIT_S, KeyRateLimiter
 from control.client.shared import SharedInformer
 from control.controllers.controller import Controller, Environment
 from protos.k8s import core_v1_pb2 as core
@@ -48,7 +48,7 @@ class Odd(Controller):
 
 @pytest.mark.parametrize("what", [turn_in_a_circle, compute_for_ever, fail])
 async def test_others_get_their_turn(what: Callable[[Controller], None], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "STEP_CPU_S", 0.05)
+    monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
     async with Client("127.0.0.1:1") as nobody, asyncio.timeout(20):
         env = Environment(nobody)
         odd, fine = Odd(env, what), Odd(env, what)
@@ -67,7 +67,7 @@ async def test_others_get_their_turn(what: Callable[[Controller], None], monkeyp
 
 
 async def test_a_handler_that_fails_or_does_not_end_keeps_nobody_from_hearing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "STEP_CPU_S", 0.05)
+    monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
     heard: list[str] = []
 
     def endless(old: core.Pod | None, new: core.Pod | None) -> None:
@@ -94,7 +94,7 @@ async def test_steps_pass_on_what_is_awaited_raised_and_returned() -> None:
             await asyncio.sleep(0)
         return "done"
 
-    steps = turns.Steps(work())
+    steps = watchdog.Steps(work())
     assert await steps == "done" and 0 < steps.held_s < 1
     sleeper = asyncio.create_task(_sleep())
     await asyncio.sleep(0)
@@ -104,13 +104,13 @@ async def test_steps_pass_on_what_is_awaited_raised_and_returned() -> None:
 
 
 async def _sleep() -> None:
-    await turns.Steps(asyncio.sleep(30))
+    await watchdog.Steps(asyncio.sleep(30))
 
 
 def test_a_turn_within_a_turn_leaves_the_outer_one_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(turns, "STEP_CPU_S", 0.05)
-    with pytest.raises(turns.HeldLoop), turns.Turn():
-        with turns.Turn():
+    monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
+    with pytest.raises(watchdog.HeldLoop), watchdog.Turn():
+        with watchdog.Turn():
             pass
         while True:
             pass

@@ -5,8 +5,8 @@ from typing import Any
 
 from control.client import Client
 from control.controllers.controller import Environment
-from control.controllers.ranges import NodeIPAMController
-from control.controllers.servicelb import ServiceLBController
+from control.controllers.network.load_balancer import ServiceLBController
+from control.controllers.nodes.ipam import NodeIPAMController
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import IPAddress
 

@@ -9,8 +9,8 @@ from controlledpods import Until, exactly, mark_running, no_pods, pods
 
 from control.api import meta
 from control.client import Client, errors
-from control.controllers import expectations, podowner
 from control.controllers.controller import Environment
+from control.controllers.workloads import expectations, pod_owner
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import core_v1_pb2 as core
@@ -89,7 +89,7 @@ async def test_a_budget_lets_pods_go_singly(client: Client, controllers: Environ
 async def test_a_pod_that_came_and_went_unseen_is_made_again(
     client: Client, controllers: Environment, rc: Any, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (expectations, podowner):
+    for module in (expectations, pod_owner):
         monkeypatch.setattr(module, "TIMEOUT_S", 0.5)
     create, lost = client.create, list[core.Pod]()
 

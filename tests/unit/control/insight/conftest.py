@@ -8,7 +8,7 @@ import pytest
 from control.api.codec import from_yaml_documents
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
-from control.insight.world import ClusterView
+from control.insight.cluster_view import ClusterView
 
 NOW_S = 1_700_000_000.0
 

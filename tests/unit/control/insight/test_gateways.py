@@ -9,20 +9,20 @@ import pytest
 from gatewayapi import Objects, backend, crds, gateway, listener, manifest, route, tls_secret
 
 from control.api import meta
+from control.api.cluster.events import LISTEN_FAILED, LISTENING, new_event, reference_to
 from control.api.codec import from_json
 from control.api.custom.definitions import kinds_of
-from control.api.custom.messages import content_of, set_content
 from control.api.custom.status import accept_names
 from control.api.defaults import set_defaults
-from control.api.events import LISTEN_FAILED, LISTENING, new_event, reference_to
 from control.api.gateway import names, status
 from control.api.gateway.gateways import resolve_classes, resolve_gateways
 from control.api.gateway.routes import attach_routes
 from control.api.kinds import Kinds
+from control.api.serialization.custom_objects import content_of, set_content
+from control.insight.cluster_view import ClusterView
 from control.insight.overview import overview
 from control.insight.tree import tree
 from control.insight.why import why
-from control.insight.world import ClusterView
 from ctl.verbs.tree import render
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.networking_v1_pb2 import IngressClass

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
+from control.insight.cluster_view import ClusterView
 from control.insight.tree import tree
-from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 WORLD = """

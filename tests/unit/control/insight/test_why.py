@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery
 from control.insight.overview import overview
 from control.insight.why import why
-from control.insight.world import ABSENT, ClusterView, NodeQuery
 from protos.knarr import insight_pb2 as pb
 from protos.knarr.node_pb2 import Caller, Socket
 

@@ -10,7 +10,7 @@ import aiohttp
 import grpc
 import pytest
 
-from control.api.nodes import runs_knarr_kubelet
+from control.api.cluster.nodes import runs_knarr_kubelet
 from control.apiserver.nodes.kubelets import log_query, stats_of
 from control.client import Client
 from control.kubelet.api import logfiles, metrics, summary

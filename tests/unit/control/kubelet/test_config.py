@@ -8,7 +8,7 @@ import pytest
 
 from control.api.codec import from_json
 from control.kubelet.decisions import qos
-from control.kubelet.decisions.config import (
+from control.kubelet.decisions.cri_config import (
     DNS,
     Inputs,
     Node,

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.allocation.deviceplugins import available, registration_error
-from control.kubelet.allocation.devices import cdi_ids
+from control.kubelet.devices.device_plugins import available, registration_error
+from control.kubelet.devices.dra import cdi_ids
 from protos.deviceplugin.deviceplugin_pb2 import RegisterRequest
 from protos.k8s import core_v1_pb2 as core
 

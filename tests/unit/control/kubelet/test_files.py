@@ -13,13 +13,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.kubelet.cri import cgroups
-from control.kubelet.csi.mounter import Mounter
-from control.kubelet.csi.ownership import applies_fs_group
-from control.kubelet.csi.requests import VolumeSpec
-from control.kubelet.decisions.config import Inputs, _mounts
+from control.kubelet.decisions.cri_config import Inputs, _mounts
 from control.kubelet.decisions.env import ConfigError, Sources
 from control.kubelet.logs.logformat import Assembler, Query, stamp_ns
-from control.kubelet.logs.logs import last_output, read_log
+from control.kubelet.logs.reader import last_output, read_log
+from control.kubelet.storage.csi.mounter import Mounter
+from control.kubelet.storage.csi.ownership import applies_fs_group
+from control.kubelet.storage.csi.requests import VolumeSpec
 from control.kubelet.storage.volumes import (
     File,
     Volumes,

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from control.kubelet.config.settings import LogPolicy
 from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log, remove_logs
-from control.kubelet.housekeeping.rotator import Rotator, RunningLog, compress
-from control.kubelet.housekeeping.settings import LogPolicy
 from control.kubelet.logs.logformat import Query, stamp_ns
-from control.kubelet.logs.logs import read_log
+from control.kubelet.logs.paths import link_log, link_name, remove_log, remove_logs
+from control.kubelet.logs.reader import read_log
+from control.kubelet.logs.rotator import Rotator, RunningLog, compress
 
 
 def lines(first: int, last: int) -> bytes:

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from control.api.decode import DecodeError
-from control.api.staticpods import MIRROR, is_mirror, is_static
-from control.kubelet.housekeeping.ranking import is_critical
+from control.api.pods.staticpods import MIRROR, is_mirror, is_static
+from control.api.serialization.decode import DecodeError
+from control.kubelet.decisions.eviction.ranking import is_critical
 from control.kubelet.manifests import BadManifest, manifests, static_pod
 from control.kubelet.staticpods import mirror_of
 from protos.k8s import core_v1_pb2 as core

@@ -10,11 +10,11 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from control.api import nodecertificates
+from control.api.security import nodecertificates
 from control.client import Client, errors
-from control.controllers.certificates import CertificateController
+from control.controllers.auth.certificates import CertificateController
 from control.controllers.controller import Environment
-from control.kubelet.node.rotation import NodeCertificate, run_rotation
+from control.kubelet.node.certificate_rotation import NodeCertificate, run_rotation
 from protos.k8s import core_v1_pb2 as core
 
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.api.staticpods import MIRROR
+from control.api.pods.staticpods import MIRROR
 from control.client import Client, errors
 from control.kubelet.staticpods import Mirror
 from protos.k8s import core_v1_pb2 as core

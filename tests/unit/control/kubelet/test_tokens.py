@@ -9,8 +9,8 @@ import pytest
 
 from control.api import meta
 from control.client import errors
-from control.kubelet.csi.mounter import tokens_of
 from control.kubelet.decisions.env import ConfigError, Sources
+from control.kubelet.storage.csi.mounter import tokens_of
 from control.kubelet.storage.volumes import Volumes
 from control.kubelet.tokens import Tokens
 from protos.k8s.authentication_v1_pb2 import TokenRequest

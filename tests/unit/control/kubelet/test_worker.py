@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from control.kubelet.decisions.actions import RemoveContainer, StartContainer
-from control.kubelet.decisions.config import Node
+from control.kubelet.decisions.cri_config import Node
 from control.kubelet.execute import Executor
 from control.kubelet.services import PodState
 from control.kubelet.storage.volumes import Volumes

@@ -5,7 +5,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from control.api.resources import pod_requests
+from control.api.pods.resources import pod_requests
 from control.scheduler.cache import Cache, PodRecord
 
 

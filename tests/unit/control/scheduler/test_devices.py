@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from control.api import semver
 from control.api.codec import from_json
+from control.api.formats import semver
 from control.scheduler.devices.allocation import CannotAllocate, allocate
-from control.scheduler.devices.claimed import PodClaims
+from control.scheduler.devices.claims import PodClaims
 from control.scheduler.devices.inventory import inventory_of
 from control.scheduler.devices.selection import SelectorFailed
 from protos.k8s import resource_v1_pb2 as resource

@@ -8,7 +8,7 @@ import pytest
 from control.api.codec import from_json
 from control.scheduler.cache import Cache
 from control.scheduler.decision import inter_pod_constraints
-from control.scheduler.neighbours import NO_NEIGHBOURS, Host, Neighbours, Placed, depends_on_others, neighbours_of
+from control.scheduler.pod_affinity import NO_NEIGHBOURS, Host, Neighbours, Placed, depends_on_others, neighbours_of
 from protos.k8s import core_v1_pb2 as core
 
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"

@@ -11,10 +11,10 @@ import pytest
 
 from cri_runtime.build.execute import Builder, BuildRequest
 from cri_runtime.images.errors import NotInRegistry
-from cri_runtime.images.image import Image
-from cri_runtime.images.manifest import Platform
-from cri_runtime.images.store import ImageStore
-from cri_runtime.images.tree import Stack, Tree
+from cri_runtime.images.layers.tree import Stack, Tree
+from cri_runtime.images.oci.manifest import Platform
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
 
 Build = Callable[..., Awaitable["Result"]]
 

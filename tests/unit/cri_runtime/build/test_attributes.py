@@ -10,7 +10,7 @@ import pytest
 
 from cri_runtime.build.attributes import TABLE, Attributes, CopyFlags, EntryRole, Existing, attributes
 from cri_runtime.build.execute import Builder, BuildRequest
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.storage.store import ImageStore
 
 SOURCE, ARCHIVE, THERE, EPOCH = 1_000_000_000, 1_200_000_000, 900_000_000, 1_100_000_000
 NOW = -1

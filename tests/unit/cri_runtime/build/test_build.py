@@ -17,11 +17,11 @@ from cri_runtime.build import execute
 from cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
 from cri_runtime.build.execute import Builder, BuildRequest, login_for
 from cri_runtime.build.runner import RunResult
+from cri_runtime.images.client.hosts import Auth
 from cri_runtime.images.errors import InvalidReference, UnsafeLayer
-from cri_runtime.images.hosts import Auth
-from cri_runtime.images.manifest import Index, Manifest, Platform, parse_config, parse_document
-from cri_runtime.images.reference import normalize
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.manifest import Index, Manifest, Platform, parse_config, parse_document
+from cri_runtime.images.oci.reference import normalize
+from cri_runtime.images.storage.store import ImageStore
 from knarr.linux.trees import remove_tree
 
 pytestmark = pytest.mark.root

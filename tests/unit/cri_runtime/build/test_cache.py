@@ -11,7 +11,7 @@ from cri_runtime.build import cache
 from cri_runtime.build.cache import CacheMounts
 from cri_runtime.build.fingerprint import fingerprint_of
 from cri_runtime.build.mounts import RunMount
-from cri_runtime.images.tree import Stack, Tree
+from cri_runtime.images.layers.tree import Stack, Tree
 from knarr.linux.trees import remove_tree
 
 pytestmark = pytest.mark.root

@@ -7,7 +7,7 @@ import pytest
 
 from cri_runtime.build.commit import apply_changes
 from cri_runtime.images.errors import ImageInputError
-from cri_runtime.images.manifest import ImageConfig
+from cri_runtime.images.oci.manifest import ImageConfig
 
 BASE = ImageConfig(env=("A=1", "B=1"), labels={"k": "v"}, cmd=("sh",))
 

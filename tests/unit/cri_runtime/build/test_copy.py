@@ -12,7 +12,7 @@ from cri_runtime.build.errors import StepFailed
 from cri_runtime.build.fingerprint import fingerprint
 from cri_runtime.build.items import Items
 from cri_runtime.build.state import CopyFiles
-from cri_runtime.images.tree import Stack, Tree
+from cri_runtime.images.layers.tree import Stack, Tree
 
 
 def action(*sources: str, target: str = "/app/", **more: object) -> CopyFiles:

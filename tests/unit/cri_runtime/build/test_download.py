@@ -9,8 +9,8 @@ import pytest
 from aiohttp import web
 
 from cri_runtime.build.errors import StepFailed
-from cri_runtime.images.digest import Digest
-from cri_runtime.images.remote import Session
+from cri_runtime.images.client.remote import Session
+from cri_runtime.images.oci.digest import Digest
 
 
 class Site:

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from cri_runtime.build.cache_limit import Entry, select_evictions
 from cri_runtime.build.execute import Builder
-from cri_runtime.build.limit import Entry, select_evictions
 from cri_runtime.build.mounts import RunMount
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.storage.store import ImageStore
 
 DOCKERFILE = "FROM scratch\nCOPY data /"
 SIZE = 100_000

@@ -7,7 +7,7 @@ from cri_runtime.build.instructions import Run, read
 from cri_runtime.build.mounts import RunMount, parse_mount, parse_mounts
 from cri_runtime.build.parser import parse
 from cri_runtime.build.state import RunCommand, StageState, apply, begin
-from cri_runtime.images.manifest import ImageConfig
+from cri_runtime.images.oci.manifest import ImageConfig
 
 
 @pytest.mark.parametrize(

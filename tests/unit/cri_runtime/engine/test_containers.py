@@ -5,12 +5,12 @@ import random
 
 import pytest
 
-from cri_runtime.engine.containers import names, record, restarts, settings, takeover, translate
 from cri_runtime.engine.containers.lifecycle import translate_start_error
-from cri_runtime.engine.containers.mounts import requested_mounts
-from cri_runtime.engine.containers.record import Container, Mount, Port, State
 from cri_runtime.engine.errors import BadRequest, Conflict
-from cri_runtime.engine.shapes import conform
+from cri_runtime.engine.json_schema import conform
+from cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
+from cri_runtime.engine.model.mounts import requested_mounts
+from cri_runtime.engine.model.record import Container, Mount, Port, State
 
 IMAGE = {"Entrypoint": ["entry"], "Cmd": ["cmd"], "Env": ["A=image", "B=image"], "Labels": {"from": "image"}}
 S = 10**9
@@ -204,7 +204,7 @@ def test_a_container_of_the_command_line_is_taken_over_with_its_later_changes(tm
     }
     for name, text in {"name": "second", "changes": '{"restart": "on-failure:3"}', "restarts": "2 400"}.items():
         (tmp_path / name).write_text(text)
-    takeover.convert(old, IMAGE, tmp_path)
+    legacy_format.convert(old, IMAGE, tmp_path)
     container = record.read(old, tmp_path)
     assert (container.name, container.command, container.config["StopTimeout"]) == ("second", ["sh"], 0)
     assert container.host["RestartPolicy"] == {"Name": "on-failure", "MaximumRetryCount": 3}

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.engine.containers.health import SECOND, HealthCheck
+from cri_runtime.engine.streams.health import SECOND, HealthCheck
 
 
 def check_of(shell: list[str] | None = None, **given: Any) -> HealthCheck | None:

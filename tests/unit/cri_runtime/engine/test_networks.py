@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.engine.containers import settings
-from cri_runtime.engine.containers.record import Container, Port
 from cri_runtime.engine.errors import BadRequest, EngineError
+from cri_runtime.engine.json_schema import conform
+from cri_runtime.engine.model import settings
+from cri_runtime.engine.model.record import Container, Port
 from cri_runtime.engine.networks import definition, endpoints, files, ports
-from cri_runtime.engine.shapes import conform
 from ctl.container.network import pools
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 
 ID = "0123456789ab" * 5 + "cdef"
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.streams import usage
+from cri_runtime.engine.streams import stats
+from cri_runtime.engine.streams.client_io import BACKLOG_BYTES, DetachKeys, OutputBuffer, parse_keys
 from cri_runtime.engine.streams.files import clean_path
 from cri_runtime.engine.streams.logs import LogOptions, details_of, read_log
-from cri_runtime.engine.streams.taps import BACKLOG_BYTES, DetachKeys, OutputBuffer, parse_keys
 from knarr.crilog import Entry
 
 
@@ -68,7 +68,7 @@ def test_a_path_keeps_its_ending_and_stays_in_the_root() -> None:
 
 
 def test_block_io_is_listed_by_device_and_direction() -> None:
-    lists = usage.parse_io("8:16 rbytes=4096 wbytes=512 rios=1 wios=2 dbytes=0 dios=0")
+    lists = stats.parse_io("8:16 rbytes=4096 wbytes=512 rios=1 wios=2 dbytes=0 dios=0")
     assert lists["io_service_bytes_recursive"] == [
         {"major": 8, "minor": 16, "op": "read", "value": 4096},
         {"major": 8, "minor": 16, "op": "write", "value": 512},
@@ -78,13 +78,13 @@ def test_block_io_is_listed_by_device_and_direction() -> None:
 
 def test_devices_are_counted_without_loopback() -> None:
     numbers = " ".join(map(str, range(16)))
-    devices = usage.parse_devices(f"head\nhead\n    lo: {numbers}\n  eth0: {numbers}")
+    devices = stats.parse_devices(f"head\nhead\n    lo: {numbers}\n  eth0: {numbers}")
     assert list(devices) == ["eth0"]
     assert [devices["eth0"][name] for name in ("rx_bytes", "rx_dropped", "tx_bytes", "tx_errors")] == [0, 3, 8, 10]
 
 
 def test_the_output_of_ps_is_reduced_to_the_containers_processes() -> None:
     text = "USER PID COMMAND\nroot 1 init\nweb 71 sleep 9\n"
-    assert usage.parse_ps(text, [71])["Processes"] == [["web", "71", "sleep 9"]]
+    assert stats.parse_ps(text, [71])["Processes"] == [["web", "71", "sleep 9"]]
     with pytest.raises(EngineError, match="Couldn't find PID field"):
-        usage.parse_ps("COMMAND\ninit\n", [1])
+        stats.parse_ps("COMMAND\ninit\n", [1])

@@ -15,12 +15,12 @@ from cri_runtime.build.mounts import RunMount, parse_mount
 from cri_runtime.engine.api import app, containers, images, networks, parameters, streams, volumes
 from cri_runtime.engine.build.buildkit import support as buildkit
 from cri_runtime.engine.build.buildkit.progress import Feed
-from cri_runtime.engine.containers import settings, support, translate
 from cri_runtime.engine.containers.attempts import tmpfs_flags
-from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import BadRequest, Unsupported
+from cri_runtime.engine.json_schema import Map, NoAction, Pointer, conform, unknown_fields
+from cri_runtime.engine.model import settings, support, translate
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.networks import definition
-from cri_runtime.engine.shapes import Map, NoAction, Pointer, conform, unknown_fields
 from cri_runtime.engine.streams import execs
 from knarr.linux.constants import MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from protos.buildkit import buildkit_pb2 as bk

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images import archive
-from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidArchive, InvalidManifest
-from cri_runtime.images.manifest import ImageConfig
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import ImageConfig
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.transfer import archive
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

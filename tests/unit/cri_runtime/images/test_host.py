@@ -12,7 +12,7 @@ from cri_runtime.images.errors import HostProgramError, InvalidReference
 from cri_runtime.images.host.layout import Directory, HostFile, Layout, Link
 from cri_runtime.images.host.libraries import Libraries
 from cri_runtime.images.host.pack import from_host, plan_image
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.storage.store import ImageStore
 
 BARE = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 MODULES = "import asyncio, ctypes, http.server, json, sqlite3, ssl, socket, sys, threading; print(sys.version_info[:2])"

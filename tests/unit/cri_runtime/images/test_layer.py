@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from cri_runtime.images.blobs import BlobStore
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.content.blobs import BlobStore
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.layer import LayerReader, LayerWriter, directory_entry, file_entry
+from cri_runtime.images.layers.layer import LayerReader, LayerWriter, directory_entry, file_entry
+from cri_runtime.images.oci.digest import Digest
 
 DATA = bytes(range(256)) * 5000
 

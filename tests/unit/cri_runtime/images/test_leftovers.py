@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.images import leftovers
-from cri_runtime.images.blobs import BlobStore
+from cri_runtime.images.content import cleanup
+from cri_runtime.images.content.blobs import BlobStore
 from knarr.linux.trees import remove_tree
 
 
@@ -21,7 +21,7 @@ def test_a_store_opens_before_what_was_left_is_removed(tmp_path: Path, monkeypat
         remove_tree(path)
         removed.release()
 
-    monkeypatch.setattr(leftovers, "remove_tree", remove)
+    monkeypatch.setattr(cleanup, "remove_tree", remove)
     blobs = BlobStore(tmp_path)
     assert not list((tmp_path / "ingest").iterdir())
     digest = blobs.put(b"new")

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.images import manifest
-from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidManifest
-from cri_runtime.images.manifest import (
+from cri_runtime.images.oci import manifest
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import (
     DOCKER_CONFIG,
     DOCKER_MANIFEST,
     OCI_CONFIG,
@@ -27,7 +27,7 @@ from cri_runtime.images.manifest import (
     parse_descriptor,
     parse_document,
 )
-from cri_runtime.images.variants import amd64_level
+from cri_runtime.images.oci.variants import amd64_level
 
 A, B, C = (Digest.of(x) for x in (b"a", b"b", b"c"))
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.hosts import Registries
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.client.hosts import Registries
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.transfer.pull import Puller
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images import catalog
 from cri_runtime.images.errors import (
     AmbiguousId,
     ContentMismatch,
@@ -18,8 +17,9 @@ from cri_runtime.images.errors import (
     InvalidManifest,
     InvalidReference,
 )
-from cri_runtime.images.manifest import OCI_INDEX, OCI_LAYER, Descriptor, ImageConfig
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.manifest import OCI_INDEX, OCI_LAYER, Descriptor, ImageConfig
+from cri_runtime.images.storage import catalog
+from cri_runtime.images.storage.store import ImageStore
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.images.tarheader import _maybe_plain, header_bytes
+from cri_runtime.images.layers.header_encoder import _maybe_plain, header_bytes
 
 NAMES = st.one_of(
     st.text("ab/.é\udc80", min_size=1, max_size=12),

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.client.hosts import Auth, Registries, Settings
+from cri_runtime.images.client.remote import Session
 from cri_runtime.images.errors import (
     ContentMismatch,
     ImageError,
@@ -22,13 +23,12 @@ from cri_runtime.images.errors import (
     RegistryUnavailable,
     UnsafeLayer,
 )
-from cri_runtime.images.hosts import Auth, Registries, Settings
-from cri_runtime.images.manifest import OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Platform, dump
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.push import Pusher
-from cri_runtime.images.remote import Session
-from cri_runtime.images.store import ImageStore
-from cri_runtime.images.transfer import Progress
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_INDEX, OCI_MANIFEST, Platform, dump
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.transfer.progress import Progress
+from cri_runtime.images.transfer.pull import Puller
+from cri_runtime.images.transfer.push import Pusher
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]
@@ -224,7 +224,7 @@ async def test_a_lying_registry_changes_nothing(
 
 
 async def test_a_hostile_layer_is_refused(lab: Lab, store: ImageStore, tar: Make, e: Make, tmp_path: Path) -> None:
-    from cri_runtime.images.manifest import OCI_CONFIG, OCI_LAYER, Descriptor, ImageConfig, Manifest
+    from cri_runtime.images.oci.manifest import OCI_CONFIG, OCI_LAYER, Descriptor, ImageConfig, Manifest
 
     data = tar(e("../evil", b"x"))
     config = ImageConfig(diff_ids=(Digest.of(data),)).to_bytes()

@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.client.hosts import Auth, Registries, Settings
+from cri_runtime.images.client.remote import Session
 from cri_runtime.images.errors import (
     ContentMismatch,
     InvalidManifest,
@@ -24,11 +25,10 @@ from cri_runtime.images.errors import (
     RegistryError,
     RegistryUnavailable,
 )
-from cri_runtime.images.hosts import Auth, Registries, Settings
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.push import Pusher
-from cri_runtime.images.remote import Session
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.transfer.pull import Puller
+from cri_runtime.images.transfer.push import Pusher
 
 pytestmark = pytest.mark.root
 Make = Callable[..., Any]

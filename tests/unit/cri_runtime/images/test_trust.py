@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from aiohttp import web
 
+from cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileError, load_registries
+from cri_runtime.images.client.remote import Remote, Session
 from cri_runtime.images.errors import RegistryDenied, RegistryError, RegistryUnavailable
-from cri_runtime.images.hosts import Auth, Registries, RegistriesFileError, load_registries
-from cri_runtime.images.pull import Puller
-from cri_runtime.images.push import Pusher
-from cri_runtime.images.remote import Remote, Session
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.transfer.pull import Puller
+from cri_runtime.images.transfer.push import Pusher
 
 Make = Callable[..., Any]
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]

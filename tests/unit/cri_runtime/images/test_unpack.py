@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.tree import OPAQUE_XATTR
-from cri_runtime.images.unpack import Limits
+from cri_runtime.images.layers.tree import OPAQUE_XATTR
+from cri_runtime.images.layers.unpack import Limits
 
 pytestmark = pytest.mark.root
 

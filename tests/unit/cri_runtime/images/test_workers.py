@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import UnsafeLayer
-from cri_runtime.images.manifest import chain_ids
-from cri_runtime.images.snapshots import Snapshots
-from cri_runtime.images.store import ImageStore
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import chain_ids
+from cri_runtime.images.storage.snapshots import Snapshots
+from cri_runtime.images.storage.store import ImageStore
 
 pytestmark = pytest.mark.root
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.store import ImageStore
-from cri_runtime.images.workloads import WorkloadImages
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.storage.workloads import WorkloadImages
 from cri_runtime.service.images_cri import ImageService
 from protos.cri import runtime_pb2 as cri
 

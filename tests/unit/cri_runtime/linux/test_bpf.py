@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.linux import bpf, profiles
+from cri_runtime.linux import bpf, seccomp_profiles
 from cri_runtime.linux.bpf import ALLOW, ENOSYS, EPERM, ERRNO, KILL_PROCESS, Arg, Op, Profile, Rule
 from cri_runtime.linux.syscalls32 import numbers_of
 from knarr.linux.syscalls import NUMBERS, number_of
@@ -52,13 +52,13 @@ def call(program: bytes, abi: str, name: str | int, *args: int) -> int:
 def compiled(*rules: dict, capabilities: tuple[str, ...] = (), **fields: object) -> bytes:
     """The program of a JSON profile for x86-64 and Linux 6.1, which allows calls by default."""
     text = json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules, **fields})
-    return bpf.assemble(profiles.parse_profile(text, set(capabilities), "x86_64", "6.1.0-amd64"), "x86_64")
+    return bpf.assemble(seccomp_profiles.parse_profile(text, set(capabilities), "x86_64", "6.1.0-amd64"), "x86_64")
 
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_the_default_profile_answers_each_call_as_its_list_says(machine: str) -> None:
-    program = profiles.default_program(frozenset(), machine)
-    always = set(profiles.ALWAYS.split())
+    program = seccomp_profiles.default_program(frozenset(), machine)
+    always = set(seccomp_profiles.ALWAYS.split())
     for name in NUMBERS:
         number = number_of(name, machine)
         if number is None or name in ("personality", "socket", "clone", "clone3", "open_tree_attr"):
@@ -78,15 +78,15 @@ CONTAINERD = [
 def test_the_default_profile_allows_the_same_calls_as_containerds(abi: str) -> None:
     names = numbers_of(abi).keys() - {"personality", "socket", "clone"}
     only_arm = {"arm_fadvise64_64", "arm_sync_file_range", "breakpoint", "cacheflush", "set_tls"}
-    for capability in {row[0] for row in CONTAINERD} | profiles.BY_CAPABILITY.keys():
-        program = profiles.default_program(frozenset({capability}), ABIS[abi])
+    for capability in {row[0] for row in CONTAINERD} | seccomp_profiles.BY_CAPABILITY.keys():
+        program = seccomp_profiles.default_program(frozenset({capability}), ABIS[abi])
         theirs = {row[1] for row in CONTAINERD if row[0] in ("always", capability)} | only_arm
         assert {name for name in names if call(program, abi, name) == ALLOW} == theirs & names, capability
 
 
 @pytest.mark.parametrize("abi", ABIS)
 def test_unknown_calls_are_enosys_and_refused_ones_eperm(abi: str) -> None:
-    program = profiles.default_program(frozenset(), ABIS[abi])
+    program = seccomp_profiles.default_program(frozenset(), ABIS[abi])
     assert {call(program, abi, name) for name in ("open_tree_attr", 500, 999, 1 << 24)} == {ERRNO | ENOSYS}
     assert {call(program, abi, name) for name in ("kexec_load", "unshare", "io_uring_setup")} == {ERRNO | EPERM}
     assert call(program, abi, "clone", 0x10000000) == call(program, abi, "socket", 1 << 32 | 40) == ERRNO | EPERM
@@ -104,7 +104,7 @@ def test_32_bit_numbers_are_those_of_the_kernels_headers(abi: str, header: str) 
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_sockets_of_two_families_are_refused_whatever_the_upper_half_says(machine: str) -> None:
-    program, number = profiles.default_program(frozenset(), machine), number_of("socket", machine) or 0
+    program, number = seccomp_profiles.default_program(frozenset(), machine), number_of("socket", machine) or 0
     for family in (38, 40, 1 << 32 | 38, 1 << 32 | 40):  # AF_ALG, AF_VSOCK; the kernel takes an int
         assert run(program, number, (family,), bpf.AUDIT_ARCH[machine]) == ERRNO | EPERM
     for family in (1, 2, 10, 16, 17, 37, 39, 41):
@@ -113,7 +113,7 @@ def test_sockets_of_two_families_are_refused_whatever_the_upper_half_says(machin
 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_personalities_are_those_that_containerd_allows(machine: str) -> None:
-    program, number = profiles.default_program(frozenset(), machine), number_of("personality", machine) or 0
+    program, number = seccomp_profiles.default_program(frozenset(), machine), number_of("personality", machine) or 0
     allowed = (0, 8, 0x20000, 0x20008, 0xFFFFFFFF)
     for value in (*allowed, 0x40000, 0x400000, 1, 0x20001, 1 << 32):  # ADDR_NO_RANDOMIZE, READ_IMPLIES_EXEC
         expected = ALLOW if value in allowed else ERRNO | EPERM
@@ -121,18 +121,20 @@ def test_personalities_are_those_that_containerd_allows(machine: str) -> None:
 
 
 def test_names_of_the_default_profile_exist() -> None:
-    named = " ".join([profiles.ALWAYS, profiles.ALWAYS_32_BIT, *profiles.BY_CAPABILITY.values()]).split()
+    named = " ".join(
+        [seccomp_profiles.ALWAYS, seccomp_profiles.ALWAYS_32_BIT, *seccomp_profiles.BY_CAPABILITY.values()]
+    ).split()
     assert set(named) <= {name for abi in ABIS for name in numbers_of(abi)}
 
 
 def test_new_namespaces_need_a_capability() -> None:
-    program = profiles.default_program(frozenset(), "x86_64")
+    program = seccomp_profiles.default_program(frozenset(), "x86_64")
     clone, clone3, unshare = (number_of(name, "x86_64") or 0 for name in ("clone", "clone3", "unshare"))
     assert run(program, clone, (0x3D0F00,)) == ALLOW  # a thread
     assert run(program, clone, (0x10000000,)) == ERRNO | EPERM  # CLONE_NEWUSER
     assert run(program, clone3) == ERRNO | ENOSYS
     assert run(program, unshare) == ERRNO | EPERM
-    admin = profiles.default_program(frozenset({"SYS_ADMIN"}), "x86_64")
+    admin = seccomp_profiles.default_program(frozenset({"SYS_ADMIN"}), "x86_64")
     assert run(admin, clone, (0x10000000,)) == run(admin, clone3) == run(admin, unshare) == ALLOW
 
 
@@ -163,7 +165,7 @@ def test_socketcall_and_ipc_follow_the_rules_for_their_operations() -> None:
     allowed = {"names": ["bind"], "action": "SCMP_ACT_ALLOW"}
     program = compiled(allowed, architectures=["SCMP_ARCH_X86"], defaultAction="SCMP_ACT_ERRNO")
     assert [number for number in range(25) if call(program, "x86", "socketcall", number) == ALLOW] == [2]
-    assert call(profiles.default_program(frozenset(), "x86_64"), "x86", "socketcall", 1) == ALLOW
+    assert call(seccomp_profiles.default_program(frozenset(), "x86_64"), "x86", "socketcall", 1) == ALLOW
 
 
 @pytest.mark.parametrize(
@@ -208,7 +210,7 @@ def test_two_tests_of_one_argument_are_alternatives() -> None:
     ],
 )
 def test_an_invalid_rule_is_explained(change: dict, message: str) -> None:
-    with pytest.raises(profiles.InvalidProfile, match=message):
+    with pytest.raises(seccomp_profiles.InvalidProfile, match=message):
         compiled({"names": ["read"], "action": "SCMP_ACT_ERRNO", **change})
 
 
@@ -268,8 +270,8 @@ def test_oci_profiles() -> None:
             ],
         }
     )
-    program = bpf.assemble(profiles.parse_profile(text), "x86_64")
+    program = bpf.assemble(seccomp_profiles.parse_profile(text), "x86_64")
     assert (run(program, 0), run(program, 1, (1,)), run(program, 1, (2,))) == (ALLOW, ERRNO | 5, ERRNO | 38)
     for broken in ("{", "[]", '{"defaultAction": "SCMP_ACT_NONSENSE"}', '{"defaultAction": 3}'):
-        with pytest.raises(profiles.InvalidProfile):
-            profiles.parse_profile(broken)
+        with pytest.raises(seccomp_profiles.InvalidProfile):
+            seccomp_profiles.parse_profile(broken)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cri_runtime.network import BridgeNetwork
-from cri_runtime.network.assigned import AssignedNetwork
+from cri_runtime.network.assigned_cidr import AssignedNetwork
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import PodIdentity
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from cri_runtime.network.errors import AddressesExhausted
-from cri_runtime.pod import ahead
-from cri_runtime.pod.ahead import POOL_SIZE_MAX, SandboxPool, kind_of
+from cri_runtime.pod import sandbox_pool
+from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX, SandboxPool, kind_of
 from protos.cri import runtime_pb2 as cri
 
 
@@ -64,7 +64,7 @@ async def come(maker: Maker, count: int) -> None:
 
 
 async def test_as_many_wait_as_came_at_once_within_the_last_minute(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ahead, "SURPLUS_S", 0.1)
+    monkeypatch.setattr(sandbox_pool, "SURPLUS_S", 0.1)
     maker = Maker()
     await come(maker, 5)
     assert len(maker.there) == 5

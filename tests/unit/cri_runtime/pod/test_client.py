@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from cri_runtime.pod.client import Connection, Zygote
 from cri_runtime.pod.errors import SupervisorGone
+from cri_runtime.pod.shim_client import Connection, Zygote
 from cri_runtime.shim import messages
 
 

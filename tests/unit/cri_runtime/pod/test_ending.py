@@ -14,12 +14,12 @@ import pytest
 
 from cri_runtime.linux.sockets import bind_unix
 from cri_runtime.network.types import Attachment
-from cri_runtime.pod import client
-from cri_runtime.pod.client import Connection, Supervisor
+from cri_runtime.pod import shim_client
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.records import ContainerRecord, Records, SandboxRecord, Status
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import Container, RuntimeState, Sandbox
+from cri_runtime.pod.shim_client import Connection, Supervisor
+from cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from cri_runtime.shim import messages
 from cri_runtime.shim.supervisor import SOCKET, name_of
 from protos.cri import runtime_pb2 as cri
@@ -111,8 +111,8 @@ def running_pod(world: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, C
 async def test_a_pod_ends_although_its_supervisor_does_not_end_the_containers(
     world: RuntimeState, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, answers: bool
 ) -> None:
-    monkeypatch.setattr(client, "STOP_TIMEOUT_S", 0.01)
-    monkeypatch.setattr(client, "QUIT_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(shim_client, "STOP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(shim_client, "QUIT_TIMEOUT_S", 0.01)
     sandbox, container = running_pod(world, Supervisor(Liar(answers), Path(POD), sleeper.pid))  # type: ignore[arg-type]
     sandboxes = Sandboxes(world, Containers(world))
     command = sandbox.execs["e"] = asyncio.get_running_loop().create_future()
@@ -154,10 +154,10 @@ async def test_answers_to_an_earlier_daemons_requests_are_nobodys() -> None:
 async def test_a_supervisor_that_is_met_again_and_does_not_answer_is_killed(
     tmp_path: Path, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, same: bool
 ) -> None:
-    monkeypatch.setattr(client, "RECONNECT_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(shim_client, "RECONNECT_TIMEOUT_S", 0.01)
     state = tmp_path / (POD if same else "b" * 64)
     state.mkdir()
-    (state / client.PID).write_text(str(sleeper.pid))
+    (state / shim_client.PID).write_text(str(sleeper.pid))
     with bind_unix(str(state), SOCKET):  # accepts connections, and says nothing
         async with asyncio.timeout(30):
             assert await Supervisor.find(state, lambda event: None, lambda: None) is None

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cri_runtime.cgroups.base import CgroupError
-from cri_runtime.images.manifest import ImageConfig
+from cri_runtime.images.oci.manifest import ImageConfig
 from cri_runtime.pod import capabilities, extensions, files, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, WrongState
 from cri_runtime.pod.execs import RESPONSE_MAX, truncate_output

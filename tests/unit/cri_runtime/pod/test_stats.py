@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.pod import layers as module
-from cri_runtime.pod.layers import LayerUsage
+from cri_runtime.pod import layer_usage as module
+from cri_runtime.pod.layer_usage import LayerUsage
 from cri_runtime.pod.records import ContainerRecord
+from cri_runtime.pod.state import Container
 from cri_runtime.pod.stats import Stats
-from cri_runtime.pod.world import Container
 from protos.cri import runtime_pb2 as cri
 
 

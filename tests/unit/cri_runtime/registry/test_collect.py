@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.images.digest import Digest
-from cri_runtime.registry.collect import Collector, Policy
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.registry.garbage_collection import Collector, Policy
 from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.serve import Options, open_registry
 

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from cri_runtime.images.digest import Digest
+from cri_runtime.images.oci.digest import Digest
 from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.serve import ListenError, running, split_address
 

@@ -4,7 +4,7 @@ import grpc
 
 from cri_runtime.pod.errors import SupervisorGone
 from cri_runtime.pod.records import SandboxRecord
-from cri_runtime.pod.world import Sandbox
+from cri_runtime.pod.state import Sandbox
 from cri_runtime.service.errors import code_of
 
 

@@ -12,9 +12,9 @@ import pytest
 
 from cri_runtime.linux.calls import REPORT_FD
 from cri_runtime.linux.namespace import unshare
-from cri_runtime.pod.client import Zygote
-from cri_runtime.shim import birth
-from cri_runtime.shim.stages import Failure
+from cri_runtime.pod.shim_client import Zygote
+from cri_runtime.shim import spawn
+from cri_runtime.shim.failures import Failure
 from knarr.linux.constants import CLONE_NEWNS
 from tests.forked import in_child
 from tests.unit.cri_runtime.shim.specs import specification
@@ -26,7 +26,7 @@ SPEC = specification("/none") | {"oom_score_adj": None, "mounts": [], "shm": "/d
 def test_a_killed_first_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     ours, theirs = socket.socketpair()
     monkeypatch.setattr(socket, "socketpair", lambda *_: (ours, theirs))
-    newborn = birth.InitProcess()
+    newborn = spawn.InitProcess()
     theirs.close()
     with pytest.raises(Failure, match="was killed"):
         newborn.wait_for_mounts()
@@ -39,8 +39,8 @@ def test_a_killed_first_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> 
 def test_a_stalled_first_process_holds_its_supervisor_up_for_a_while_only(
     monkeypatch: pytest.MonkeyPatch, signals: tuple[int, ...], text: str
 ) -> None:
-    monkeypatch.setattr(birth, "SETUP_TIMEOUT_S", 1)
-    newborn = birth.InitProcess()
+    monkeypatch.setattr(spawn, "SETUP_TIMEOUT_S", 1)
+    newborn = spawn.InitProcess()
     newborn.pid = os.posix_spawn("/bin/sleep", ["sleep", "1000"], {})
     for number, seen in zip(signals, (os.WSTOPPED, os.WCONTINUED), strict=False):
         os.kill(newborn.pid, number)
@@ -61,7 +61,7 @@ def test_one_for_which_there_are_too_few_descriptors_leaves_none(room: int, tty:
 def leaves_none(room: int, tty: bool) -> None:
     """No descriptor stays open after a birth that had ``room`` of them, and no program."""
     unshare(CLONE_NEWNS)  # threads that gRPC gives a child share its place, and who shares that cannot leave it
-    home = birth.HostNamespaces()
+    home = spawn.HostNamespaces()
     highest = max(int(fd.name) for fd in Path("/proc/self/fd").iterdir())
     while (last := os.open("/dev/null", os.O_RDONLY)) < highest:
         pass  # no number is free below the limit but those of the room
@@ -69,7 +69,7 @@ def leaves_none(room: int, tty: bool) -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (last + 1 + room, hard))
     try:
-        birth.spawn_init(home, {**SPEC, "tty": tty}, -1)
+        spawn.spawn_init(home, {**SPEC, "tty": tty}, -1)
     except (Failure, OSError):  # while it is handled it keeps all that there was, and so what nobody has closed
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         assert len(list(Path("/proc/self/fd").iterdir())) == before

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from cri_runtime.pod import client
+from cri_runtime.pod import shim_client
 from cri_runtime.shim import messages
-from cri_runtime.shim.birth import HostNamespaces, status_socket
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Loop
+from cri_runtime.shim.spawn import HostNamespaces, status_socket
 from cri_runtime.shim.supervisor import Supervisor
 from tests.unit.cri_runtime.shim.specs import specification
 
@@ -91,19 +91,19 @@ def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(said: bytes)
 async def test_a_supervisor_can_quit_while_its_container_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel ends the first process of a process namespace after all others were reaped, which is the same
     process's task."""
-    monkeypatch.setattr(client, "_kill", lambda _: pytest.fail("it did not quit"))
+    monkeypatch.setattr(shim_client, "_kill", lambda _: pytest.fail("it did not quit"))
     for name in ("lower", "upper", "work", "shm", "state"):
         (tmp_path / name).mkdir()
     (tmp_path / "file").touch()
     spec = specification(str(tmp_path)) | {"pid": "pod"}
     (tmp_path / "spec.json").write_text(json.dumps(spec))
     pod = {"id": "0" * 13, "state": str(tmp_path / "state"), "network": "host", "ipc": "host", "pid": "pod"}
-    zygote = client.Zygote()
+    zygote = shim_client.Zygote()
     zygote.start()
     try:
-        async with asyncio.timeout(client.QUIT_TIMEOUT_S * 2):
+        async with asyncio.timeout(shim_client.QUIT_TIMEOUT_S * 2):
             rest = {"hostname": "", "sysctls": {}, "shm_bytes": 4096}
-            supervisor = await client.Supervisor.start(
+            supervisor = await shim_client.Supervisor.start(
                 zygote, pod | rest, tmp_path / "state", lambda _: None, lambda: None
             )
             await supervisor.connection.tell("prepare", container="c", directory=str(tmp_path))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from ctl.compose.bodies import HASH, container_body
-from ctl.errors import CtlError
+from ctl.compose.engine_requests import HASH, container_body
+from ctl.lib.errors import CtlError
 
 
 @pytest.fixture

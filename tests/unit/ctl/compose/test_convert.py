@@ -6,11 +6,11 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from control.api import yamltext
-from control.api.documents import from_yaml_documents
+from control.api.serialization import yaml_io
+from control.api.serialization.documents import from_yaml_documents
 from control.kubelet.decisions.env import expand
 from ctl.compose.convert import Conversion, validation_errors
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 
 SHOP = """
 services:
@@ -130,5 +130,5 @@ def test_the_cluster_accepts_whatever_is_written(project, name, service, is_job)
             "image": "b",
             "depends_on": {name: {"condition": "service_completed_successfully"}},
         }
-    for manifest in yamltext.load(Conversion(project(json.dumps(model), FILES)).text()):
+    for manifest in yaml_io.load(Conversion(project(json.dumps(model), FILES)).text()):
         assert validation_errors(manifest) == ""

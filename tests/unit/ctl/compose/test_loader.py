@@ -3,7 +3,7 @@
 import pytest
 
 from ctl.compose.loader import Options, load
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 
 
 def app(fields):

@@ -13,16 +13,16 @@ from pathlib import Path
 
 import pytest
 
-from ctl.compose import convert, images, starting, support, up
-from ctl.compose.bodies import HASH, container_body
+from ctl.compose import convert, images, start_commands, supported_keys, up
 from ctl.compose.containers import run_hooks
-from ctl.compose.fields import FILE
+from ctl.compose.engine_requests import HASH, container_body
 from ctl.compose.project import RESOURCES, replicas_of
-from ctl.errors import CtlError
+from ctl.compose.schema import FILE
+from ctl.lib.errors import CtlError
 
 EVERY_KEY = Path(__file__).with_name("every_key.yaml").read_text()
 READ_WHILE_RUNNING = {
-    "attach": starting,
+    "attach": start_commands,
     "pull_policy": images,
     "depends_on.required": up,
 }
@@ -93,7 +93,7 @@ def remove(value, shape, path):
 def keys_without_effect(project, table, result_of):
     expected, unused = result_of(project), set()
     for section, words in table.implemented.items():
-        for key in support.parse_table(words):
+        for key in supported_keys.parse_table(words):
             model = project.model | {section: copy.deepcopy(project.model[section])}
             assert remove(model[section], FILE[section], key.split(".")), f"add {section} {key} to every_key.yaml"
             try:
@@ -108,7 +108,7 @@ def test_every_key_that_up_lists_changes_its_requests(every_key, tmp_path, monke
     monkeypatch.setattr("ctl.compose.containers.execute", lambda engine, *request: engine.sent.append(request))
     linked = type("Container", (), {"name": "db-1"})
     monkeypatch.setattr(up.Up, "_containers", lambda steps, name: [linked])
-    unused = keys_without_effect(every_key, support.UP, lambda project: requests_of(project, tmp_path))
+    unused = keys_without_effect(every_key, supported_keys.UP, lambda project: requests_of(project, tmp_path))
     assert unused == READ_WHILE_RUNNING.keys()
     for key, module in READ_WHILE_RUNNING.items():
         assert f'"{key.rpartition(".")[2]}"' in Path(module.__file__).read_text()
@@ -117,15 +117,18 @@ def test_every_key_that_up_lists_changes_its_requests(every_key, tmp_path, monke
 def test_every_key_that_convert_lists_changes_its_manifests(every_key, monkeypatch):
     convert.Conversion(every_key)  # once with validation
     monkeypatch.setattr(convert, "validation_errors", lambda manifest: "")
-    assert keys_without_effect(every_key, support.CONVERT, lambda project: convert.Conversion(project).objects) == set()
+    assert (
+        keys_without_effect(every_key, supported_keys.CONVERT, lambda project: convert.Conversion(project).objects)
+        == set()
+    )
 
 
-@pytest.mark.parametrize("table", [support.UP, support.CONVERT])
+@pytest.mark.parametrize("table", [supported_keys.UP, supported_keys.CONVERT])
 def test_the_tables_name_only_keys_of_the_file(table):
     for section in ("services", *RESOURCES):
-        known = defaultdict(bool, support.keys_of_section(section))
-        assert support.parse_table(table.no_action.get(section, "")).keys() <= known.keys()
-        assert [key for key in support.parse_table(table.implemented[section]) if not known[key]] == []
+        known = defaultdict(bool, supported_keys.keys_of_section(section))
+        assert supported_keys.parse_table(table.no_action.get(section, "")).keys() <= known.keys()
+        assert [key for key in supported_keys.parse_table(table.implemented[section]) if not known[key]] == []
 
 
 def test_nested_keys_are_named_and_extensions_are_not(project):
@@ -138,11 +141,11 @@ def test_nested_keys_are_named_and_extensions_are_not(project):
             ports: [{target: 80, name: web}]
             pull_policy: daily
     """).services["a"]
-    assert support.UP.unsupported("services", service) == [
+    assert supported_keys.UP.unsupported("services", service) == [
         *("build.cache_from", "build.provenance=true", "deploy.placement", "deploy.resources.reservations.cpus"),
         "pull_policy=daily",
     ]
-    assert support.CONVERT.unsupported("services", service) == [
+    assert supported_keys.CONVERT.unsupported("services", service) == [
         *("deploy.placement", "networks.ipv4_address", "ports.name", "pull_policy=daily")
     ]
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from ctl.connecting.context import Context
-from ctl.container import flags
-from ctl.container.config import config_of
+from ctl.client.context import Context
+from ctl.client.docker import flags
+from ctl.client.docker.config import config_of
 from ctl.container.group import container
-from ctl.errors import CtlError, report
+from ctl.lib.errors import CtlError, report
+from ctl.lib.parsing.parser import UsageError, read
 from ctl.main import run
-from ctl.parsing.words import UsageError, read
 
 
 def fields(line: str) -> dict[str, Any]:

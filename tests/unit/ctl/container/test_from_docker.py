@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from ctl.lib.parsing.cli import Group
 from ctl.main import ROOT
-from ctl.parsing.cli import Group
 
 PAGE = Path(__file__).parents[4] / "docs" / "from-docker.md"
 

@@ -4,15 +4,15 @@ from typing import Any
 
 import pytest
 
-from ctl.container.attached import code_of_failed_start
+from ctl.client.docker.container_rows import name_of, ports_text
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.streams import code_of_failed_start
 from ctl.container.copy import destination, split
-from ctl.container.errors import DaemonError
-from ctl.container.listing import name_of, ports_text
 from ctl.container.logs import event_text
-from ctl.container.usage import usage_row
-from ctl.errors import CtlError
-from ctl.printing import template, zero
-from ctl.printing.rows import table
+from ctl.container.stats import usage_row
+from ctl.lib.errors import CtlError
+from ctl.lib.printing import go_template, zero_values
+from ctl.lib.printing.docker_format import table
 from knarr.text import reason
 
 DOCUMENT = {
@@ -55,9 +55,9 @@ DOCUMENT = {
 def test_templates(text: str, out: str | None) -> None:
     if out is None:
         with pytest.raises(CtlError, match="template"):
-            template.render(text, DOCUMENT)
+            go_template.render(text, DOCUMENT)
     else:
-        assert template.render(text, DOCUMENT) == out
+        assert go_template.render(text, DOCUMENT) == out
 
 
 @pytest.mark.parametrize(
@@ -78,10 +78,10 @@ def test_templates(text: str, out: str | None) -> None:
     ],
 )
 def test_fields_that_are_unset(form: str, text: str) -> None:
-    document = {**zero.IMAGE, "Config": zero.IMAGE_CONFIG, "Full": {"Labels": {"a": "1"}}}
-    assert template.render(form, document) == text
+    document = {**zero_values.IMAGE, "Config": zero_values.IMAGE_CONFIG, "Full": {"Labels": {"a": "1"}}}
+    assert go_template.render(form, document) == text
     with pytest.raises(CtlError, match="there is no field Nosuch"):
-        template.render("{{.Config.Nosuch}}", document)
+        go_template.render("{{.Config.Nosuch}}", document)
 
 
 def test_published_ports_come_before_exposed_ones() -> None:

@@ -19,7 +19,7 @@ import pytest
 from claims import NetworkNumber
 
 from cri_runtime.network import BridgeNetwork
-from ctl.errors import report
+from ctl.lib.errors import report
 from ctl.main import run
 
 FIXTURE = Path(__file__).parents[3] / "contract/cri/containerd_fixture.py"

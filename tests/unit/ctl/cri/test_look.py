@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from ctl.cri.commands import cri
+from ctl.cri.extensions import Branch, draw
 from ctl.cri.image_filter import filter_images
-from ctl.cri.look import Branch, draw
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
 
 Ctl = Callable[..., Any]
 

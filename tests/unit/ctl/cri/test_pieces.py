@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from cri_runtime.service.streaming import StreamingServer
-from ctl.cri import config, log_format, show
-from ctl.cri.stream_client import StreamTLS, exit_code_of, forward_connection
+from ctl.cri import config
 from ctl.cri.streams import parse_port
-from ctl.errors import CtlError
+from ctl.lib.console.stream_client import StreamTLS, exit_code_of, forward_connection
+from ctl.lib.errors import CtlError
+from ctl.lib.printing import formatting, log_format
 from knarr.crilog import tail_offset
 from knarr.logreader import LogReader
 
@@ -35,7 +36,7 @@ from knarr.logreader import LogReader
     ],
 )
 def test_ages_are_dockers(seconds: float, words: str) -> None:
-    assert show.human_duration(seconds) == words
+    assert formatting.human_duration(seconds) == words
 
 
 @pytest.mark.parametrize(
@@ -43,20 +44,20 @@ def test_ages_are_dockers(seconds: float, words: str) -> None:
     [(0, 4, "0B"), (999, 4, "999B"), (1651697, 3, "1.65MB"), (733184, 4, "733.2kB"), (2.5e9, 4, "2.5GB")],
 )
 def test_sizes_are_dockers(size: float, precision: int, words: str) -> None:
-    assert show.human_size(size, precision) == words
+    assert formatting.human_size(size, precision) == words
 
 
 def test_columns_are_at_least_twenty_wide_and_the_last_is_free() -> None:
-    assert show.table([["A", "B"], ["x" * 18, "y"]]) == f"{'A':21}B\n{'x' * 18:21}y\n"
-    assert show.table([["A", "B"]]) == f"{'A':20}B\n"
+    assert formatting.table([["A", "B"], ["x" * 18, "y"]]) == f"{'A':21}B\n{'x' * 18:21}y\n"
+    assert formatting.table([["A", "B"]]) == f"{'A':20}B\n"
 
 
 def test_timestamps_have_the_digits_they_need(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TZ", "UTC")
     time.tzset()
-    assert show.timestamp(1_500_000_000_120_000_000) == "2017-07-14T02:40:00.12Z"
-    assert show.timestamp(1_500_000_000_000_000_000) == "2017-07-14T02:40:00Z"
-    assert show.timestamp(0) == "0001-01-01T00:00:00Z"
+    assert formatting.timestamp(1_500_000_000_120_000_000) == "2017-07-14T02:40:00.12Z"
+    assert formatting.timestamp(1_500_000_000_000_000_000) == "2017-07-14T02:40:00Z"
+    assert formatting.timestamp(0) == "0001-01-01T00:00:00Z"
 
 
 def test_configs_are_read_in_either_spelling(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -5,13 +5,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from ctl.connecting.context import Context
+from ctl.client.context import Context
 from ctl.cri.group import settings_of
 from ctl.cri.settings import Settings, read, update_yaml, write
-from ctl.errors import CtlError
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.parser import read as read_words
 from ctl.main import ROOT
 from ctl.main import run as main_run
-from ctl.parsing.words import read as read_words
 
 WRITTEN = """# which runtime
 runtime-endpoint: unix:///run/one.sock # the usual one

@@ -9,22 +9,34 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.housekeeping import settings as housekeeping
-from ctl.doctor import cgroups, clock, cluster, disk, environment, kernel, limits, neighbours, network, place, report
-from ctl.doctor.checks import CHECKS, QUICK
-from ctl.doctor.facts import (
+from control.kubelet.config import settings as housekeeping
+from ctl.local.doctor import (
+    cgroups,
+    clock,
+    cluster,
+    disk,
+    environment,
+    host_platform,
+    kernel,
+    limits,
+    network,
+    other_tools,
+    report,
+)
+from ctl.local.doctor.checks import CHECKS, QUICK
+from ctl.local.doctor.facts import (
     Certificate,
     Cgroups,
     Disk,
     Facts,
     FactUnavailable,
+    container_check,
     mount_of,
     parse_config,
     parse_mounts,
-    trial,
 )
-from ctl.doctor.facts.place import CONTAINER, PI, WSL
-from ctl.doctor.finding import Check, Finding, Level, ok, run_checks
+from ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
+from ctl.local.doctor.finding import Check, Finding, Level, ok, run_checks
 from ctl.local.state.errors import AddressTaken, LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -56,7 +68,7 @@ AS_MODULES = dict.fromkeys(kernel.FEATURES, "m")
 NO_MEMORY = Cgroups("v2", frozenset({"cpu", "pids"}))
 UNLIMITED = {"user": 7, "has_cgroup": False}
 APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
-REFUSED = {"user": 7, "refusal": (trial.USER, "Operation not permitted")}
+REFUSED = {"user": 7, "refusal": (container_check.USER, "Operation not permitted")}
 SHORT = Certificate("store", 0, 40 * 86400)
 
 
@@ -150,16 +162,22 @@ def disk_with(**changes: Any) -> Any:
             "user@.service",
         ),
         (cgroups.session, {"user": 7, "has_cgroup": True, "lingers": False}, NOTE, "log out", "enable-linger"),
-        (place.privileges, REFUSED | {"closed_switches": [APPARMOR]}, ERROR, "AppArmor", f"sysctl -w {APPARMOR}=0"),
         (
-            place.privileges,
+            host_platform.privileges,
+            REFUSED | {"closed_switches": [APPARMOR]},
+            ERROR,
+            "AppArmor",
+            f"sysctl -w {APPARMOR}=0",
+        ),
+        (
+            host_platform.privileges,
             REFUSED | {"closed_switches": ["user.max_user_namespaces"]},
             ERROR,
             "disabled",
             "namespaces=15000",
         ),
         (
-            place.privileges,
+            host_platform.privileges,
             REFUSED | {"closed_switches": [], "places": [CONTAINER]},
             ERROR,
             "user",
@@ -278,10 +296,10 @@ def disk_with(**changes: Any) -> Any:
             "https_proxy also applies to the cluster's 10.244.0.0/16",
             f"export NO_PROXY='corp,localhost,127.0.0.1,.svc,.cluster.local,{RANGES}'",
         ),
-        (neighbours.engines, {"programs": {"dockerd", "containerd"}}, NOTE, "Docker is also", "docker save IMAGE"),
-        (neighbours.engines, {"programs": {"init"}}, OK, "no other", ""),
-        (neighbours.clusters, {"programs": {"kubelet"}}, WARNING, "(kubelet is", "systemctl disable --now kubelet"),
-        (neighbours.cni, {"cni_files": ["10-calico.conflist"]}, NOTE, "10-calico.conflist", "--cni-conf-dir"),
+        (other_tools.engines, {"programs": {"dockerd", "containerd"}}, NOTE, "Docker is also", "docker save IMAGE"),
+        (other_tools.engines, {"programs": {"init"}}, OK, "no other", ""),
+        (other_tools.clusters, {"programs": {"kubelet"}}, WARNING, "(kubelet is", "systemctl disable --now kubelet"),
+        (other_tools.cni, {"cni_files": ["10-calico.conflist"]}, NOTE, "10-calico.conflist", "--cni-conf-dir"),
         (environment.python, {"python": (3, 14, 1)}, OK, "3.14.1", ""),
         (environment.system_calls, {"system_call_failure": ""}, OK, "pidfd_open", ""),
         (environment.system_calls, {"system_call_failure": "memfd_create: no"}, ERROR, "memfd_create: no", "ctypes"),

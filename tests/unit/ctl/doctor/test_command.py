@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.doctor.command import warn
+from ctl.admin.doctor import warn
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import PORTS, Settings, write_settings
 

@@ -10,11 +10,11 @@ import pytest
 
 from cri_runtime.build.context.ignore import Ignore
 from cri_runtime.build.context.packing import tar_directory
-from ctl.errors import CtlError
-from ctl.image.build import _build_arg, _build_args
-from ctl.image.context import read_dockerfile, read_ignore
-from ctl.image.group import familiar
-from ctl.image.progress import Transfer
+from ctl.client.images.build import _build_arg, _build_args
+from ctl.client.images.command import familiar
+from ctl.client.images.context import read_dockerfile, read_ignore
+from ctl.lib.console.progress import Transfer
+from ctl.lib.errors import CtlError
 from knarr.linux.trees import remove_tree
 
 

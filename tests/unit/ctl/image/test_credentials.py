@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from ctl.errors import CtlError
-from ctl.image.credentials import Login, all_logins, find_login
-from ctl.image.logins import remove_login, store_login
+from ctl.client.images.credentials import Login, all_logins, find_login
+from ctl.image.credential_store import remove_login, store_login
+from ctl.lib.errors import CtlError
 
 
 @pytest.fixture

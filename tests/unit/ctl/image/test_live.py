@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from ctl.image.live import LiveSteps
-from ctl.image.progress import Steps, build_display
+from ctl.lib.console.progress import Steps, build_display
+from ctl.lib.console.tty_progress import LiveSteps
 from protos.knarr.images_pb2 import Progress
 
 BUILD = [

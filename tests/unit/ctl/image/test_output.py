@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from ctl.errors import CtlError
-from ctl.image.build import read_agent, read_secret
-from ctl.image.output import Output, parse_output, write_layout, write_stream
+from ctl.client.images.build import read_agent, read_secret
+from ctl.client.images.output import Output, parse_output, write_layout, write_stream
+from ctl.lib.errors import CtlError
 from protos.knarr.images_pb2 import Chunk
 
 

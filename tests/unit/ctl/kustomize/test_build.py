@@ -11,9 +11,9 @@ from threading import Thread
 import pytest
 
 from control.api.codec import yaml_documents
-from ctl.errors import CtlError
-from ctl.kustomize.build import build
-from ctl.kustomize.resource import KustomizeError
+from ctl.lib.errors import CtlError
+from ctl.lib.kustomize.build import build
+from ctl.lib.kustomize.resource import KustomizeError
 from ctl.main import run
 from tests.unit.ctl.kustomize.cases import CASES
 

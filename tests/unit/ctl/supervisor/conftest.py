@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from smallcomponents import SETTINGS, kill
 
-from ctl.local.running import processes, supervision
-from ctl.local.running.converge import prepare
+from ctl.local.host import processes, supervisor_client
+from ctl.local.host.converge import prepare
 from ctl.local.state import reservations
 from ctl.local.state.layout import Layout
 
@@ -19,7 +19,7 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     instance = Layout(tmp_path)
     prepare(instance, SETTINGS)
     yield instance
-    supervision.stop(instance)
+    supervisor_client.stop(instance)
     for path in instance.run.glob("*.pid"):
         if process := processes.read_pid_file(path):
             kill(process)

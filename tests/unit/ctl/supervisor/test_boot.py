@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.running import boot
-from ctl.local.running.supervision import supervisor
+from ctl.local.host import systemd
+from ctl.local.host.supervisor_client import supervisor
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import DEFAULT_STATE_DIR, Layout
 
@@ -18,12 +18,12 @@ ODD = '/tmp/a dir/o\'dd $HOME 100%n "x"'
 @pytest.fixture(autouse=True)
 def of_root(monkeypatch: pytest.MonkeyPatch) -> None:
     """The units here are root's, whoever runs the tests."""
-    monkeypatch.setattr(boot, "IS_USER_UNIT", False)
+    monkeypatch.setattr(systemd, "IS_USER_UNIT", False)
 
 
 def test_a_unit_is_named_after_its_cluster_as_systemd_escapes_paths() -> None:
-    assert boot.unit_name(Layout(DEFAULT_STATE_DIR)) == "knarr.service"
-    assert boot.unit_name(Layout(Path("/srv/my-lab_1"))) == r"knarr-srv-my\x2dlab_1.service"
+    assert systemd.unit_name(Layout(DEFAULT_STATE_DIR)) == "knarr.service"
+    assert systemd.unit_name(Layout(Path("/srv/my-lab_1"))) == r"knarr-srv-my\x2dlab_1.service"
 
 
 @pytest.mark.parametrize("state_dir", [str(DEFAULT_STATE_DIR), ODD])
@@ -32,42 +32,44 @@ def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
         pytest.skip("needs systemd-analyze")
     layout = Layout(Path(state_dir))
     unit = tmp_path / "knarr-test.service"
-    unit.write_text(boot.unit_text(layout, supervisor(layout).argv, python_path="/a b"))
+    unit.write_text(systemd.unit_text(layout, supervisor(layout).argv, python_path="/a b"))
     done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_paths_reach_the_program_as_they_are() -> None:
-    text = boot.unit_text(Layout(Path(ODD)), ["/bin/python"])
+    text = systemd.unit_text(Layout(Path(ODD)), ["/bin/python"])
     assert r'''ctl.local.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
 
 
 def test_a_cluster_whose_directory_is_gone_is_not_started() -> None:
-    text = boot.unit_text(Layout(Path("/srv/lab")), ["/bin/python"])
+    text = systemd.unit_text(Layout(Path("/srv/lab")), ["/bin/python"])
     assert "\nConditionPathExists=/srv/lab/up.json\n" in text
 
 
 def test_components_outlive_the_supervisor_in_the_unit() -> None:
-    assert "\nKillMode=process\n" in boot.unit_text(Layout(DEFAULT_STATE_DIR), ["/bin/python"])
+    assert "\nKillMode=process\n" in systemd.unit_text(Layout(DEFAULT_STATE_DIR), ["/bin/python"])
 
 
 def test_lack_of_memory_in_one_component_does_not_stop_the_cluster() -> None:
-    assert "\nOOMPolicy=continue\n" in boot.unit_text(Layout(DEFAULT_STATE_DIR), ["/bin/python"])
+    assert "\nOOMPolicy=continue\n" in systemd.unit_text(Layout(DEFAULT_STATE_DIR), ["/bin/python"])
 
 
 def test_a_missing_systemd_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(boot, "RUNNING", tmp_path / "none")
-    monkeypatch.setattr(boot, "UNITS", tmp_path)
+    monkeypatch.setattr(systemd, "RUNNING", tmp_path / "none")
+    monkeypatch.setattr(systemd, "UNITS", tmp_path)
     with pytest.raises(LabError, match="--boot needs systemd, which is not running here"):
-        boot.install(Layout(tmp_path / "x"), ["/bin/python"])
-    assert not boot.remove(Layout(tmp_path / "x"))
+        systemd.install(Layout(tmp_path / "x"), ["/bin/python"])
+    assert not systemd.remove(Layout(tmp_path / "x"))
     assert not list(tmp_path.iterdir())
 
 
 def test_proxies_are_kept_for_the_next_boot_where_only_root_reads(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    boot.write_environment(layout, {"HTTPS_PROXY": "http://u:p@proxy", "no_proxy": "a", "AWS_SECRET_ACCESS_KEY": "s"})
-    assert boot.read_environment(layout) == {"HTTPS_PROXY": "http://u:p@proxy", "no_proxy": "a"}
+    systemd.write_environment(
+        layout, {"HTTPS_PROXY": "http://u:p@proxy", "no_proxy": "a", "AWS_SECRET_ACCESS_KEY": "s"}
+    )
+    assert systemd.read_environment(layout) == {"HTTPS_PROXY": "http://u:p@proxy", "no_proxy": "a"}
     assert stat.S_IMODE(layout.environment.stat().st_mode) == 0o600
     layout.environment.write_text("[")
-    assert boot.read_environment(layout) == {}
+    assert systemd.read_environment(layout) == {}

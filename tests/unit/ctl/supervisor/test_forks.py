@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.running.processes import command_line
-from ctl.local.running.supervision import MODULES, fork_server, part_of
+from ctl.local.host.processes import command_line
+from ctl.local.host.supervisor_client import MODULES, fork_server, part_of
 from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
-from ctl.supervisor.forks import ForkServer
-from ctl.supervisor.part import ComponentSpec
+from ctl.supervisor.fork_client import ForkServer
+from ctl.supervisor.spec import ComponentSpec
 
 PROGRAM = """\
 import os, signal, sys, shared

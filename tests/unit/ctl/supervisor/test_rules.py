@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.local.running.supervision import part_of
+from ctl.local.host.supervisor_client import part_of
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
-from ctl.supervisor.part import ComponentSpec, describe_exit, exit_reason
-from ctl.supervisor.rules import backoff_s, effective_wait_s, failures_after, is_hung, slowness
+from ctl.supervisor.policy import backoff_s, effective_wait_s, failures_after, is_hung, slowness
+from ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
 
 
 def test_each_failure_in_a_row_waits_twice_as_long_up_to_five_minutes() -> None:

@@ -14,20 +14,20 @@ import pytest
 from claims import free_port
 from smallcomponents import SETTINGS, kill, server
 
-from ctl.local import service
-from ctl.local.running import processes, supervision
+from ctl.admin import service
+from ctl.local.host import processes, supervisor_client
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
 from ctl.supervisor import children
 from ctl.supervisor.loop import Child, Supervisor
-from ctl.supervisor.part import ComponentSpec
+from ctl.supervisor.spec import ComponentSpec
 
 
 @pytest.fixture
 def layout(layout: Layout) -> Layout:
     """It has a supervisor."""
-    supervision.ensure(layout)
+    supervisor_client.ensure(layout)
     return layout
 
 
@@ -45,8 +45,8 @@ def until(look: Callable[[], Any], what: str, deadline_s: float = 30) -> Any:
 
 def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -> processes.Process:
     """As ``ctl up`` does."""
-    running = supervision.launch_when_ready(component, layout)
-    supervision.supervise(layout, settings, [component])
+    running = supervisor_client.launch_when_ready(component, layout)
+    supervisor_client.supervise(layout, settings, [component])
     running.release()
     return running.process
 
@@ -66,15 +66,18 @@ def test_a_dead_component_is_restarted_with_backoff_and_the_reason_is_reported(l
     second = successor(layout, one, first)
     assert os.getsid(second.pid) == second.pid
     kill(second)
-    past = until(lambda: supervision.history(layout)["one"]["starts_in_s"] and supervision.history(layout)["one"], "it")
+    past = until(
+        lambda: supervisor_client.history(layout)["one"]["starts_in_s"] and supervisor_client.history(layout)["one"],
+        "it",
+    )
     assert (past["restarts"], past["reason"]) == (1, "was killed by signal 9 (SIGKILL)")
     assert 5 < past["starts_in_s"] <= 10
-    assert supervision.launch(one, layout).process.alive()  # 'ctl up' does not wait
+    assert supervisor_client.launch(one, layout).process.alive()  # 'ctl up' does not wait
 
 
 @pytest.mark.parametrize("is_full", [True, False], ids=["full disk", "cannot be opened"])
 def test_components_come_back_without_logs_and_pid_files(layout: Layout, is_full: bool) -> None:
-    supervision.stop(layout)
+    supervisor_client.stop(layout)
     one = sleeper("one")
     for path in (
         layout.log("supervisor"),
@@ -83,9 +86,9 @@ def test_components_come_back_without_logs_and_pid_files(layout: Layout, is_full
     ):
         path.unlink(missing_ok=True)
         path.symlink_to("/dev/full" if is_full else "/nowhere/file")
-    supervision.ensure(layout)
+    supervisor_client.ensure(layout)
     kill(start(layout, one))
-    until(lambda: supervision.history(layout)["one"]["restarts"], "it is started again")
+    until(lambda: supervisor_client.history(layout)["one"]["restarts"], "it is started again")
     assert until(lambda: processes.find(one, layout), "it runs").alive()
 
 
@@ -106,7 +109,7 @@ def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -
 def test_the_last_words_of_a_component_are_reported(layout: Layout) -> None:
     script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))
-    past = until(lambda: (each := supervision.history(layout)["sad"])["reason"] and each, "it has ended")
+    past = until(lambda: (each := supervisor_client.history(layout)["sad"])["reason"] and each, "it has ended")
     assert past["reason"] == "exited with code 3; its last line: no [31mdisk"
 
 
@@ -114,15 +117,15 @@ def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -
     one = sleeper("one")
     first = start(layout, one, replace(SETTINGS, restart=False))
     kill(first)
-    past = until(lambda: (each := supervision.history(layout)["one"])["reason"] and each, "it has ended")
+    past = until(lambda: (each := supervisor_client.history(layout)["one"])["reason"] and each, "it has ended")
     assert past["starts_in_s"] is None
     assert processes.find(one, layout) is None
 
 
 async def test_the_client_that_starts_a_component_hears_how_it_ends_and_nobody_restarts_it(layout: Layout) -> None:
-    running = supervision.launch_when_ready(sleeper("bad", "raise SystemExit(7)"), layout)
+    running = supervisor_client.launch_when_ready(sleeper("bad", "raise SystemExit(7)"), layout)
     assert await running.ended() == "exited with code 7"
-    assert supervision.history(layout)["bad"]["starts_in_s"] is None
+    assert supervisor_client.history(layout)["bad"]["starts_in_s"] is None
     running.release()
 
 
@@ -133,12 +136,12 @@ def test_a_killed_supervisors_successor_adopts_what_runs_with_its_environment(
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.test")
     first = start(layout, one)
     monkeypatch.delenv("HTTPS_PROXY")
-    old = processes.read_pid_file(layout.pid_file(supervision.NAME))
+    old = processes.read_pid_file(layout.pid_file(supervisor_client.NAME))
     assert old is not None
     kill(old)
     assert first.alive()
-    assert supervision.ensure(layout)
-    supervision.supervise(layout, SETTINGS, [one])
+    assert supervisor_client.ensure(layout)
+    supervisor_client.supervise(layout, SETTINGS, [one])
     assert processes.find(one, layout) == first
     kill(first)
     second = successor(layout, one, first)
@@ -162,11 +165,11 @@ def test_systemd_starts_the_cluster_only_if_ctl_did_not_start_the_supervisor(
 def test_a_component_waits_for_what_it_needs(layout: Layout) -> None:
     base = server("base", free_port())
     top = replace(sleeper("top"), needs=["base"])
-    supervision.launch_when_ready(base, layout).release()
-    until(lambda: supervision.launch(base, layout).process.alive(), "it runs")
-    first = supervision.launch(top, layout)
+    supervisor_client.launch_when_ready(base, layout).release()
+    until(lambda: supervisor_client.launch(base, layout).process.alive(), "it runs")
+    first = supervisor_client.launch(top, layout)
     first.release()
-    supervision.supervise(layout, SETTINGS, [base, top])
+    supervisor_client.supervise(layout, SETTINGS, [base, top])
     process = processes.read_pid_file(layout.pid_file("base"))
     assert process is not None
     kill(process)
@@ -183,34 +186,34 @@ def test_a_component_whose_pid_file_cannot_be_written_runs_once(layout: Layout) 
     (layout.run / "a.pid.new").mkdir()  # like a full disk
     kill(first)
     second = until(lambda: processes.find(component, layout), "a successor")
-    assert supervision.history(layout)["a"]["starts_in_s"] is None
+    assert supervisor_client.history(layout)["a"]["starts_in_s"] is None
     kill(second)
-    until(lambda: supervision.history(layout)["a"]["starts_in_s"], "its end is noticed")
+    until(lambda: supervisor_client.history(layout)["a"]["starts_in_s"], "its end is noticed")
 
 
 def test_an_unknown_request_is_answered(layout: Layout) -> None:
-    connection = until(lambda: supervision._connect(layout), "it answers")
-    with pytest.raises(supervision.LabError, match="does not understand"):
+    connection = until(lambda: supervisor_client._connect(layout), "it answers")
+    with pytest.raises(supervisor_client.LabError, match="does not understand"):
         connection.request({"do": "dance"})
     connection.close()
-    assert supervision.history(layout) == {}
+    assert supervisor_client.history(layout) == {}
 
 
 def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> None:
     """With the same rules, but less patience."""
-    supervision.stop(layout)
+    supervisor_client.stop(layout)
     hasty = (
-        "import sys; from ctl.supervisor import loop, probe, rules; "
-        "loop.PROBE_INTERVAL_S = probe.CHECK_INTERVAL_S = 0.2; rules.LIVENESS_TIMEOUT_S = 1; loop.main(*sys.argv[1:])"
+        "import sys; from ctl.supervisor import loop, policy, probe; "
+        "loop.PROBE_INTERVAL_S = probe.CHECK_INTERVAL_S = 0.2; policy.LIVENESS_TIMEOUT_S = 1; loop.main(*sys.argv[1:])"
     )
     with subprocess.Popen([sys.executable, "-c", hasty, layout.run, layout.log("supervisor")]) as program:
-        until(lambda: supervision._connect(layout), "it answers").close()
+        until(lambda: supervisor_client._connect(layout), "it answers").close()
         web = server("web", free_port())
         first = start(layout, web)
         until(lambda: layout.log("web").read_text().count("GET /v2/") > 1, "its first answer has arrived")
         os.kill(first.pid, signal.SIGSTOP)
         successor(layout, web, first)
-        reason = supervision.history(layout)["web"]["reason"]
+        reason = supervisor_client.history(layout)["web"]["reason"]
         assert reason.startswith("did not respond for ") and "and was killed" in reason
         program.kill()
 
@@ -218,10 +221,10 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
 def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ctl.supervisor.rules.STARTUP_TIMEOUT_S", 0)
+    monkeypatch.setattr("ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
-    child = Child(ComponentSpec(supervision.part_of(sleeper("a"), Layout(tmp_path), {})))
+    child = Child(ComponentSpec(supervisor_client.part_of(sleeper("a"), Layout(tmp_path), {})))
     child.pid, child.pidfd, child.is_kept = ended.pid, os.pidfd_open(ended.pid), True
     loop.children = {"a": child}
     loop.send_probes(time.monotonic())
@@ -235,7 +238,7 @@ def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
 def test_a_component_that_waits_for_the_machine_or_for_another_one_is_left_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ctl.supervisor.rules.STARTUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0.5)
     monkeypatch.setattr("ctl.supervisor.probe.CHECK_INTERVAL_S", 9.0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     loop.slowness = 100.0
@@ -246,7 +249,9 @@ def test_a_component_that_waits_for_the_machine_or_for_another_one_is_left_alone
         for name, script in programs.items():
             started[name] = subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE)
             component = replace(sleeper(name), needs=needs.get(name, []))
-            child = loop.children[name] = Child(ComponentSpec(supervision.part_of(component, Layout(tmp_path), {})))
+            child = loop.children[name] = Child(
+                ComponentSpec(supervisor_client.part_of(component, Layout(tmp_path), {}))
+            )
             child.pid, child.pidfd, child.is_kept = started[name].pid, os.pidfd_open(started[name].pid), True
         until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "it has run a while")
         until(lambda: not children.activity(started["idle"].pid)[1], "it sleeps")
@@ -289,7 +294,7 @@ def test_the_supervisor_goes_on_while_a_large_log_is_rotated(tmp_path: Path) -> 
 
 
 def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
-    supervision.stop(layout)
+    supervisor_client.stop(layout)
     hasty = "import sys; from ctl.supervisor import loop; loop.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
     with subprocess.Popen([sys.executable, "-c", hasty, layout.run, layout.log("supervisor")]) as program:
         script = "import time\nfor number in range(3000):\n  print('x' * 99, flush=True)\ntime.sleep(60)"
@@ -301,8 +306,8 @@ def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
 
 
 def test_it_is_small(layout: Layout) -> None:
-    until(lambda: supervision._connect(layout), "it answers").close()
-    process = processes.read_pid_file(layout.pid_file(supervision.NAME))
+    until(lambda: supervisor_client._connect(layout), "it answers").close()
+    process = processes.read_pid_file(layout.pid_file(supervisor_client.NAME))
     assert process is not None
     assert process.memory_bytes() < 12 << 20
     maps = Path(f"/proc/{process.pid}/maps").read_text()

@@ -9,8 +9,8 @@ import pytest
 from claims import free_port
 from smallcomponents import SETTINGS, kill, server
 
-from ctl.local.running import processes, supervision, upgrade
-from ctl.local.running.converge import missing
+from ctl.local.host import processes, restart, supervisor_client
+from ctl.local.host.converge import missing
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -33,19 +33,19 @@ def names(members: list[Component]) -> list[str]:
 def test_flags_of_another_version_make_all_that_runs_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
     wanted = components(layout, SETTINGS)
-    assert names(upgrade.find_outdated(layout, wanted)) == ["apiserver", "kubelet"]
+    assert names(restart.find_outdated(layout, wanted)) == ["apiserver", "kubelet"]
     assert {"apiserver", "kubelet"}.isdisjoint(names(missing(layout, wanted)))  # 'ctl down' can use them
 
 
 def test_a_component_that_this_version_has_started_is_not_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet")
-    assert upgrade.find_outdated(layout, components(layout, SETTINGS)) == []
+    assert restart.find_outdated(layout, components(layout, SETTINGS)) == []
 
 
 def test_other_settings_are_still_refused_while_another_version_runs(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
     wanted = components(layout, replace(SETTINGS, rest=True))
-    assert names(upgrade.find_outdated(layout, wanted)) == ["kubelet"]
+    assert names(restart.find_outdated(layout, wanted)) == ["kubelet"]
     with pytest.raises(LabError, match=r"apiserver runs with other settings \(--rest-listen=\S+ would change\)"):
         missing(layout, wanted)
 
@@ -55,20 +55,20 @@ async def test_components_are_replaced_one_by_one_and_the_supervisor_keeps_the_n
 ) -> None:
     old = [server("first", free_port()), server("second", free_port())]
     new = [replace(each, argv=[*each.argv, "--new"]) for each in old]
-    monkeypatch.setattr(upgrade, "components", lambda *_: new)
-    supervision.ensure(layout)
-    before = [supervision.launch_when_ready(each, layout) for each in old]
-    supervision.supervise(layout, SETTINGS, old)
+    monkeypatch.setattr(restart, "components", lambda *_: new)
+    supervisor_client.ensure(layout)
+    before = [supervisor_client.launch_when_ready(each, layout) for each in old]
+    supervisor_client.supervise(layout, SETTINGS, old)
     for each in before:
         each.release()
     said: list[str] = []
-    await upgrade.restart_components(layout, SETTINGS, new, said.append)
+    await restart.restart_components(layout, SETTINGS, new, said.append)
     assert [line.split()[0] for line in said] == ["first", "second"]
     for was, component in zip(before, new, strict=True):
         process = processes.find(component, layout)
         assert process and not was.process.alive()
         assert processes.command_line(process.pid)[-1] == "--new"
-    assert [past["reason"] for past in supervision.history(layout).values()] == ["", ""]
+    assert [past["reason"] for past in supervisor_client.history(layout).values()] == ["", ""]
 
 
 async def test_a_component_whose_new_version_fails_runs_as_before(
@@ -76,16 +76,16 @@ async def test_a_component_whose_new_version_fails_runs_as_before(
 ) -> None:
     good = server("good", free_port())
     bad = replace(good, argv=[sys.executable, "-c", "raise SystemExit(3)", "--new"])
-    monkeypatch.setattr(upgrade, "components", lambda *_: [bad])
-    supervision.ensure(layout)
-    supervision.launch_when_ready(good, layout).release()
+    monkeypatch.setattr(restart, "components", lambda *_: [bad])
+    supervisor_client.ensure(layout)
+    supervisor_client.launch_when_ready(good, layout).release()
     with pytest.raises(ExceptionGroup, match="unhandled errors"):
-        await upgrade.restart_components(layout, SETTINGS, [bad], lambda line: None)
+        await restart.restart_components(layout, SETTINGS, [bad], lambda line: None)
     process = processes.find(good, layout)
     assert process is not None and processes.command_line(process.pid) == list(good.argv)
     kill(process)
     async with asyncio.timeout(30):  # the supervisor notices, and will restart it
-        while not supervision.history(layout)["good"]["starts_in_s"]:  # noqa: ASYNC110 - another process
+        while not supervisor_client.history(layout)["good"]["starts_in_s"]:  # noqa: ASYNC110 - another process
             await asyncio.sleep(0.02)
 
 
@@ -96,9 +96,9 @@ def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
     monkeypatch.delenv("PYTHONPATH", raising=False)
     for each in wanted[2:4]:
         processes.start(replace(each, argv=[sys.executable, "-c", SLEEP, *each.argv[1:]]), layout)
-    assert upgrade.find_superseded(layout, wanted) == []
+    assert restart.find_superseded(layout, wanted) == []
     monkeypatch.setenv("PYTHONPATH", "/elsewhere")
-    assert upgrade.find_superseded(layout, wanted) == wanted[2:4]
+    assert restart.find_superseded(layout, wanted) == wanted[2:4]
     monkeypatch.delenv("PYTHONPATH")
-    monkeypatch.setattr(upgrade, "_changed_at", lambda: time.time() + 1)
-    assert upgrade.find_superseded(layout, wanted) == wanted[2:4]
+    monkeypatch.setattr(restart, "_changed_at", lambda: time.time() + 1)
+    assert restart.find_superseded(layout, wanted) == wanted[2:4]

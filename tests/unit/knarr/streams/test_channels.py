@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from knarr.streams import status
 from knarr.streams.channels import ChannelProtocol, choose
-from knarr.streams.sizes import SizeReader
+from knarr.streams.resize import SizeReader
 from knarr.streams.websocket.frames import encode_frame, mask
 
 

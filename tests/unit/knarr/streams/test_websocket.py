@@ -7,7 +7,7 @@ import pytest
 from aiohttp import WSMsgType, web
 
 from knarr.streams.websocket.connection import ConnectionBroken
-from knarr.streams.websocket.opening import UpgradeRefused, connect
+from knarr.streams.websocket.handshake import UpgradeRefused, connect
 
 ENDED = web.AppKey("ended", asyncio.Future[int])
 SIZES = (0, 1, 125, 126, 65_535, 65_536, 300_000)

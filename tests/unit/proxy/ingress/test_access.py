@@ -11,10 +11,10 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from yarl import URL
 
-from control.api import ingressaccess
-from control.api.ingress import CONTROLLER
+from control.api.admission.warnings import warnings_of
 from control.api.kinds import by_name
-from control.api.warnings import warnings_of
+from control.api.networking import ingress_annotations
+from control.api.networking.ingress import CONTROLLER
 from protos.k8s.core_v1_pb2 import Secret, Service
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 from proxy.ingress import passwords
@@ -39,7 +39,7 @@ SECRETS = {
 
 
 def ingress(annotations: dict[str, str], path: str = "/private") -> Ingress:
-    prefixed = {ingressaccess.NGINX + key: value for key, value in annotations.items()}
+    prefixed = {ingress_annotations.NGINX + key: value for key, value in annotations.items()}
     obj = Ingress(metadata={"name": path.strip("/") or "root", "namespace": "default", "annotations": prefixed})
     obj.metadata.generation, obj.spec.ingressClassName = 1, "knarr"
     obj.spec.rules.add().ingressRuleValue.http.paths.add(path=path, pathType="Prefix").backend.service.name = "web"
@@ -84,7 +84,7 @@ async def get() -> AsyncIterator[Callable[..., Any]]:
 
 @pytest.mark.parametrize("hashed", HASHES)
 def test_password_hashes_are_verified(hashed: str) -> None:
-    assert ingressaccess.PASSWORD_HASH.fullmatch(hashed)
+    assert ingress_annotations.PASSWORD_HASH.fullmatch(hashed)
     assert passwords.verify(b"sesame", hashed.encode())
     assert not any(passwords.verify(wrong, hashed.encode()) for wrong in (b"", b"Sesame", b"sesame\0x"))
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.api.ingress import CONTROLLER
+from control.api.networking.ingress import CONTROLLER
 from proxy.ingress.ingresses import add_ingresses
 from proxy.ingress.messages import LocalResponse, Request, header
 from proxy.ingress.plan import Planner

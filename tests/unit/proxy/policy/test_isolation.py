@@ -6,7 +6,7 @@ import hypothesis.strategies as st
 from hypothesis import given, settings
 
 from control.api.codec import from_json
-from proxy.policy import ranges
+from proxy import ranges
 from proxy.policy.isolation import isolate
 
 SPACES = {"a": {"team": "x"}, "b": {"team": "y"}}

@@ -3,7 +3,7 @@
 import pytest
 
 from knarr.linux.conntrack import Connection
-from proxy.policy import ranges
+from proxy import ranges
 from proxy.policy.isolation import Isolation, Opening
 from proxy.policy.packetfilter import is_forbidden
 from proxy.policy.ruleset import ANY, Closed

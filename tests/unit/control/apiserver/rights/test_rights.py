@@ -18,10 +18,10 @@ import yaml
 from claims import free_port
 from google.protobuf.message_factory import GetMessageClass
 
-from control.api import nodecertificates
 from control.api.kinds import SERVED, by_kind
+from control.api.security import nodecertificates
 from control.apiserver.rest import gateway, insight, paths
-from control.apiserver.rpc.handling import SERVICE
+from control.apiserver.rpc.decorators import SERVICE
 from knarr.rpc.serving import open_channel
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import cluster_pb2

@@ -8,7 +8,7 @@ from smallobjects import config_map, controller, pod
 
 from control.api import meta
 from control.api.codec import from_json
-from control.apiserver.objects import events
+from control.apiserver.objects import event_leases
 from control.client import Client, errors
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -265,8 +265,8 @@ async def test_the_server_tells_its_kinds_and_version(client: Client) -> None:
 
 
 async def test_the_oldest_events_are_deleted_when_there_are_too_many(client: Client, monkeypatch: Any) -> None:
-    monkeypatch.setattr(events, "EVENTS_MAX", 10)
-    monkeypatch.setattr(events, "WRITES_PER_LEASE", 5)
+    monkeypatch.setattr(event_leases, "EVENTS_MAX", 10)
+    monkeypatch.setattr(event_leases, "WRITES_PER_LEASE", 5)
     about = {"kind": "Pod", "namespace": "default", "name": "busy"}
     for number in range(40):
         await client.create(

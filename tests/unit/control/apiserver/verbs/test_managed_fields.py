@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from control.api import managedfields, times
+from control.api.fieldmanager import managedfields
+from control.api.formats import times
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 

@@ -1,6 +1,8 @@
 """Which images go, and how far the collection goes."""
 
-from control.kubelet.housekeeping.collection import (
+from control.kubelet.config.settings import ImagePolicy
+from control.kubelet.decisions.eviction.pressure import Level
+from control.kubelet.housekeeping.image_gc_policy import (
     Record,
     StoredImage,
     candidates,
@@ -9,8 +11,6 @@ from control.kubelet.housekeeping.collection import (
     target_free_bytes,
     update_records,
 )
-from control.kubelet.housekeeping.pressure import Level
-from control.kubelet.housekeeping.settings import ImagePolicy
 
 POLICY = ImagePolicy()
 

@@ -7,13 +7,13 @@ from typing import Any
 import grpc
 import pytest
 
+from control.kubelet.config.settings import EvictionPolicy, ImagePolicy
+from control.kubelet.config.thresholds import parse_thresholds
 from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.housekeeping.collector import ImageCollector
+from control.kubelet.decisions.eviction.pressure import Level
+from control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
 from control.kubelet.housekeeping.evictor import Evictor
-from control.kubelet.housekeeping.pressure import Level
-from control.kubelet.housekeeping.settings import EvictionPolicy, ImagePolicy
-from control.kubelet.housekeeping.thresholds import parse_thresholds
-from control.kubelet.housekeeping.usage import ContainerUsage, PodUsage, Space
+from control.kubelet.housekeeping.image_gc import ImageCollector
 from control.kubelet.worker import PodWorker
 from protos.cri import runtime_pb2 as cri
 

@@ -1,6 +1,6 @@
 """Rotated files: which there are, and what a rotation does with them."""
 
-from control.kubelet.housekeeping.logfiles import plan_rotation, rotated_files
+from control.kubelet.logs.rotation_plan import plan_rotation, rotated_files
 
 NOW = 1_767_225_600.0  # 2026-01-01T00:00:00Z
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Any
 
-from control.kubelet.housekeeping.pressure import Evaluation, Level, State, evaluate
-from control.kubelet.housekeeping.settings import EvictionPolicy, settings_of
+from control.kubelet.config.settings import EvictionPolicy, settings_of
+from control.kubelet.decisions.eviction.pressure import Evaluation, Level, State, evaluate
 
 GI = 1 << 30
 

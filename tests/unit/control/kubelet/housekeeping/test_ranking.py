@@ -3,8 +3,9 @@
 from typing import Any
 
 from control.api.codec import from_json
-from control.kubelet.housekeeping.pressure import Level
-from control.kubelet.housekeeping.ranking import (
+from control.kubelet.config.thresholds import Threshold, parse_thresholds
+from control.kubelet.decisions.eviction.pressure import Level
+from control.kubelet.decisions.eviction.ranking import (
     Disks,
     eviction_message,
     exceeded_limit,
@@ -12,8 +13,7 @@ from control.kubelet.housekeeping.ranking import (
     pressure_rejection,
     rank,
 )
-from control.kubelet.housekeeping.thresholds import Threshold, parse_thresholds
-from control.kubelet.housekeeping.usage import ContainerUsage, PodUsage, Space
+from control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
 from protos.k8s import core_v1_pb2 as core
 
 MI = 1 << 20

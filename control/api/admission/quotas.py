@@ -1,0 +1,187 @@
+"""Resource quotas: how much objects use, and whether another object still fits. Pure.
+
+Amounts are integers, millicores for cpu. Source: Kubernetes' page on quotas and its admission plugin.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from control.api import meta
+from control.api.formats.selectors import Requirement
+from control.api.kind import Kind
+from control.api.kinds import KNOWN, Kinds
+from control.api.pods.qos import qos_class
+from control.api.pods.resources import Amounts, amount, amounts, has_pod_level, pod_limits, pod_requests, text_of
+from protos.k8s import core_v1_pb2 as core
+
+MEASURED = ("Pod", "Service", "PersistentVolumeClaim", "ResourceClaim")
+"""Kinds that use more entries of a quota than their object count."""
+ALL_DEVICES = 32
+"""The number of devices that a request for all devices counts as: the maximum that a claim can have."""
+MUST_BE_SPECIFIED = ("cpu", "memory")
+CLAIM_SCOPE = "VolumeAttributesClass"
+"""The only scope that selects claims. All others select pods."""
+
+
+def applies_to(quota: core.ResourceQuota, kind: Kind) -> bool:
+    """Whether the quota may limit objects of ``kind``."""
+    return kind.native in MEASURED or kind.plural in quota.spec.hard or f"count/{kind.resource}" in quota.spec.hard
+
+
+Scopes = tuple[str, frozenset[tuple[str, str]]]
+"""The name of a built-in kind that has scopes, and the scopes that an object is in, with their values."""
+Usage = Iterable[tuple[tuple[Scopes, str], int]]
+"""Amounts by the scopes of the objects that use them, and by the entry of a quota."""
+
+
+def usage_of(obj: Any) -> Usage:
+    """The amounts that an object of a MEASURED kind uses of any quota."""
+    scopes = _scopes(obj)
+    return [((scopes, name), value) for name, value in _object_usage(obj, KNOWN)]
+
+
+def usage_by_count(kind: Kind, count: int) -> Usage:
+    """The quota usage of objects of any other kind."""
+    return [((("", frozenset()), name), count) for name in _counts(kind)]
+
+
+def used(quota: core.ResourceQuota, usage: Usage) -> Amounts:
+    """How much of the quota is used. Pass the usage of all objects in the namespace."""
+    total: Counter[str] = Counter(dict.fromkeys(quota.spec.hard, 0))
+    for (scopes, name), value in usage:
+        if name in total and _covers(quota, scopes):
+            total[name] += value
+    return total
+
+
+def status_of(quota: core.ResourceQuota, used_amounts: Amounts) -> core.ResourceQuotaStatus:
+    """The status to report."""
+    status = core.ResourceQuotaStatus(hard=quota.spec.hard)
+    for name, value in used_amounts.items():
+        status.used[name].string = text_of(_unit(name), value)
+    return status
+
+
+def violation(quota: core.ResourceQuota, obj: Any, others: Usage, kinds: Kinds = KNOWN, old: Any | None = None) -> str:
+    """Why ``obj`` may not be added to ``others``, or replace ``old``, which is among them; "" if it fits the quota."""
+    if not _covers(quota, _scopes(obj)):
+        return ""
+    if old is None and (missing := _unspecified(quota, obj)):
+        return f"failed quota: {quota.metadata.name}: must specify {'; '.join(missing)}"
+    hard = {name: amount(_unit(name), value.string) for name, value in quota.spec.hard.items()}
+    before = dict(_object_usage(old, kinds)) if old is not None and _covers(quota, _scopes(old)) else {}
+    growth = {name: value - before.get(name, 0) for name, value in _object_usage(obj, kinds)}
+    requested = {name: value for name, value in growth.items() if name in hard and value > 0}
+    used_amounts = used(quota, others)
+    over = sorted(name for name in requested if used_amounts[name] + requested[name] > hard[name])
+    if not over:
+        return ""
+    details = (
+        f"{title}: " + ",".join(f"{name}={text_of(_unit(name), values[name])}" for name in over)
+        for title, values in (("requested", requested), ("used", used_amounts), ("limited", hard))
+    )
+    return f"exceeded quota: {quota.metadata.name}, {', '.join(details)}"
+
+
+def _unit(name: str) -> str:
+    """The resource that a quota's entry measures: ``cpu`` of ``limits.cpu``."""
+    return name.rpartition(".")[2]
+
+
+def _object_usage(obj: Any, kinds: Kinds) -> Iterator[tuple[str, int]]:
+    """Yield (entry, amount) for each quota entry that ``obj`` uses. Each entry appears once."""
+    kind = kinds.by_message(obj)
+    yield from ((name, 1) for name in _counts(kind))
+    if isinstance(obj, core.Pod):
+        yield from _pod_usage(obj)
+    if isinstance(obj, core.Service):
+        yield "services.loadbalancers", int(obj.spec.type == "LoadBalancer")
+        if obj.spec.type in ("NodePort", "LoadBalancer"):
+            yield "services.nodeports", len(obj.spec.ports)
+    if isinstance(obj, core.PersistentVolumeClaim):
+        size = amounts(obj.spec.resources.requests).get("storage", 0)
+        of_class = f"{obj.spec.storageClassName}.storageclass.storage.k8s.io/"
+        yield from (("requests.storage", size), (f"{of_class}requests.storage", size))
+        yield f"{of_class}persistentvolumeclaims", 1
+    if kind.native == "ResourceClaim":
+        yield from _count_devices(obj.spec.devices.requests).items()
+
+
+def _count_devices(requests: Iterable[Any]) -> Counter[str]:
+    """The maximum number of devices that the requests of a ResourceClaim can be allocated, by quota entry."""
+    total: Counter[str] = Counter()
+    for request in requests:
+        largest: Counter[str] = Counter()
+        for option in request.firstAvailable or [request.exactly]:
+            count = ALL_DEVICES if option.allocationMode == "All" else option.count
+            largest |= Counter({f"{option.deviceClassName}.deviceclass.resource.k8s.io/devices": count})
+        total += largest
+    return total
+
+
+def _counts(kind: Kind) -> list[str]:
+    """The entries that count every object of a kind. The entry ``pods`` excludes terminated pods."""
+    return [f"count/{kind.resource}", *([] if kind.group or kind.native == "Pod" else [kind.plural])]
+
+
+def _pod_usage(pod: core.Pod) -> Iterator[tuple[str, int]]:
+    if meta.pod_is_finished(pod):
+        return
+    yield "pods", 1
+    for name, value in pod_requests(pod).items():
+        yield f"requests.{name}", value
+        yield name, value
+    for name, value in pod_limits(pod).items():
+        yield f"limits.{name}", value
+
+
+def _unspecified(quota: core.ResourceQuota, obj: Any) -> list[str]:
+    """The quota's entries for CPU and memory that some containers do not specify, with the containers' names.
+
+    Containers of a pod with pod-level resources need not specify any.
+    """
+    if not isinstance(obj, core.Pod) or has_pod_level(obj):
+        return []
+    missing = []
+    for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_SPECIFIED):
+        part = "limits" if name.startswith("limits.") else "requests"
+        container_names = [c.name for c in obj.spec.containers if _unit(name) not in getattr(c.resources, part)]
+        missing += [f"{name} for: {','.join(container_names)}"] if container_names else []
+    return missing
+
+
+def _covers(quota: core.ResourceQuota, scopes: Scopes) -> bool:
+    """Whether the quota's scopes include an object's. Each selects pods or claims, and excludes all others."""
+    conditions = [
+        *(Requirement(scope, "Exists") for scope in quota.spec.scopes),
+        *(Requirement(e.scopeName, e.operator, frozenset(e.values)) for e in quota.spec.scopeSelector.matchExpressions),
+    ]
+    return all(
+        scopes[0] == ("PersistentVolumeClaim" if condition.key == CLAIM_SCOPE else "Pod")
+        and condition.matches(dict(scopes[1]))
+        for condition in conditions
+    )
+
+
+def _scopes(obj: Any) -> Scopes:
+    """The scopes that the object is in. Those of classes have a value: the name of the class."""
+    if isinstance(obj, core.PersistentVolumeClaim):
+        name = obj.spec.volumeAttributesClassName
+        return "PersistentVolumeClaim", frozenset([(CLAIM_SCOPE, name)] if name else [])
+    if not isinstance(obj, core.Pod):
+        return "", frozenset()
+    spec = obj.spec
+    scopes = {"Terminating" if spec.HasField("activeDeadlineSeconds") else "NotTerminating": ""}
+    scopes["BestEffort" if qos_class(obj) == "BestEffort" else "NotBestEffort"] = ""
+    if spec.priorityClassName:
+        scopes["PriorityClass"] = spec.priorityClassName
+    if any(term.namespaces or term.HasField("namespaceSelector") for term in _affinity_terms(spec.affinity)):
+        scopes["CrossNamespacePodAffinity"] = ""
+    return "Pod", frozenset(scopes.items())
+
+
+def _affinity_terms(affinity: core.Affinity) -> Iterator[core.PodAffinityTerm]:
+    for part in (affinity.podAffinity, affinity.podAntiAffinity):
+        yield from part.requiredDuringSchedulingIgnoredDuringExecution
+        yield from (item.podAffinityTerm for item in part.preferredDuringSchedulingIgnoredDuringExecution)

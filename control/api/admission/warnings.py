@@ -1,0 +1,161 @@
+"""Warnings for clients that write an object that is valid but probably a mistake, or use a deprecated kind. Pure.
+
+They are the same as in Kubernetes. A new object gets all warnings. An update gets those about the object's content,
+except for pods, because programs update pods more often than people do.
+"""
+
+import ipaddress
+from collections.abc import Iterator
+from typing import Any
+
+from control.api.admission import podwarnings
+from control.api.checks import names
+from control.api.custom.definitions import deprecation
+from control.api.kind import Kind, load
+from control.api.networking.ingress import CLASS
+from control.api.networking.ingress_annotations import AccessError, ignored_annotations, restrictions
+from protos.k8s import core_v1_pb2 as core
+
+IN_NAMES = "this is used in Pod names and hostnames, which can result in surprising behavior"
+IN_HOSTNAME = "this is used in the Pod's hostname, which can result in surprising behavior"
+STORAGE_CLASS = "volume.beta.kubernetes.io/storage-class"
+MOUNT_OPTIONS = "volume.beta.kubernetes.io/mount-options"
+INGRESS_CLASS = "kubernetes.io/ingress.class"
+RECYCLE = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning."
+TOPOLOGY_HINTS, TOPOLOGY_MODE = "service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"
+
+
+def deprecations(kind: Kind) -> list[str]:
+    """The warnings in every response about objects of this kind, whether they are read or written."""
+    if kind.custom is not None:
+        return [deprecation(kind)] if kind.custom.version.deprecated else []
+    return [kind.deprecated] if kind.deprecated else []
+
+
+def warnings_of(kind: Kind, new: Any, old: Any | None = None) -> list[str]:
+    """The warnings for ``new``. ``old`` is the object that it replaces, or None if it is created."""
+    warnings = [*kind.custom.unenforced, *_bare_finalizers(new, old)] if kind.custom else []
+    if kind.plural == "ingresses" and not kind.custom:  # a change of annotations does not increase the generation
+        warnings += _ingress_annotation_warnings(new)
+    if old is not None and old.metadata.generation == new.metadata.generation != 0:
+        return warnings
+    return [*warnings, *load(kind.warnings)(new, old is None)]
+
+
+def _bare_finalizers(new: Any, old: Any | None) -> Iterator[str]:
+    known = {"orphan", "foregroundDeletion", "kubernetes", *(old.metadata.finalizers if old is not None else ())}
+    for name in sorted(name for name in {*new.metadata.finalizers} - known if "/" not in name):
+        advice = "prefer a domain-qualified finalizer name to avoid accidental conflicts with other finalizer writers"
+        yield f'metadata.finalizers: "{name}": {advice}'
+
+
+def _name_warnings(name: str, reason: str) -> Iterator[str]:
+    if problems := names.dns_label(name):
+        yield f"metadata.name: {reason}; a DNS label is recommended: [{' '.join(problems)}]"
+
+
+def pod_warnings(pod: core.Pod, is_new: bool) -> Iterator[str]:
+    """The warnings about a pod."""
+    if is_new:
+        yield from _name_warnings(pod.metadata.name, IN_HOSTNAME)
+        yield from podwarnings.of_pod(pod.metadata, pod.spec)
+
+
+def template_warnings(owner: Any, is_new: bool) -> Iterator[str]:
+    """The warnings about a workload's pod template."""
+    yield from podwarnings.of_pod(owner.spec.template.metadata, owner.spec.template.spec, "spec.template.")
+
+
+def named_template_warnings(owner: Any, is_new: bool) -> Iterator[str]:
+    """The warnings about a workload's pod template, and about its name, which its pods' names include."""
+    if is_new:
+        yield from _name_warnings(owner.metadata.name, IN_NAMES)
+    yield from template_warnings(owner, is_new)
+
+
+def stateful_set_warnings(owner: Any, is_new: bool) -> Iterator[str]:
+    """The warnings about a stateful set."""
+    yield from template_warnings(owner, is_new)
+    for index, claim in enumerate(owner.spec.volumeClaimTemplates):
+        yield from podwarnings.of_claim_spec(claim.spec, f"spec.volumeClaimTemplates[{index}].spec")
+
+
+def cron_job_warnings(owner: Any, is_new: bool) -> Iterator[str]:
+    """The warnings about a cron job."""
+    if is_new:
+        yield from _name_warnings(owner.metadata.name, IN_NAMES)
+    template = owner.spec.jobTemplate.spec.template
+    yield from podwarnings.of_pod(template.metadata, template.spec, "spec.jobTemplate.spec.template.")
+
+
+def claim_warnings(claim: core.PersistentVolumeClaim, is_new: bool) -> Iterator[str]:
+    """The warnings about a claim."""
+    if STORAGE_CLASS in claim.metadata.annotations:
+        yield _use_instead(STORAGE_CLASS, "v1.8", "storageClassName")
+    yield from podwarnings.of_claim_spec(claim.spec, "spec")
+
+
+def volume_warnings(volume: core.PersistentVolume, is_new: bool) -> Iterator[str]:
+    """The warnings about a volume."""
+    if STORAGE_CLASS in volume.metadata.annotations:
+        yield _use_instead(STORAGE_CLASS, "v1.8", "storageClassName")
+    if MOUNT_OPTIONS in volume.metadata.annotations:
+        yield _use_instead(MOUNT_OPTIONS, "v1.31", "mountOptions")
+    if volume.spec.persistentVolumeReclaimPolicy == "Recycle":
+        yield f"spec.persistentVolumeReclaimPolicy: {RECYCLE}"
+    for index, term in enumerate(volume.spec.nodeAffinity.required.nodeSelectorTerms):
+        yield from podwarnings.deprecated_term_labels(f"spec.nodeAffinity.required.nodeSelectorTerms[{index}]", term)
+
+
+def _use_instead(annotation: str, since: str, field: str) -> str:
+    return f'metadata.annotations[{annotation}]: deprecated since {since}; use "{field}" attribute instead'
+
+
+def service_warnings(service: core.Service, is_new: bool) -> Iterator[str]:
+    """The warnings about a service."""
+    spec = service.spec
+    if TOPOLOGY_HINTS in service.metadata.annotations:
+        yield f"annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead"
+    if spec.type == "ClusterIP" and spec.clusterIP == "None":
+        if spec.loadBalancerIP:
+            yield "spec.loadBalancerIP is ignored for headless services"
+        if spec.externalIPs:
+            yield "spec.externalIPs is ignored for headless services"
+        if spec.sessionAffinity not in ("", "None"):
+            yield "spec.SessionAffinity is ignored for headless services"
+    for index, address in enumerate(spec.externalIPs):
+        yield from _address(f"spec.externalIPs[{index}]", address)
+    if spec.externalIPs and spec.type != "ExternalName" and spec.clusterIP != "None":
+        yield "spec.externalIPs is deprecated and may no longer be implemented in some clusters"
+    yield from _address("spec.loadBalancerIP", spec.loadBalancerIP)
+    if spec.type == "ExternalName" and spec.externalIPs:
+        yield 'spec.externalIPs is ignored when spec.type is "ExternalName"'
+    if spec.type != "ExternalName" and spec.externalName:
+        yield 'spec.externalName is ignored when spec.type is not "ExternalName"'
+
+
+def _address(at: str, text: str) -> Iterator[str]:
+    try:
+        address = ipaddress.IPv6Address(text)
+    except ValueError:
+        return
+    if address.ipv4_mapped is not None:
+        rule = "will be considered invalid in a future Kubernetes release"
+        yield f'{at}: non-standard IP address "{text}" {rule}: use "{address.ipv4_mapped}"'
+    elif str(address) != text:
+        yield f'{at}: IPv6 address "{text}" should be in RFC 5952 canonical format ("{address}")'
+
+
+def ingress_warnings(ingress: Any, is_new: bool) -> Iterator[str]:
+    """The warnings about an ingress."""
+    if is_new and INGRESS_CLASS in ingress.metadata.annotations and not ingress.spec.HasField("ingressClassName"):
+        yield f"annotation \"{INGRESS_CLASS}\" is deprecated, please use 'spec.ingressClassName' instead"
+
+
+def _ingress_annotation_warnings(ingress: Any) -> Iterator[str]:
+    if ingress.spec.ingressClassName == CLASS:
+        yield from ignored_annotations(ingress)
+        try:
+            restrictions(ingress)
+        except AccessError as err:
+            yield f"this Ingress is not served: {err}"

@@ -1,0 +1,1 @@
+"""Building blocks of validation: field errors, and the syntax of names and string formats."""

@@ -1,0 +1,52 @@
+"""Format objects as some Kubernetes errors show them: as JSON with Go's field names."""
+
+import json
+from typing import Any
+
+from google.protobuf.message import Message
+
+from control.api.checks.field_errors import Verbatim
+from control.api.serialization.encode import encode
+from control.api.serialization.fields import Field, fields_of
+
+NAMES = {
+    "apiGroup": "APIGroup",
+    "apiVersion": "APIVersion",
+    "fsGroup": "FSGroup",
+    "httpGet": "HTTPGet",
+    "ip": "IP",
+    "seLinuxOptions": "SELinuxOptions",
+    "tcpSocket": "TCPSocket",
+}
+"""Fields whose Go name is not simply the capitalized JSON name."""
+TAGGED = "k8s.io.apimachinery."
+"""The package whose types have JSON tags, and so keep their usual JSON form."""
+
+
+def go_json(message: Message) -> Verbatim:
+    """``{"Type":"Recreate","RollingUpdate":null}``."""
+    return Verbatim(json.dumps(_form(message), ensure_ascii=False, separators=(",", ":")))
+
+
+def _form(message: Any) -> Any:
+    fields = fields_of(message.DESCRIPTOR)
+    if fields.special or message.DESCRIPTOR.full_name.startswith(TAGGED):
+        return encode(message)
+    result: dict[str, Any] = {}
+    for field in fields.ordered:
+        if field.inline:
+            result |= _form(getattr(message, field.name))
+        else:
+            result[NAMES.get(field.name, field.name[:1].upper() + field.name[1:])] = _value(message, field)
+    return result
+
+
+def _value(message: Any, field: Field) -> Any:
+    value = getattr(message, field.name)
+    if field.repeated:
+        return [_form(item) if field.message else item for item in value] or None
+    if field.map:
+        return {key: _form(value[key]) if field.message else value[key] for key in sorted(value)} or None
+    if (field.pointer or (field.message and not field.always)) and not message.HasField(field.name):
+        return None
+    return _form(value) if field.message else value

@@ -1,0 +1,100 @@
+"""Check the string formats of schemas.
+
+Source: apiextensions-apiserver, validation/formats.go; kube-openapi, validation/strfmt.
+"""
+
+import base64
+import binascii
+import datetime
+import ipaddress
+import re
+from collections.abc import Callable
+from urllib.parse import urlsplit
+
+from control.api.checks import names
+from control.api.formats import patterns, times
+from knarr.units import parse_duration
+
+UUID = "(?i)[0-9a-f]{8}-?[0-9a-f]{4}-?%s[0-9a-f]{3}-?%s[0-9a-f]{3}-?[0-9a-f]{12}"
+COLOR = r"\s*(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])\s*"
+HOSTNAME = r"(?i)[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*\.?"
+
+
+def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
+    """Build a predicate from a parser that raises ValueError for invalid input."""
+
+    def test(text: str) -> bool:
+        try:
+            parse(text)
+        except (ValueError, binascii.Error):
+            return False
+        return True
+
+    return test
+
+
+def _matches(pattern: str) -> Callable[[str], bool]:
+    return lambda text: patterns.has_match(patterns.regex(f"^(?:{pattern})$"), text)
+
+
+def _uri(text: str) -> None:
+    parts = urlsplit(text)
+    if not text.startswith("/") and not (parts.scheme and (parts.netloc or parts.path)):
+        raise ValueError("neither absolute nor a path")
+
+
+def _is_isbn10(text: str) -> bool:
+    digits = re.sub(r"[\s-]", "", text)
+    if not re.fullmatch("[0-9]{9}[0-9X]", digits):
+        return False
+    return sum(position * "0123456789X".index(digit) for position, digit in enumerate(digits, 1)) % 11 == 0
+
+
+def _is_isbn13(text: str) -> bool:
+    digits = re.sub(r"[\s-]", "", text)
+    if not re.fullmatch("[0-9]{13}", digits):
+        return False
+    return (sum(map(int, digits[::2])) + 3 * sum(map(int, digits[1::2]))) % 10 == 0
+
+
+def _is_card_number(text: str) -> bool:
+    """Whether the digits have the length of a credit card number and a valid Luhn checksum."""
+    digits = re.sub("[^0-9]", "", text)[::-1]
+    if not 13 <= len(digits) <= 16:
+        return False
+    return (sum(map(int, digits[::2])) + sum(sum(divmod(2 * int(digit), 10)) for digit in digits[1::2])) % 10 == 0
+
+
+FORMATS: dict[str, Callable[[str], bool]] = {
+    "bsonobjectid": _matches("[0-9a-fA-F]{24}"),
+    "byte": _parses(lambda text: base64.b64decode(text, validate=True)),
+    "cidr": lambda text: not names.cidr(text),
+    "creditcard": _is_card_number,
+    "date": _parses(lambda text: datetime.datetime.strptime(text, "%Y-%m-%d")),
+    "datetime": _parses(times.parse_rfc3339),
+    "duration": _parses(parse_duration),
+    "email": _matches(r"(.*<)?[^@<>\s]+@[^@<>\s]+>?"),
+    "hexcolor": _matches("#?([0-9a-fA-F]{3}|[0-9a-fA-F]{6})"),
+    "hostname": lambda text: len(text) <= 255 and _matches(HOSTNAME)(text),
+    "ipv4": _parses(ipaddress.IPv4Address),
+    "ipv6": _parses(ipaddress.IPv6Address),
+    "isbn": lambda text: _is_isbn10(text) or _is_isbn13(text),
+    "isbn10": _is_isbn10,
+    "isbn13": _is_isbn13,
+    "k8slongname": lambda text: not names.dns_subdomain(text),
+    "k8sshortname": lambda text: not names.dns_label(text),
+    "mac": _matches("(?i)[0-9a-f]{2}(:[0-9a-f]{2}){5,7}|[0-9a-f]{2}(-[0-9a-f]{2}){5,7}|[0-9a-f]{4}(.[0-9a-f]{4}){2,3}"),
+    "rgbcolor": _matches(rf"rgb\({COLOR},{COLOR},{COLOR}\)"),
+    "ssn": _matches("[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}"),
+    "uri": _parses(_uri),
+    "uuid": _matches(UUID % ("[0-9a-f]", "[0-9a-f]")),
+    "uuid3": _matches(UUID % ("3", "[0-9a-f]")),
+    "uuid4": _matches(UUID % ("4", "[89ab]")),
+    "uuid5": _matches(UUID % ("5", "[89ab]")),
+}
+
+
+def has_format(text: str, format_: str) -> bool:
+    """Whether ``text`` has this format. True for an unknown format."""
+    test = FORMATS.get(format_.replace("-", ""))
+    return test is None or test(text)

@@ -1,0 +1,1 @@
+"""Well-known labels, annotations, objects and events through which components share information."""

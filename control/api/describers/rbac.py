@@ -1,0 +1,66 @@
+"""Describe roles, their bindings and service accounts, and list the rules of a role."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from control.api.describers.common import Lines, events, mapping, table, visible_annotations
+from control.api.printers.common import NONE
+
+COLUMNS = ("Resources", "Non-Resource URLs", "Resource Names", "Verbs")
+
+
+def describe_role(role: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
+    """Describe a role and its rules."""
+    return [*_head(role), "PolicyRule:", *table([COLUMNS, *rows(role.rules)])]
+
+
+def describe_binding(binding: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
+    """Describe a role binding: its role and its subjects."""
+    role = ["Role:", f"  Kind:\t{binding.roleRef.kind}", f"  Name:\t{binding.roleRef.name}"]
+    subjects = [(subject.kind, subject.name, subject.namespace) for subject in binding.subjects]
+    return [*_head(binding), *role, "Subjects:", *table([("Kind", "Name", "Namespace"), *subjects])]
+
+
+def describe_service_account(account: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
+    """Describe a service account and its image pull secrets."""
+    meta, names = account.metadata, [secret.name for secret in account.imagePullSecrets] or [NONE]
+    pulls = [f"Image pull secrets:\t{names[0]}", *(f"                   \t{name}" for name in names[1:])]
+    name, *labels = _head(account)
+    return [name, f"Namespace:\t{meta.namespace}", *labels, *pulls, *events(recent_events, now_s)]
+
+
+def _head(obj: Any) -> Lines:
+    """Name, labels and annotations. kubectl omits the namespace of these kinds."""
+    meta = obj.metadata
+    labels = mapping("Labels", meta.labels), mapping("Annotations", visible_annotations(meta))
+    return [f"Name:\t{meta.name}", *labels[0], *labels[1]]
+
+
+def rows(rules: Iterable[Any]) -> list[tuple[str, str, str, str]]:
+    """The cells of ``COLUMNS``: one row per resource, with all its verbs.
+
+    URLs get one row per rule and verb, because kubectl does not combine them.
+    """
+    verbs_of: dict[tuple[str, str, str, str], list[str]] = {}
+    for number, rule in enumerate(rules):
+        for verb in rule.verbs:
+            for group, resource, name, url in _targets(rule):
+                known = verbs_of.setdefault((group, resource, name, url and f"{url}] {number:05} {verb}"), [])
+                if verb not in known:
+                    known.append(verb)
+    ordered = sorted((f"{' '.join(verbs)}]", *(f"{part}]" for part in key)) for key, verbs in verbs_of.items())
+    return [_row(*(cell.partition("]")[0] for cell in cells)) for cells in ordered]
+
+
+def _targets(rule: Any) -> Iterator[tuple[str, str, str, str]]:
+    """Yield (group, resource, name, URL) for everything that a rule applies to."""
+    for group in getattr(rule, "apiGroups", ()):
+        for resource in rule.resources:
+            yield from ((group, resource, name, "") for name in rule.resourceNames or [""])
+    yield from (("", "", "", url) for url in getattr(rule, "nonResourceURLs", ()))
+
+
+def _row(verbs: str, group: str, resource: str, name: str, url: str) -> tuple[str, str, str, str]:
+    word, slash, part = resource.partition("/")
+    full = f"{word}.{group}{slash}{part}" if group else resource
+    return full, f"[{url}]", f"[{name}]", f"[{verbs}]"

@@ -1,0 +1,1 @@
+"""Field ownership for server-side apply: field sets, object structure and managedFields."""

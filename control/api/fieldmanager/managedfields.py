@@ -1,0 +1,158 @@
+"""The entries of ``metadata.managedFields``: read, check, merge and write them. Pure.
+
+An entry keeps its field set as JSON text, because most writes change only one entry and copy the others.
+
+Source: apimachinery, util/managedfields/internal.
+"""
+
+import json
+from collections.abc import Iterable
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from control.api.fieldmanager import fieldsets
+from control.api.fieldmanager.fieldsets import Tree
+
+APPLY, UPDATE = "Apply", "Update"
+FIELDS_TYPE = "FieldsV1"
+MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX = 128, 256
+UPDATE_ENTRIES_MAX = 10
+ANCIENT = "ancient-changes"
+"""The manager into which the oldest Update entries are merged."""
+CACHED_BYTES_MAX = 4096
+"""The largest field set that stays in memory after parsing."""
+
+
+class Manager(NamedTuple):
+    """A field manager and how it wrote."""
+
+    name: str
+    operation: str
+    version: str
+    subresource: str = ""
+
+    @property
+    def identity(self) -> "Manager":
+        """What distinguishes entries. An applier has one entry for all versions, an updater one per version."""
+        return self._replace(version="") if self.operation == APPLY else self
+
+
+class Entry(NamedTuple):
+    """One entry. ``time_s`` is when the manager last changed the object, or 0; ``raw`` is the field set as JSON."""
+
+    manager: Manager
+    time_s: int
+    raw: bytes
+
+    @property
+    def fields(self) -> Tree:
+        """The field set, which callers must not modify. It is empty if ``raw`` is malformed."""
+        parse = _parse_cached if len(self.raw) <= CACHED_BYTES_MAX else _parse
+        return parse(self.raw) or {}
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the manager owns no field."""
+        return self.raw in (b"", b"{}")
+
+    def with_fields(self, fields: Tree) -> "Entry":
+        """The entry with another field set."""
+        return self if fields == self.fields else self._replace(raw=serialize(fields))
+
+
+def serialize(fields: Tree) -> bytes:
+    """A field set as JSON text."""
+    return _encode(fields).encode()
+
+
+_encode = json.JSONEncoder(separators=(",", ":"), sort_keys=True, ensure_ascii=False, check_circular=False).encode
+
+
+def _parse(raw: bytes) -> Tree | None:
+    with suppress(ValueError):
+        fields: Tree = json.loads(raw or b"{}")
+        if fieldsets.is_well_formed(fields):
+            return fields
+    return None
+
+
+_parse_cached = lru_cache(maxsize=64)(_parse)
+
+
+def read(obj: Any) -> list[Entry]:
+    """The entries of an object."""
+    return [
+        Entry(
+            Manager(item.manager, item.operation, item.apiVersion, item.subresource),
+            item.time.seconds,
+            item.fieldsV1.Raw,
+        )
+        for item in obj.metadata.managedFields
+    ]
+
+
+def write(obj: Any, entries: Iterable[Entry]) -> None:
+    """Replace the entries of an object. Empty ones are omitted, and the others sorted as in Kubernetes."""
+    items = obj.metadata.managedFields
+    del items[:]
+    for manager, time_s, raw in sorted((entry for entry in entries if not entry.is_empty), key=_order):
+        item = items.add()
+        item.manager, item.operation, item.apiVersion = manager[:3]
+        item.fieldsType, item.fieldsV1.Raw = FIELDS_TYPE, raw
+        if manager.subresource:
+            item.subresource = manager.subresource
+        if time_s:
+            item.time.seconds = time_s
+
+
+def _order(entry: Entry) -> tuple[str, int, Manager]:
+    return entry.manager.operation, entry.time_s, entry.manager
+
+
+def copy(source: Any, target: Any) -> None:
+    """Give ``target`` the entries of ``source``."""
+    del target.metadata.managedFields[:]
+    target.metadata.managedFields.extend(source.metadata.managedFields)
+
+
+def is_reset(obj: Any) -> bool:
+    """Whether the object has ``managedFields: [{}]``, which is a request to remove all entries."""
+    items = obj.metadata.managedFields
+    return len(items) == 1 and not any(value for _, value in items[0].ListFields())
+
+
+def find_error(obj: Any) -> str:
+    """Why the entries that a client or webhook has sent cannot be used; empty if they can."""
+    for index, item in enumerate(obj.metadata.managedFields):
+        if item.operation not in (APPLY, UPDATE):
+            return f"entry {index} has an operation other than {APPLY} or {UPDATE}"
+        if not item.apiVersion:
+            return f"entry {index} has no apiVersion"
+        if item.fieldsType != FIELDS_TYPE or _parse(item.fieldsV1.Raw) is None:
+            return f"entry {index} has no field set of the type {FIELDS_TYPE}"
+    return ""
+
+
+def manager_name(text: str) -> str:
+    """``text`` as a valid name of a manager: printable, and not too long."""
+    printable = text if text.isprintable() else "".join(filter(str.isprintable, text))
+    return printable.encode()[:MANAGER_BYTES_MAX].decode(errors="ignore")
+
+
+def cap_updates(entries: list[Entry]) -> list[Entry]:
+    """Merge the oldest Update entries into one per API version, until UPDATE_ENTRIES_MAX are left."""
+    updates = sorted((entry for entry in entries if entry.manager.operation == UPDATE), key=_order)
+    excess = len(updates) - UPDATE_ENTRIES_MAX
+    if excess <= 0:
+        return entries
+    result, oldest = {entry.manager: entry for entry in entries}, dict[str, Manager]()
+    for entry in updates:
+        version = entry.manager.version
+        bucket, first = Manager(ANCIENT, UPDATE, version), oldest.setdefault(version, entry.manager)
+        other = first if bucket == entry.manager or bucket not in result else bucket
+        if excess and other != entry.manager and other in result:
+            fields = fieldsets.union(result.pop(other).fields, result.pop(entry.manager).fields)
+            result[bucket] = Entry(bucket, entry.time_s, serialize(fields))
+            excess -= 1
+    return [*result.values()]

@@ -1,0 +1,1 @@
+"""Ingress classes and annotations, shared by the controller and the proxies."""

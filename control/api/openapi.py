@@ -1,0 +1,135 @@
+"""The OpenAPI schemas of kinds, which the API server publishes and ``ctl explain`` shows.
+
+A built-in kind has the fields of its message, described by the comments in the .proto file and by the tables in
+``support``. A custom kind has the schema of its definition.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from google.protobuf.descriptor import Descriptor
+
+from control.api.kind import Kind
+from control.api.kinds import SERVED, type_name
+from control.api.serialization.decode import class_of
+from control.api.serialization.fields import Field, descriptions, fields_of
+from control.api.support.check import describe_support
+from protos.k8s.meta_v1_pb2 import PartialObjectMetadata, TypeMeta
+
+Schema = dict[str, Any]
+
+SCALARS: dict[str, Schema] = {
+    "string": {"type": "string"},
+    "bool": {"type": "boolean"},
+    "int32": {"type": "integer", "format": "int32"},
+    "int64": {"type": "integer", "format": "int64"},
+    "double": {"type": "number", "format": "double"},
+    "bytes": {"type": "string", "format": "byte"},
+}
+SPECIALS: dict[str, Schema] = {
+    "time": {"type": "string", "format": "date-time"},
+    "microtime": {"type": "string", "format": "date-time"},
+    "duration": {"type": "string"},
+    "quantity": {"oneOf": [{"type": "string"}, {"type": "number"}]},
+    "intorstring": {"oneOf": [{"type": "integer"}, {"type": "string"}], "format": "int-or-string"},
+    "verbs": {"type": "array", "items": {"type": "string"}},
+    "either": {},
+}
+ANYTHING: Schema = {"type": "object"}
+REFERENCE = "#/components/schemas/"
+REQUIRED = " Required."
+"""The suffix of the comment of a required field."""
+GVK = "x-kubernetes-group-version-kind"
+
+
+def schemas_of(kinds: Iterable[Kind]) -> dict[str, Schema]:
+    """The schemas of kinds and of every message in them, by name."""
+    schemas = _Schemas()
+    for kind in kinds:
+        schemas.add_kind(kind)
+    return schemas.named
+
+
+def name_of(kind: Kind) -> str:
+    """The schema name of a kind. For a custom kind it is derived from the group: ``com.example.stable.v1.CronTab``."""
+    if kind.custom is None:
+        return _name(kind.message.DESCRIPTOR)
+    return ".".join([*reversed(kind.group.split(".")), kind.version, kind.kind])
+
+
+def gvk_of(kind: Kind) -> dict[str, str]:
+    """The value by which clients find the schema and the paths of a kind."""
+    return {"group": kind.group, "version": kind.version, "kind": kind.kind}
+
+
+def _name(descriptor: Descriptor) -> str:
+    """``io.k8s.api.core.v1.Pod`` for ``k8s.io.api.core.v1.Pod``."""
+    return "io.k8s." + descriptor.full_name.removeprefix("k8s.io.")
+
+
+class _Schemas:
+    """Collects schemas in ``named``."""
+
+    def __init__(self) -> None:
+        self.named: dict[str, Schema] = {}
+        self._descriptions = descriptions()
+
+    def add_kind(self, kind: Kind) -> None:
+        """Add the schema of a kind. A custom kind gets the fields that all objects have."""
+        if kind.custom is None:
+            self._add(kind.message.DESCRIPTOR)
+            return
+        schema = kind.custom.schema
+        common = self._members(TypeMeta.DESCRIPTOR, PartialObjectMetadata.DESCRIPTOR)["properties"]
+        properties = schema.get("properties", {}) | common
+        self.named[name_of(kind)] = {**schema, "properties": properties, GVK: [gvk_of(kind)]}
+
+    def _add(self, message: Descriptor) -> Schema:
+        """Add the schema of a message, and of every message in it. Returns a reference to it."""
+        name = _name(message)
+        if name not in self.named:
+            special = fields_of(message).special
+            schema = self.named[name] = SPECIALS.get(special, ANYTHING) | self._description(message.full_name)
+            if not special:
+                typed = type_name(class_of(message.full_name))
+                schema |= self._members(TypeMeta.DESCRIPTOR, message) if typed else self._members(message)
+                if served := [gvk_of(kind) for kind in SERVED if (kind.api_version, kind.kind) == typed]:
+                    schema[GVK] = served
+        return {"$ref": REFERENCE + name}
+
+    def _members(self, *messages: Any) -> Schema:
+        """The part of a schema that lists the fields of the messages, and names the required ones."""
+        members: Schema = {"properties": {}}
+        for message in messages:
+            for member, (inlined, field) in fields_of(message).members.items():
+                owner = message
+                for name in inlined:
+                    owner = owner.fields_by_name[name].message_type
+                full_name = f"{owner.full_name}.{field.name}"
+                support = describe_support(owner.full_name, field.name)
+                members["properties"][member] = self._property(field) | self._description(full_name, support)
+                if self._descriptions.get(full_name, "").endswith(REQUIRED):
+                    members.setdefault("required", []).append(member)
+        return members
+
+    def _description(self, full_name: str, suffix: str = "") -> Schema:
+        text = self._descriptions.get(full_name)
+        return {"description": text.removesuffix(REQUIRED) + suffix} if text else {}
+
+    def _property(self, field: Field) -> Schema:
+        value = self._add(class_of(field.message).DESCRIPTOR) if field.message else SCALARS[field.scalar]
+        if field.map:
+            return {"type": "object", "additionalProperties": value}
+        extensions: Schema = {}
+        if field.strategy:
+            extensions["x-kubernetes-patch-strategy"] = ",".join(field.strategy)
+        if field.merge_key:
+            extensions["x-kubernetes-patch-merge-key"] = field.merge_key
+        if field.list_type:
+            type_, _, keys = field.list_type.partition(":")
+            extensions["x-kubernetes-list-type"] = type_
+            if keys:
+                extensions["x-kubernetes-list-map-keys"] = keys.split(",")
+        if field.repeated:
+            return {"type": "array", "items": value, **extensions}
+        return {"allOf": [value], **extensions} if "$ref" in value else {**value, **extensions}

@@ -1,0 +1,1 @@
+"""Merge patch, JSON patch, strategic merge patch, and the three-way patch of client-side apply."""

@@ -1,0 +1,34 @@
+"""A pod's quality of service class: Guaranteed, Burstable or BestEffort. Source: kubernetes.io, Pod QoS classes."""
+
+from fractions import Fraction
+
+from control.api.formats.quantity import resource_value
+from protos.k8s.core_v1_pb2 import Pod, ResourceRequirements
+
+RESOURCES = ("cpu", "memory")
+
+
+def qos_class(pod: Pod) -> str:
+    """The class that follows from the requests and limits of the pod, or of all containers if the pod sets none."""
+    spec = pod.spec
+    containers = (*spec.initContainers, *spec.containers)
+    requirements = [spec.resources] if spec.HasField("resources") else [container.resources for container in containers]
+    if not any(map(_amounts, requirements)):
+        return "BestEffort"
+    return "Guaranteed" if all(map(_is_guaranteed, requirements)) else "Burstable"
+
+
+def _amounts(resources: ResourceRequirements) -> list[Fraction]:
+    values = [resource_value(amounts, name) for amounts in (resources.requests, resources.limits) for name in RESOURCES]
+    return [value for value in values if value]
+
+
+def _is_guaranteed(resources: ResourceRequirements) -> bool:
+    return all(
+        resource_value(resources.limits, name) > 0
+        and (
+            name not in resources.requests
+            or resource_value(resources.requests, name) == resource_value(resources.limits, name)
+        )
+        for name in RESOURCES
+    )

@@ -1,0 +1,111 @@
+"""The resources that a pod requests, as integers: millicores of CPU, bytes, counts. Pure."""
+
+from collections.abc import Callable, Mapping
+from functools import lru_cache
+
+from control.api.formats import quantity
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.resource_pb2 import Quantity
+
+HUGE_PAGES = "hugepages-"
+"""The name prefix of huge page resources."""
+Amounts = dict[str, int]
+"""Resource name to amount: millicores for cpu, units (bytes, devices) for the rest."""
+
+DEFAULT_CPU_MILLI = 100
+DEFAULT_MEMORY_BYTES = 200 << 20
+"""The assumed requests of a container that sets none. The scheduler uses them to score nodes, not to filter them."""
+
+
+@lru_cache(8192)
+def amount(name: str, text: str) -> int:
+    """Convert the text of a quantity to an amount of resource ``name``, rounded up."""
+    return quantity.milli(text or "0") if name == "cpu" else quantity.ceil_value(text or "0")
+
+
+def amounts(resources: Mapping[str, Quantity]) -> Amounts:
+    """A resource list as integers."""
+    return {name: amount(name, value.string) for name, value in resources.items()}
+
+
+def text_of(name: str, value: int) -> str:
+    """Convert an amount of resource ``name`` to the text of a quantity."""
+    return quantity.format_milli(value) if name == "cpu" else quantity.format_value(value, "binary")
+
+
+def has_pod_level(pod: core.Pod) -> bool:
+    """Whether the pod has requests or limits of its own (``spec.resources``), which its containers share."""
+    return bool(pod.spec.resources.requests or pod.spec.resources.limits)
+
+
+def pod_requests(pod: core.Pod) -> Amounts:
+    """The resources that the pod needs, including the overhead of its runtime class.
+
+    That is the sum of its containers, or the largest init container if that is more. Pod-level requests replace it.
+
+    Init containers that keep running (restartPolicy Always) add to everything that starts after them.
+    Source: Kubernetes resource requests of a pod, KEP-753.
+    """
+    total = container_total(pod, lambda resources: resources.requests) | amounts(pod.spec.resources.requests)
+    _add(total, amounts(pod.spec.overhead))
+    return total
+
+
+def pod_limits(pod: core.Pod) -> Amounts:
+    """The pod's limits, summed like its requests. A container without a limit adds nothing, and the overhead only adds
+    to resources that have a limit."""
+    total = container_total(pod, lambda resources: resources.limits) | amounts(pod.spec.resources.limits)
+    _add(total, {name: value for name, value in amounts(pod.spec.overhead).items() if name in total})
+    return total
+
+
+def enforced_limits(pod: core.Pod) -> Amounts:
+    """The limits that bound the pod as a whole: its own, and the sum for a resource that every container limits."""
+    pod_level = amounts(pod.spec.resources.limits)
+    containers = [amounts(spec.resources.limits) for spec in (*pod.spec.initContainers, *pod.spec.containers)]
+    return {
+        name: value
+        for name, value in pod_limits(pod).items()
+        if pod_level.get(name) or all(limits.get(name) for limits in containers)
+    }
+
+
+def container_total(pod: core.Pod, part: Callable[[core.ResourceRequirements], Mapping[str, Quantity]]) -> Amounts:
+    """The total of all containers' requests or limits, which ``part`` returns."""
+    total: Amounts = {}
+    for spec in pod.spec.containers:
+        _add(total, amounts(part(spec.resources)))
+    sidecars: Amounts = {}
+    peak: Amounts = {}
+    for spec in pod.spec.initContainers:
+        current = amounts(part(spec.resources))
+        if spec.restartPolicy == "Always":
+            _add(total, current)
+            _add(sidecars, current)
+            current = {}
+        _raise_to(peak, {name: current.get(name, 0) + sidecars.get(name, 0) for name in {*current, *sidecars}})
+    _raise_to(total, peak)
+    return total
+
+
+def scoring_requests(pod: core.Pod) -> tuple[int, int]:
+    """(millicores, bytes) that the pod is expected to use: requests, or an estimate for containers that set none."""
+    if pod.spec.resources.requests:
+        total, count = pod_requests(pod), len(pod.spec.containers)
+        return total.get("cpu", count * DEFAULT_CPU_MILLI), total.get("memory", count * DEFAULT_MEMORY_BYTES)
+    cpu = memory = 0
+    for spec in pod.spec.containers:
+        requests = amounts(spec.resources.requests)
+        cpu += requests.get("cpu", DEFAULT_CPU_MILLI)
+        memory += requests.get("memory", DEFAULT_MEMORY_BYTES)
+    return cpu, memory
+
+
+def _add(total: Amounts, addition: Amounts) -> None:
+    for name, value in addition.items():
+        total[name] = total.get(name, 0) + value
+
+
+def _raise_to(total: Amounts, floor: Amounts) -> None:
+    for name, value in floor.items():
+        total[name] = max(total.get(name, 0), value)

@@ -1,0 +1,65 @@
+"""Print custom objects as table rows. The CRD defines the columns as JSONPaths; the default column is the age.
+
+Source: apiextensions-apiserver, registry/customresource/tableconvertor.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from control.api.codec import to_json
+from control.api.formats import jsonpath, times
+from control.api.kind import Kind
+from control.api.printers.model import Printer
+from control.api.serialization.scalars import JSON
+from protos.k8s.apiextensions_v1_pb2 import CustomResourceColumnDefinition as Column
+
+AGE = Column(name="Age", type="date", jsonPath=".metadata.creationTimestamp")
+TYPES: dict[str, tuple[type, ...]] = {"integer": (int, float), "number": (int, float), "boolean": (bool,)}
+
+
+def columns_of(kind: Kind) -> Sequence[Column]:
+    """The columns after the name."""
+    assert kind.custom is not None
+    return kind.custom.version.additionalPrinterColumns or (AGE,)
+
+
+def cells_of(kind: Kind, obj: Any, now_s: float) -> list[JSON]:
+    """The object's name, then one value per column, of the column's type; None if the object has no such value."""
+    data = to_json(obj)
+    return [obj.metadata.name, *(_cell(column, data, now_s) for column in columns_of(kind))]
+
+
+def _cell(column: Column, data: JSON, now_s: float) -> JSON:
+    try:
+        matches = jsonpath.find(column.jsonPath, data)
+    except jsonpath.JSONPathError:
+        return None
+    if not matches or matches[0] is None:
+        return None
+    if column.type == "string":
+        return jsonpath.show(matches[0])
+    if column.type == "date":
+        return _age(matches[0], now_s)
+    fits = isinstance(matches[0], TYPES[column.type]) and isinstance(matches[0], bool) is (column.type == "boolean")
+    return (int(matches[0]) if column.type == "integer" else matches[0]) if fits else None
+
+
+def _age(value: JSON, now_s: float) -> str:
+    try:
+        return times.human_duration(now_s - times.parse_rfc3339(str(value))[0])
+    except ValueError:
+        return "<invalid>"
+
+
+class CustomPrinter(Printer):
+    """Prints the columns of a custom kind as text."""
+
+    def __init__(self, kind: Kind) -> None:
+        columns = columns_of(kind)
+        self.names = ["NAME", *(column.name.upper() for column in columns)]
+        self.narrow = [0, *(index for index, column in enumerate(columns, 1) if not column.priority)]
+        self._kind = kind
+
+    def cells(self, obj: Any, now_s: float) -> list[str]:
+        """One cell per column, the wide ones included."""
+        return [jsonpath.show(cell) for cell in cells_of(self._kind, obj, now_s)]

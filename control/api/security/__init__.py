@@ -1,0 +1,1 @@
+"""Tokens, certificates, revocations and audit policies."""

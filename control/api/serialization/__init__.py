@@ -1,0 +1,1 @@
+"""Encoding and decoding of objects as JSON and YAML. The public interface is codec.py."""

@@ -1,0 +1,46 @@
+"""Create a protobuf class per custom kind at run time, so that code for built-in objects works on custom ones too.
+
+The classes differ only in their names, see protos/knarr/custom.proto. A class outlives its definition, and a later
+definition with the same names uses it again.
+"""
+
+import json
+from functools import cache
+from typing import Any
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+
+from control.api.serialization.scalars import JSON, canonical
+from protos.knarr.custom_pb2 import DESCRIPTOR as FILE
+from protos.knarr.custom_pb2 import CustomObject
+
+PACKAGE = "custom"
+
+
+def message_name(group: str, version: str, kind: str) -> str:
+    """``stable_example_com_v1_CronTab``: an identifier. It is unique because the names contain no underscores."""
+    name = f"{group}.{version}.{kind}".replace("-", "__").replace(".", "_")
+    return f"_{name}" if name[0].isdigit() else name
+
+
+@cache
+def message_class(name: str) -> type[Any]:
+    """The protobuf class called ``name``, which ``message_name`` returned."""
+    file = descriptor_pb2.FileDescriptorProto(name=f"{PACKAGE}/{name}.proto", package=PACKAGE)
+    file.dependency.extend(dependency.name for dependency in FILE.dependencies)
+    CustomObject.DESCRIPTOR.CopyToProto(file.message_type.add())
+    file.message_type[0].name = name
+    pool = descriptor_pool.Default()
+    pool.AddSerializedFile(file.SerializeToString())
+    return message_factory.GetMessageClass(pool.FindMessageTypeByName(f"{PACKAGE}.{name}"))
+
+
+def content_of(obj: Any) -> dict[str, JSON]:
+    """A copy of a custom object's members, without apiVersion, kind and metadata."""
+    content: dict[str, JSON] = json.loads(obj.content.raw or b"{}")
+    return content
+
+
+def set_content(obj: Any, content: dict[str, JSON]) -> None:
+    """Replace the members of a custom object, except apiVersion, kind and metadata."""
+    obj.content.raw = canonical(content)

@@ -1,0 +1,299 @@
+"""Decode Kubernetes JSON to protobuf objects. Decoding is strict and reports all errors at once, with full paths."""
+
+import base64
+import binascii
+import difflib
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from google.protobuf import descriptor_pool, message_factory
+from google.protobuf.message import Message
+
+from control.api.kind import Kind
+from control.api.kinds import EVERYWHERE, UnknownKind, by_class, message_type, type_name
+from control.api.serialization.encode import FOLDED, SCHEMA, encode
+from control.api.serialization.fields import Field, Fields, fields_of
+from control.api.serialization.scalars import DECODE, JSON, canonical, describe
+
+INT_BITS = {"int32": 31, "int64": 63}
+UNKNOWN = "unknown field"
+SENSITIVE_TYPE = "k8s.io.api.core.v1.Secret"
+"""The type whose values must not appear in errors, since errors go to terminals, logs and events."""
+TYPE = ("apiVersion", "kind")
+ERRORS_MAX = 100
+"""The maximum number of errors, and of unknown fields, reported for one document."""
+SCHEMA_LEVELS = 40
+"""How many schemas are nested as messages. Protobuf's parsers refuse more than 100 levels, and a schema takes two."""
+
+
+class DecodeError(ValueError):
+    """The JSON is not a valid object of its kind. ``errors`` lists every error as (path, message)."""
+
+    def __init__(self, errors: Sequence[tuple[str, str]]) -> None:
+        super().__init__("; ".join(f"{path}: {text}" if path else text for path, text in errors))
+        self.errors = list(errors)
+
+
+def from_json(
+    data: JSON,
+    message: type[Any] | None = None,
+    unknown: list[tuple[str, str]] | None = None,
+    typed: Callable[[str], str | None] | None = None,
+    kind: Kind | None = None,
+) -> Any:
+    """Decode ``data`` into an object of the type that its apiVersion and kind name.
+
+    Args:
+        data: the decoded JSON or YAML document. null members count as absent.
+        message: the expected class. With it, apiVersion and kind are optional, but must match if present.
+        unknown: a list that receives unknown fields as (path, message). Without it they are errors.
+        typed: returns the scalar at a path as the user typed it, for errors that suggest a correction.
+        kind: the kind of the object, whose schema decides which fields a custom object keeps. It is looked up among
+            the kinds that this process knows if it is not given.
+    Raises:
+        DecodeError: with every unknown field, wrong type and bad value in it.
+    """
+    if not isinstance(data, dict):
+        raise DecodeError([("", f"expected an object with apiVersion and kind, got {describe(data)}")])
+    result = (message or _named_type(data))()
+    decoder = _Decoder(unknown, typed)
+    if message is not None:
+        decoder.check_type(data, result, "")
+    decoder.fill(result, data, "")
+    if fields_of(result.DESCRIPTOR).rest:
+        decoder.prune(result, kind or by_class(type(result)))
+    if decoder.errors:
+        raise DecodeError(decoder.errors)
+    return result
+
+
+def _named_type(data: dict[str, JSON]) -> type[Any]:
+    missing = [
+        (name, f"required: specify the {name}, for example {example}")
+        for name, example in (("apiVersion", "v1"), ("kind", "Pod"))
+        if not isinstance(data.get(name), str) or not data[name]
+    ]
+    if missing:
+        raise DecodeError(missing)
+    try:
+        return message_type(data["apiVersion"], data["kind"])
+    except UnknownKind as err:
+        raise DecodeError([("kind", str(err))]) from err
+
+
+class _Decoder:
+    """Decodes one document and collects its errors."""
+
+    def __init__(self, unknown: list[tuple[str, str]] | None, typed: Callable[[str], str | None] | None) -> None:
+        self.errors: list[tuple[str, str]] = []
+        self.unknown = self.errors if unknown is None else unknown
+        self.private = False
+        self.typed = typed
+        self.schemas = 0
+
+    def fail(self, path: str, text: str) -> None:
+        if len(self.errors) < ERRORS_MAX:
+            self.errors.append((path, text.partition(" (got ")[0].partition(", got ")[0] if self.private else text))
+
+    def check_type(self, data: dict[str, JSON], target: Message, path: str) -> None:
+        """Check that apiVersion and kind, if present, are those of ``target``."""
+        type_meta = type_name(target)
+        for member, expected in zip(TYPE, type_meta or (), strict=False):
+            if member == "apiVersion" and type_meta is not None and type_meta[1] in EVERYWHERE:
+                continue
+            if data.get(member) not in (None, "", expected):
+                self.fail(_join(path, member), f"expected {expected} here, got {describe(data[member])}")
+
+    def fill(self, target: Any, data: JSON, path: str) -> None:
+        """Decode ``data`` into ``target``."""
+        fields = fields_of(target.DESCRIPTOR)
+        self.private = self.private or target.DESCRIPTOR.full_name == SENSITIVE_TYPE
+        if fields.special == "either":
+            variant = next(field for field in fields.ordered if field.pointer is isinstance(data, dict))
+            self._field(target, variant, data, path)
+        elif fields.special:
+            self._fill_special(fields.special, target, data, path)
+        elif not isinstance(data, dict):
+            self.fail(path, f"expected an object, got {describe(data)}")
+        elif target.DESCRIPTOR.full_name == SCHEMA:
+            self._fill_schema(target, fields, data, path)
+        else:
+            rest = {key: data[key] for key in data.keys() - fields.members.keys() - set(TYPE)} if fields.rest else {}
+            if rest:
+                getattr(target, fields.rest).raw = canonical(rest)
+            for key in (key for key in data if key not in rest):
+                self._member(target, fields, str(key), data[key], path)
+
+    def _fill_schema(self, target: Any, fields: Fields, data: dict[str, JSON], path: str) -> None:
+        """Decode a schema. A deeply nested one is folded into JSON text, which ``encode`` unfolds."""
+        self.schemas += 1
+        for key, value in data.items():
+            self._member(target, fields, str(key), value, path)
+        if target.id == FOLDED:
+            self.fail(_join(path, "id"), "id is not supported")
+        elif self.schemas % SCHEMA_LEVELS == 0:
+            text = canonical(encode(target))
+            target.Clear()
+            target.id, target.example.raw = FOLDED, text
+        self.schemas -= 1
+
+    def prune(self, obj: Any, kind: Kind | None) -> None:
+        """Drop the fields of a custom object that its schema does not define, if this program knows the schema."""
+        from control.api.serialization.custom_objects import content_of, set_content
+        from control.api.serialization.pruning import prune
+
+        if kind is None or kind.custom is None:
+            return
+        content = content_of(obj)
+        if dropped := prune(content, kind.custom.schema):
+            self.unknown += [(path, UNKNOWN) for path in dropped[:ERRORS_MAX]]
+            set_content(obj, content)
+
+    def _fill_special(self, special: str, target: Any, data: JSON, path: str) -> None:
+        try:
+            DECODE[special](data, target)
+        except ValueError as err:
+            self.fail(path, str(err))
+
+    def _member(self, target: Any, fields: Fields, key: str, value: JSON, path: str) -> None:
+        entry = fields.members.get(key)
+        if entry is None:
+            if len(self.unknown) < ERRORS_MAX and (key not in TYPE or not type_name(target)):
+                self.unknown.append((_join(path, key), _unknown_field_error(key, fields)))
+        elif value is not None:
+            for inlined in entry[0]:
+                target = getattr(target, inlined)
+            self._field(target, entry[1], value, _join(path, key))
+
+    def _field(self, target: Any, field: Field, value: JSON, path: str) -> None:
+        if field.map:
+            self._map(getattr(target, field.name), field, value, path)
+        elif field.repeated:
+            self._list(getattr(target, field.name), field, value, path)
+        elif field.message:
+            inner = getattr(target, field.name)
+            if field.pointer:
+                inner.SetInParent()
+            self.fill(inner, value, path)
+        else:
+            self._set_scalar(target, field, value, path)
+
+    def _set_scalar(self, target: Any, field: Field, value: JSON, path: str) -> None:
+        decoded = self._scalar(field, value, path)
+        if decoded is not None and (decoded or field.pointer):
+            setattr(target, field.name, decoded)
+
+    def _map(self, target: Any, field: Field, value: JSON, path: str) -> None:
+        if not isinstance(value, dict):
+            self.fail(path, f"expected an object, got {describe(value)}")
+            return
+        for key, item in value.items():
+            item_path = f"{path}[{key}]"
+            if field.message:
+                self.fill(target[str(key)], item, item_path)
+            else:
+                decoded = self._scalar(field, "" if item is None else item, item_path)
+                if decoded is not None:
+                    target[str(key)] = decoded
+
+    def _list(self, target: Any, field: Field, value: JSON, path: str) -> None:
+        if not isinstance(value, list):
+            self.fail(path, f"expected a list, got {describe(value)}")
+            return
+        for index, item in enumerate(value):
+            item_path = f"{path}[{index}]"
+            if field.message:
+                inner = target.add()
+                is_value = fields_of(inner.DESCRIPTOR).special  # null may be a value, as in a schema's enum
+                self.fill(inner, {} if item is None and not is_value else item, item_path)
+            else:
+                decoded = self._scalar(field, item, item_path)
+                if decoded is not None:
+                    target.append(decoded)
+
+    def _scalar(self, field: Field, value: JSON, path: str) -> Any:
+        """Convert ``value`` to the field's type. If that fails, record the error and return None."""
+        try:
+            return _SCALARS[field.scalar](value, field.scalar)
+        except ValueError as err:
+            is_unquoted = field.scalar == "string" and isinstance(value, int | float)
+            self.fail(path, self._unquoted(value, path) if is_unquoted else str(err))
+            return None
+
+    def _unquoted(self, value: int | float, path: str) -> str:
+        """The error for a number or boolean in a string field. It suggests quoting what the user typed.
+
+        For the number 1.1 that was typed as 1.10, ``"1.1"`` would be wrong advice.
+        """
+        if self.private:
+            return "expected a string: put the value in quotes"
+        typed = self.typed(f".{path}") if self.typed else str(value) if type(value) is int else None
+        if typed is None:
+            return f"expected a string, got {describe(value)}; put it in quotes"
+        return (
+            f"expected a string, got the {'boolean' if isinstance(value, bool) else 'number'} {typed}; "
+            f'quote it: "{typed}"'
+        )
+
+
+def _string(value: JSON, scalar: str) -> str:
+    if isinstance(value, str):
+        return value
+    raise ValueError(f"expected a string, got {describe(value)}")
+
+
+def _boolean(value: JSON, scalar: str) -> bool:
+    if isinstance(value, bool):
+        return value
+    raise ValueError(f"expected true or false, got {describe(value)}")
+
+
+def _integer(value: JSON, scalar: str) -> int:
+    if isinstance(value, float) and value.is_integer():
+        value = int(value)
+    if isinstance(value, bool) or not isinstance(value, int):
+        raise ValueError(f"expected an integer, got {describe(value)}")
+    limit = 2 ** INT_BITS[scalar]
+    if not -limit <= value < limit:
+        raise ValueError(f"{value} is out of range: it must be at least {-limit} and at most {limit - 1}")
+    return value
+
+
+def _number(value: JSON, scalar: str) -> float:
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        raise ValueError(f"expected a number, got {describe(value)}")
+    return float(value)
+
+
+def _bytes(value: JSON, scalar: str) -> bytes:
+    if not isinstance(value, str):
+        raise ValueError(f"expected a base64 string, got {describe(value)}")
+    try:
+        return base64.b64decode("".join(value.split()), validate=True)
+    except (binascii.Error, ValueError) as err:
+        raise ValueError(f"not base64: encode it, or use stringData in a Secret (got {describe(value)})") from err
+
+
+_SCALARS: dict[str, Any] = {
+    "string": _string,
+    "bool": _boolean,
+    "int32": _integer,
+    "int64": _integer,
+    "double": _number,
+    "bytes": _bytes,
+}
+
+
+def _unknown_field_error(key: str, fields: Fields) -> str:
+    same = [name for name in fields.members if name.lower() == key.lower()]
+    close = same or difflib.get_close_matches(key[:100], fields.members, n=1)
+    return f"{UNKNOWN}, did you mean {close[0]}?" if close else UNKNOWN
+
+
+def _join(path: str, key: str) -> str:
+    return f"{path}.{key}" if path else key
+
+
+def class_of(full_name: str) -> type[Any]:
+    """The protobuf class with this full name. Raises KeyError if this program does not have it."""
+    return message_factory.GetMessageClass(descriptor_pool.Default().FindMessageTypeByName(full_name))

@@ -1,0 +1,53 @@
+"""Drop the fields of custom objects that their schema does not define, unless it preserves unknown fields.
+
+Source: apiextensions-apiserver, schema/pruning.
+"""
+
+from typing import Any
+
+from control.api.serialization.fields import fields_of
+from control.api.serialization.scalars import JSON
+from protos.k8s.meta_v1_pb2 import ObjectMeta
+
+PRESERVE, EMBEDDED = "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"
+INT_OR_STRING = "x-kubernetes-int-or-string"
+META = ("apiVersion", "kind", "metadata")
+
+
+def prune(value: JSON, schema: dict[str, Any] | None) -> list[str]:
+    """Drop unknown members of ``value``, in place. Returns their paths: ``spec.replicsa``."""
+    dropped: list[str] = []
+    _prune(value, schema, "", dropped)
+    return sorted(dropped)
+
+
+def _prune(value: JSON, schema: dict[str, Any] | None, path: str, dropped: list[str], keep: bool = False) -> None:
+    """``keep`` preserves unknown members of ``value``. Known members do not inherit it: their own schema decides."""
+    schema = schema or {}
+    keep = keep or schema.get(PRESERVE, False)
+    if isinstance(value, list) and not (keep and "items" not in schema):
+        for index, item in enumerate(value):
+            _prune(item, schema.get("items"), f"{path}[{index}]", dropped, keep)
+    elif isinstance(value, dict):
+        for key in list(value):
+            child_path = f"{path}.{key}" if path else key
+            if schema.get(EMBEDDED) and key in META:
+                _prune_metadata(value[key], child_path, dropped)
+            elif key in schema.get("properties", ()):
+                _prune(value[key], schema["properties"][key], child_path, dropped)
+            elif "additionalProperties" in schema:
+                child = schema["additionalProperties"]
+                _prune(value[key], child if isinstance(child, dict) else None, child_path, dropped)
+            elif not keep:
+                del value[key]
+                dropped.append(child_path)
+
+
+def _prune_metadata(value: JSON, path: str, dropped: list[str]) -> None:
+    """Drop the members that ObjectMeta does not define. The other values (apiVersion, kind) have no members."""
+    if isinstance(value, dict):
+        known = fields_of(ObjectMeta.DESCRIPTOR).members  # type: ignore[arg-type]
+        unknown = [key for key in value if key not in known]
+        for key in unknown:
+            del value[key]
+        dropped += [f"{path}.{key}" for key in unknown]

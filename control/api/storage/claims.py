@@ -1,0 +1,198 @@
+"""Match persistent volume claims with volumes: the rules that scheduler, controllers and kubelet share. Pure.
+
+Source: Kubernetes, Storage / Persistent Volumes; annotations of component-helpers/storage/volume.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+
+from control.api.formats import quantity, selectors
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.resource_pb2 import Quantity
+from protos.k8s.storage_v1_pb2 import StorageClass
+
+NODE_DISK = "knarr.io/node-disk"
+"""The provisioner of volumes that are directories on a node. Each kubelet creates those of its own node."""
+NO_PROVISIONER = "kubernetes.io/no-provisioner"
+
+DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
+SELECTED_NODE = "volume.kubernetes.io/selected-node"
+"""Claim annotation: the node of its first pod, set by the scheduler. The volume must be accessible from that node."""
+PROVISIONERS = ("volume.kubernetes.io/storage-provisioner", "volume.beta.kubernetes.io/storage-provisioner")
+"""Claim annotations that name the provisioner of its volume. Provisioners check one or the other."""
+PROVISIONER = PROVISIONERS[0]
+PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
+BOUND = "pv.kubernetes.io/bind-completed"
+
+READ_WRITE_ONCE_POD = "ReadWriteOncePod"
+"""The access mode of a claim that only one pod may use at a time."""
+
+NODE_FIELD = "nodeName"
+"""The field by which a kubelet selects the claims and volumes that it provisions. Only knarr's API server has it."""
+HOSTNAME = "kubernetes.io/hostname"
+
+CLAIM_PROTECTION, VOLUME_PROTECTION = "kubernetes.io/pvc-protection", "kubernetes.io/pv-protection"
+"""Finalizers: they keep a claim while a pod uses it, and a volume while a claim uses it."""
+
+
+def name_for(pod: core.Pod, volume: core.Volume) -> str:
+    """The name of the claim behind a volume of the pod; "" if the volume has none."""
+    if volume.volumeSource.HasField("ephemeral"):
+        return f"{pod.metadata.name}-{volume.name}"
+    return volume.volumeSource.persistentVolumeClaim.claimName
+
+
+def used_by(pod: core.Pod) -> list[str]:
+    """The names of the claims in the pod's volumes, including generic ephemeral volumes."""
+    return [name for volume in pod.spec.volumes if (name := name_for(pod, volume))]
+
+
+def ownership_error(pod: core.Pod, claim: core.PersistentVolumeClaim) -> str:
+    """An error if the claim has the name of one of the pod's ephemeral volumes but another owner; otherwise ""."""
+    ephemeral = (name_for(pod, volume) for volume in pod.spec.volumes if volume.volumeSource.HasField("ephemeral"))
+    is_owned = any(owner.controller and owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
+    if is_owned or claim.metadata.name not in ephemeral:
+        return ""
+    namespace, name = pod.metadata.namespace, pod.metadata.name
+    return f"PVC {namespace}/{claim.metadata.name} was not created for pod {namespace}/{name} (pod is not owner)"
+
+
+class DataSourceError(Exception):
+    """``NODE_DISK`` cannot populate a volume from the claim's data source, or not yet."""
+
+
+def has_data_source(claim: core.PersistentVolumeClaim) -> bool:
+    """Whether the claim's volume must be populated from a snapshot, another claim or a populator."""
+    return bool(claim.spec.dataSourceRef.name or claim.spec.dataSource.name)
+
+
+def clone_source(
+    claim: core.PersistentVolumeClaim,
+    claim_of: Callable[[str], core.PersistentVolumeClaim | None],
+    volume_of: Callable[[str], core.PersistentVolume | None],
+) -> core.PersistentVolume:
+    """The volume that ``NODE_DISK`` copies for a claim with a data source. Raises DataSourceError.
+
+    ``claim_of`` takes the name of a claim in the same namespace.
+    """
+    spec = claim.spec
+    reference = spec.dataSourceRef if spec.dataSourceRef.name else spec.dataSource
+    is_local = spec.dataSourceRef.namespace in ("", claim.metadata.namespace)
+    if reference.apiGroup or reference.kind != "PersistentVolumeClaim" or not is_local:
+        raise DataSourceError(
+            f'data source {reference.kind} "{reference.name}" is not supported: storage class '
+            f"{spec.storageClassName} can only clone a PersistentVolumeClaim in the same namespace"
+        )
+    source, subject = claim_of(reference.name), f'source claim "{reference.name}"'
+    if source is None or source.metadata.HasField("deletionTimestamp"):
+        raise DataSourceError(f"{subject} does not exist or is being deleted")
+    volume = volume_of(source.spec.volumeName) if source.spec.volumeName else None
+    if volume is None or not belongs_to(volume, source):
+        raise DataSourceError(f"{subject} is not bound to a volume yet")
+    if not node_of(volume):
+        raise DataSourceError(f"{subject} cannot be cloned: its volume was not provisioned by {NODE_DISK}")
+    if size(spec.resources.requests) < size(volume.spec.capacity):
+        raise DataSourceError(f"{subject} is larger: request at least {volume.spec.capacity['storage'].string}")
+    return volume
+
+
+def selected_node(claim: core.PersistentVolumeClaim) -> str:
+    """The node that the scheduler has chosen for the claim's volume; "" if none."""
+    return claim.metadata.annotations.get(SELECTED_NODE, "")
+
+
+def node_of(volume: core.PersistentVolume) -> str:
+    """The node on whose disk ``NODE_DISK`` created the volume; "" for other volumes."""
+    is_local = volume.spec.persistentVolumeSource.HasField("local")
+    if not is_local or volume.metadata.annotations.get(PROVISIONED_BY) != NODE_DISK:
+        return ""
+    terms = volume.spec.nodeAffinity.required.nodeSelectorTerms
+    match [
+        [(expression.key, expression.operator, *expression.values) for expression in term.matchExpressions]
+        for term in terms
+    ]:
+        case [[(key, "In", str(node))]] if key == HOSTNAME:
+            return node
+    return ""
+
+
+def is_bound(claim: core.PersistentVolumeClaim) -> bool:
+    """Whether the claim's binding to its volume is complete."""
+    return bool(claim.spec.volumeName) and BOUND in claim.metadata.annotations
+
+
+def waits_for_pod(storage_class: StorageClass | None) -> bool:
+    """Whether claims of the class are bound only once a pod that uses them is scheduled."""
+    return storage_class is not None and storage_class.volumeBindingMode == "WaitForFirstConsumer"
+
+
+def has_provisioner(storage_class: StorageClass | None) -> bool:
+    """Whether a provisioner creates volumes for claims of the class."""
+    return storage_class is not None and storage_class.provisioner not in ("", NO_PROVISIONER)
+
+
+def has_external_provisioner(storage_class: StorageClass | None) -> bool:
+    """Whether volumes of the class come from an external provisioner."""
+    return storage_class is not None and storage_class.provisioner not in ("", NO_PROVISIONER, NODE_DISK)
+
+
+def keys_used_by(pod: core.Pod) -> list[str]:
+    """The claims of a pod as ``namespace/name``."""
+    return [f"{pod.metadata.namespace}/{name}" for name in used_by(pod)]
+
+
+def belongs_to(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bool:
+    """Whether the volume is bound to the claim, or reserved for a claim with that name."""
+    reference = volume.spec.claimRef
+    name_matches = (reference.namespace, reference.name) == (claim.metadata.namespace, claim.metadata.name)
+    return name_matches and reference.uid in ("", claim.metadata.uid)
+
+
+def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> str:
+    """Why the claim cannot bind to the volume; "" if the volume is available and meets all requirements."""
+    spec, requested = volume.spec, claim.spec
+    if volume.metadata.HasField("deletionTimestamp"):
+        return "it is being deleted"
+    if spec.HasField("claimRef") and not belongs_to(volume, claim):
+        return f"it belongs to claim {spec.claimRef.namespace}/{spec.claimRef.name}"
+    if has_data_source(claim) and not belongs_to(volume, claim):
+        return "it was not populated from the claim's data source"
+    if spec.storageClassName != requested.storageClassName:
+        return f"its storage class is {spec.storageClassName or 'none'}, not {requested.storageClassName or 'none'}"
+    if spec.volumeAttributesClassName != requested.volumeAttributesClassName and not belongs_to(volume, claim):
+        return f"its volume attributes class is {spec.volumeAttributesClassName or 'none'}"
+    if (spec.volumeMode or "Filesystem") != (requested.volumeMode or "Filesystem"):
+        return f"its mode is {spec.volumeMode or 'Filesystem'}"
+    if not set(requested.accessModes) <= set(spec.accessModes):
+        return f"it cannot be used as {', '.join(sorted(set(requested.accessModes) - set(spec.accessModes)))}"
+    if size(spec.capacity) < size(requested.resources.requests):
+        return f"it is too small: {spec.capacity['storage'].string or '0'}"
+    if not selectors.from_message(requested.selector).matches(volume.metadata.labels):
+        return "its labels do not match the claim's selector"
+    return ""
+
+
+def fits(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bool:
+    """Whether the claim can bind to the volume."""
+    return not mismatch_reason(volume, claim)
+
+
+def best_match(
+    claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVolume]
+) -> core.PersistentVolume | None:
+    """The volume for the claim: one that is reserved for it, or else the smallest that fits."""
+    candidates = [volume for volume in volumes if fits(volume, claim)]
+    return min(
+        candidates, key=lambda v: (not belongs_to(v, claim), size(v.spec.capacity), v.metadata.name), default=None
+    )
+
+
+def size(amounts: Mapping[str, Quantity]) -> int:
+    """The bytes of storage in a list of resources."""
+    return quantity.ceil_value(amounts["storage"].string) if "storage" in amounts else 0
+
+
+def is_reachable(volume: core.PersistentVolume, labels: Mapping[str, str], node: str) -> bool:
+    """Whether a node with these labels can mount the volume."""
+    if not volume.spec.nodeAffinity.HasField("required"):
+        return True
+    return selectors.node_selector_matches(volume.spec.nodeAffinity.required, labels, {"metadata.name": node})

@@ -1,0 +1,46 @@
+"""The fields that the server sets in custom objects on create and update; ``strategy.py`` has the built-in kinds. Pure.
+
+Source: apiextensions-apiserver, registry/customresource.
+"""
+
+from typing import Any
+
+from control.api.custom.normalization import normalize
+from control.api.kind import Kind
+from control.api.serialization.custom_objects import content_of, set_content
+
+STATUS = "status"
+
+
+def prepare_create(kind: Kind, obj: Any) -> None:
+    """Set the first generation. Drop the status if only the status subresource may write it."""
+    obj.metadata.generation = 1
+    if STATUS in kind.subresources:
+        content = content_of(obj)
+        content.pop(STATUS, None)
+        set_content(obj, content)
+    normalize(kind, obj)
+
+
+def prepare_update(kind: Kind, new: Any, old: Any) -> None:
+    """Keep the old status if only the status subresource may write it. Any other change increments the generation."""
+    if STATUS in kind.subresources:
+        _copy_status(new, old)
+    normalize(kind, new)
+    new.metadata.generation = old.metadata.generation + (new.content.raw != old.content.raw)
+
+
+def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
+    """Change nothing but the status."""
+    changed = type(new)()
+    changed.CopyFrom(old)
+    changed.metadata.resourceVersion = new.metadata.resourceVersion
+    _copy_status(changed, new)
+    normalize(kind, changed)
+    new.CopyFrom(changed)
+
+
+def _copy_status(obj: Any, source: Any) -> None:
+    content, status = content_of(obj), content_of(source).get(STATUS)
+    content.pop(STATUS, None)
+    set_content(obj, content if status is None else {**content, STATUS: status})

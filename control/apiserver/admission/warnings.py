@@ -1,0 +1,55 @@
+"""Collects warnings during a request, to be returned with the gRPC or HTTP response."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any
+
+from control.api import errors
+from control.api.admission.warnings import deprecations, warnings_of
+from control.api.checks.field_errors import FieldErrors
+from control.api.kind import Kind
+from control.api.support.check import Finding, find_unsupported
+
+WARNINGS_MAX = 100
+
+_collected: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
+
+
+@contextmanager
+def collect_warnings(kind: Kind) -> Iterator[list[str]]:
+    """Yield a list with the warnings about ``kind``. Writes within the block add theirs, without duplicates."""
+    warnings = deprecations(kind)
+    token = _collected.set(warnings)
+    try:
+        yield warnings
+    finally:
+        _collected.reset(token)
+
+
+def add(warning: str) -> None:
+    """Collect a warning."""
+    warnings = _collected.get()
+    if warnings is not None and len(warnings) < WARNINGS_MAX and warning not in warnings:
+        warnings.append(warning)
+
+
+def check_and_warn(kind: Kind, new: Any, old: Any | None = None) -> list[Finding]:
+    """Collect the warnings about an object that is about to be stored.
+
+    Returns the unsupported settings that ``old`` did not have. Raises Invalid if one of those must be refused; an
+    object that was stored with one can still be updated.
+    """
+    is_same_spec = old is not None and old.metadata.generation == new.metadata.generation != 0
+    findings = [] if kind.custom or is_same_spec else find_unsupported(new)
+    before = set(find_unsupported(old)) if findings and old is not None else ()
+    added = [finding for finding in findings if finding not in before]
+    if refused := [finding for finding in added if finding.gap.is_refused]:
+        field_errors = FieldErrors()
+        for finding in refused:
+            field_errors.forbidden(finding.path, finding.detail)
+        raise errors.invalid(kind, new.metadata.name, field_errors.causes)
+    if _collected.get() is not None:
+        for text in (*map(str, findings), *warnings_of(kind, new, old)):
+            add(text)
+    return added

@@ -1,0 +1,220 @@
+"""The default roles and bindings, and the reconciliation of stored copies at startup. Pure.
+
+Source: Kubernetes' reference "Using RBAC Authorization", default roles and role bindings.
+"""
+
+from collections.abc import Iterator
+
+from control.api import meta
+from control.api.gateway import names as gateway
+from control.api.security.nodecertificates import GROUP as NODES
+from control.apiserver.auth import issuer
+from control.apiserver.store.identity import AUTHENTICATED, MASTERS, PROXY, UNAUTHENTICATED
+from protos.k8s import rbac_v1_pb2 as rbac
+
+GROUP = "rbac.authorization.k8s.io"
+AUTOUPDATE = "rbac.authorization.kubernetes.io/autoupdate"
+"""Annotation of a built-in role. With "false", a server that starts does not restore missing rules."""
+READ, WRITE = "get list watch", "create delete deletecollection patch update"
+
+
+def rule(verbs: str, group: str, resources: str, names: str = "") -> rbac.PolicyRule:
+    """Build a rule from space-separated lists."""
+    return rbac.PolicyRule(
+        verbs=verbs.split(), apiGroups=[group], resources=resources.split(), resourceNames=names.split()
+    )
+
+
+def _paths(paths: str) -> rbac.PolicyRule:
+    return rbac.PolicyRule(verbs=["get"], nonResourceURLs=paths.split())
+
+
+def _with_status(plurals: str) -> str:
+    return " ".join(f"{plural} {plural}/status" for plural in plurals.split())
+
+
+EVENTS = rbac.PolicyRule(verbs=["create", "patch", "update"], apiGroups=["", "events.k8s.io"], resources=["events"])
+REVIEWS = (
+    rule("create", "authentication.k8s.io", "tokenreviews"),
+    rule("create", "authorization.k8s.io", "subjectaccessreviews"),
+)
+HEALTH = "/healthz /livez /readyz /version /version/"
+SCALES = "deployments/scale replicasets/scale statefulsets/scale"
+POD_ACCESS = "pods/attach pods/exec pods/portforward pods/proxy services/proxy"
+
+VIEW = (
+    rule(
+        READ, "", _with_status("namespaces persistentvolumeclaims pods replicationcontrollers resourcequotas services")
+    ),
+    rule(READ, "", "configmaps endpoints events limitranges pods/log replicationcontrollers/scale serviceaccounts"),
+    rule(
+        READ, "apps", f"{_with_status('daemonsets deployments replicasets statefulsets')} controllerrevisions {SCALES}"
+    ),
+    rule(READ, "autoscaling", _with_status("horizontalpodautoscalers")),
+    rule(READ, "batch", _with_status("cronjobs jobs")),
+    rule(READ, "discovery.k8s.io", "endpointslices"),
+    rule(READ, "events.k8s.io", "events"),
+    rule(READ, "metrics.k8s.io", "pods"),
+    rule(READ, "networking.k8s.io", "ingresses ingresses/status networkpolicies"),
+    rule(READ, "policy", _with_status("poddisruptionbudgets")),
+    rule(READ, "resource.k8s.io", "resourceclaims resourceclaims/status resourceclaimtemplates"),
+)
+EDIT = (
+    *VIEW,
+    rule(f"{READ} {WRITE}", "", f"secrets {POD_ACCESS}"),
+    rule(WRITE, "", "configmaps events persistentvolumeclaims pods serviceaccounts services"),
+    rule(WRITE, "", "replicationcontrollers replicationcontrollers/scale"),
+    rule("create", "", "pods/eviction serviceaccounts/token"),
+    rule("impersonate", "", "serviceaccounts"),
+    rule(WRITE, "apps", f"daemonsets deployments replicasets statefulsets {SCALES}"),
+    rule(WRITE, "autoscaling", "horizontalpodautoscalers"),
+    rule(WRITE, "batch", "cronjobs jobs"),
+    rule(f"{READ} {WRITE}", "coordination.k8s.io", "leases"),
+    rule(WRITE, "networking.k8s.io", "ingresses networkpolicies"),
+    rule(WRITE, "policy", "poddisruptionbudgets"),
+    rule(WRITE, "resource.k8s.io", "resourceclaims resourceclaimtemplates"),
+)
+ADMIN = (
+    *EDIT,
+    rule("create", "authorization.k8s.io", "localsubjectaccessreviews"),
+    rule(f"{READ} {WRITE}", GROUP, "roles rolebindings"),
+)
+LEVELS = ("view", "edit", "admin")
+"""Roles with a label such as ``aggregate-to-view`` add their rules to these, for example for custom kinds."""
+
+ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
+    "cluster-admin": (rule("*", "*", "*"), rbac.PolicyRule(verbs=["*"], nonResourceURLs=["*"])),
+    "admin": ADMIN,
+    "edit": EDIT,
+    "view": VIEW,
+    "system:public-info-viewer": (_paths(HEALTH),),
+    "system:discovery": (_paths(f"/api /api/* /apis /apis/* /openapi /openapi/* {HEALTH} /knarr/v1/*"),),
+    "system:basic-user": (
+        rule("create", "authorization.k8s.io", "selfsubjectaccessreviews selfsubjectrulesreviews"),
+        rule("create", "authentication.k8s.io", "selfsubjectreviews"),
+    ),
+    "system:monitoring": (_paths("/metrics /metrics/slis"), rule("get", "", "nodes/metrics")),
+    "system:auth-delegator": REVIEWS,
+    "system:service-account-issuer-discovery": (_paths(f"{issuer.CONFIGURATION} {issuer.KEYS}"),),
+    "system:kube-scheduler": (
+        EVENTS,
+        *REVIEWS,
+        rule("create", "coordination.k8s.io", "leases"),
+        rule(f"{READ} update", "coordination.k8s.io", "leases", "kube-scheduler"),
+        rule(f"{READ} delete", "", "pods"),
+        rule("create", "", "pods/binding"),
+        rule("patch update", "", "pods/status"),
+        rule(READ, "", "namespaces nodes persistentvolumeclaims persistentvolumes replicationcontrollers services"),
+        rule(READ, "apps", "replicasets statefulsets"),
+        rule(READ, "policy", "poddisruptionbudgets"),
+        rule(READ, "storage.k8s.io", "csidrivers csinodes csistoragecapacities volumeattachments"),
+        rule(READ, "resource.k8s.io", "deviceclasses resourceslices"),
+        rule(f"{READ} patch update", "resource.k8s.io", "resourceclaims resourceclaims/status"),
+    ),
+    "system:volume-scheduler": (
+        rule(f"{READ} patch update", "", "persistentvolumeclaims persistentvolumes"),
+        rule(READ, "storage.k8s.io", "storageclasses"),
+    ),
+    "system:kube-controller-manager": (
+        rule(f"{READ} {WRITE}", "*", "*"),
+        rule("approve sign", "certificates.k8s.io", "signers"),
+    ),
+    "system:persistent-volume-provisioner": (
+        EVENTS,
+        rule(f"{READ} create delete", "", "persistentvolumes"),
+        rule(f"{READ} update", "", "persistentvolumeclaims"),
+        rule(READ, "storage.k8s.io", "storageclasses"),
+        rule("watch", "", "events"),
+    ),
+    "system:kubelet-api-admin": (
+        rule(f"{READ} proxy", "", "nodes"),
+        rule("*", "", "nodes/configz nodes/healthz nodes/log nodes/metrics nodes/pods nodes/proxy nodes/stats"),
+    ),
+    "system:node-proxier": (
+        EVENTS,
+        rule(READ, "", "nodes"),
+        rule("list watch", "", "endpoints services"),
+        rule("list watch", "discovery.k8s.io", "endpointslices"),
+        rule("list watch", "networking.k8s.io", "servicecidrs"),
+    ),
+    "system:node-problem-detector": (EVENTS, rule("get", "", "nodes"), rule("patch", "", "nodes/status")),
+    "system:node-bootstrapper": (rule(f"create {READ}", "certificates.k8s.io", "certificatesigningrequests"),),
+    "system:heapster": (rule(READ, "", "events namespaces nodes pods"), rule(READ, "extensions", "deployments")),
+    "system:kube-dns": (rule("list watch", "", "endpoints services"),),
+    "system:kube-aggregator": (rule(READ, "", "endpoints services"),),
+    "knarr:proxy": (
+        EVENTS,
+        rule(READ, "", "endpoints nodes services"),
+        rule(READ, "discovery.k8s.io", "endpointslices"),
+        rule(READ, "networking.k8s.io", "ingressclasses ingresses networkpolicies"),
+        rule(READ, gateway.GROUP, " ".join(resource.partition(".")[0] for resource in gateway.RESOURCES)),
+        rule(READ, "apiextensions.k8s.io", "customresourcedefinitions", " ".join(gateway.RESOURCES)),
+    ),
+    "knarr:hollow-nodes": (
+        rule(f"{READ} delete", "", "pods"),
+        rule("create update patch", "", "nodes nodes/status pods/status"),
+        rule("get create update", "coordination.k8s.io", "leases"),
+        rule("get", "node.k8s.io", "runtimeclasses"),
+    ),
+}
+
+USERS = {
+    "system:kube-scheduler": "system:kube-scheduler",
+    "system:volume-scheduler": "system:kube-scheduler",
+    "system:kube-controller-manager": "system:kube-controller-manager",
+    "knarr:proxy": PROXY,
+    "knarr:hollow-nodes": "system:hollow-nodes",
+}
+GROUPS = {
+    "cluster-admin": (MASTERS,),
+    "system:public-info-viewer": (AUTHENTICATED, UNAUTHENTICATED),
+    "system:discovery": (AUTHENTICATED,),
+    "system:basic-user": (AUTHENTICATED,),
+    "system:monitoring": ("system:monitoring",),
+    "system:service-account-issuer-discovery": ("system:serviceaccounts",),
+    "knarr:proxy": (NODES,),
+}
+"""The user and the groups that each role is bound to, by a binding of the same name."""
+
+LEGACY_EXCESS_RULES = {
+    READ: {"csistoragecapacities", "leases", "localsubjectaccessreviews", "podtemplates"},
+    f"{READ} {WRITE}": {
+        *("podtemplates", "deployments/status", "jobs/status", "horizontalpodautoscalers/status", "ingresses/status"),
+        *("poddisruptionbudgets/status", "resourceclaims/status", "localsubjectaccessreviews"),
+    },
+}
+"""Before they had ``AUTOUPDATE``, view, edit and admin had rules that grant more than Kubernetes does. Each such rule
+has these verbs and one of these resources."""
+
+
+def built_in() -> Iterator[rbac.ClusterRole | rbac.ClusterRoleBinding]:
+    """The built-in roles and their bindings."""
+    for name, rules in ROLES.items():
+        role = rbac.ClusterRole(metadata={"name": name, "annotations": {AUTOUPDATE: "true"}}, rules=rules)
+        for level in LEVELS[: LEVELS.index(name) + 1] if name in LEVELS else ():
+            role.aggregationRule.clusterRoleSelectors.add(matchLabels={f"{GROUP}/aggregate-to-{level}": "true"})
+        yield role
+        subjects = [rbac.Subject(kind="Group", apiGroup=GROUP, name=group) for group in GROUPS.get(name, ())]
+        subjects += [rbac.Subject(kind="User", apiGroup=GROUP, name=USERS[name])] if name in USERS else []
+        if subjects:
+            reference = rbac.RoleRef(apiGroup=GROUP, kind="ClusterRole", name=name)
+            yield rbac.ClusterRoleBinding(metadata={"name": name}, subjects=subjects, roleRef=reference)
+
+
+def reconcile_role(stored: rbac.ClusterRole) -> rbac.ClusterRole:
+    """Return a stored built-in role with all built-in rules, and those that an administrator has added."""
+    role: rbac.ClusterRole = meta.copy_of(stored)
+    role.metadata.resourceVersion = ""  # another server may be doing the same concurrently
+    name, annotations = role.metadata.name, role.metadata.annotations
+    if annotations.get(AUTOUPDATE) == "false":
+        return role
+    if AUTOUPDATE not in annotations and name in LEVELS:
+        del role.rules[:]
+        role.rules.extend(
+            stored_rule
+            for stored_rule in stored.rules
+            if LEGACY_EXCESS_RULES.get(" ".join(stored_rule.verbs), set()).isdisjoint(stored_rule.resources)
+        )
+    annotations[AUTOUPDATE] = "true"
+    role.rules.extend([default_rule for default_rule in ROLES[name] if default_rule not in role.rules])
+    return role

@@ -1,0 +1,94 @@
+"""Explains why a user may or may not make a request: the role that allows it, or the roles that would."""
+
+from collections.abc import Iterator
+
+from control.apiserver.auth import rbac
+from control.apiserver.auth.authorization import Attributes, is_allowed, is_allowed_for_component
+from control.apiserver.auth.default_roles import GROUPS
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import AUTHENTICATED, MASTERS, User
+from control.apiserver.store.storage import prefix_of
+from control.insight.formatting import because, join_names
+from protos.k8s import rbac_v1_pb2
+from protos.knarr import insight_pb2 as pb
+
+ACCOUNT = "system:serviceaccount:"
+COMPONENT_ROLE_PREFIXES = ("system:kube-", "system:volume-", "knarr:")
+"""Prefixes of roles that are never proposed for users."""
+
+
+def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) -> pb.WhyResponse:
+    """Explain whether ``user`` may make ``request``. ``sees_roles`` is whether the caller may read roles."""
+    action = f"{request.verb} {request.resource}" + (f" {request.name!r}" if request.name else "")
+    scope = f"in namespace {request.namespace}" if request.namespace else "at the cluster scope"
+    if is_allowed(user, request, feed):
+        return pb.WhyResponse(
+            summary=f"{user.name} may {action} {scope}.",
+            reasons=_allow_reasons(user, request, feed) if sees_roles else (),
+        )
+    response = pb.WhyResponse(summary=f"{user.name} may not {action} {scope}: no role allows it.", is_problem=True)
+    if not sees_roles:
+        response.reasons.append(because("Ask an administrator: you may not read the roles."))
+        return response
+    roles = (binding.roleRef for binding, _ in _bindings(user, request, feed))
+    held = [f"{role.kind} {role.name}" for role in roles if AUTHENTICATED not in GROUPS.get(role.name, ())]
+    response.reasons.append(because(f"Roles of {user.name} in that scope: {join_names(sorted(set(held)))}."))
+    missing = list(dict.fromkeys(_candidate_roles(request, feed)))
+    if missing:
+        response.reasons.append(because(f"These roles allow it: {join_names([name for _, name in missing])}."))
+    for flag, name in missing[:1] or [("clusterrole", "ROLE")]:
+        if not missing:
+            verb, resource = request.verb, request.resource
+            command = f"ctl create clusterrole ROLE --verb={verb} --resource={resource}"
+            response.next.add(command=command, purpose="create a role, since none allows this")
+        response.next.add(
+            command=_binding_command(user, request, flag, name), purpose=f"grant this role to {user.name}"
+        )
+    return response
+
+
+def _binding_command(user: User, request: Attributes, flag: str, role: str) -> str:
+    """The command that grants the user a role in the scope of the request."""
+    name = user.name.rpartition(":")[2]
+    subject = f"--user={user.name}"
+    if user.name.startswith(ACCOUNT):
+        subject = f"--serviceaccount={user.name.removeprefix(ACCOUNT)}"
+    kind, where = ("rolebinding", f" -n {request.namespace}") if request.namespace else ("clusterrolebinding", "")
+    return f"ctl create {kind} {name}-{role} --{flag}={role} {subject}{where}"
+
+
+def _bindings(user: User, request: Attributes, feed: Feed) -> Iterator[tuple[rbac.Binding, str]]:
+    return rbac.bindings_of(user, request.namespace, feed)
+
+
+def _allow_reasons(user: User, request: Attributes, feed: Feed) -> Iterator[pb.Reason]:
+    if MASTERS in user.groups:
+        yield because(f"Members of the group {MASTERS} may do everything.")
+        return
+    if is_allowed_for_component(user, request, feed):
+        yield because(f"{user.name} is a cluster component, and needs this access for the objects that it serves.")
+    attributes = (request.verb, request.group, request.resource, request.name)
+    for binding, namespace in _bindings(user, request, feed):
+        if any(rbac.allows(rule, *attributes) for rule in rbac.rules_of(binding.roleRef, namespace, feed)):
+            kind = "RoleBinding" if namespace else "ClusterRoleBinding"
+            role = f"{binding.roleRef.kind} {binding.roleRef.name}"
+            yield because(f"{role} allows it, and {kind} {binding.metadata.name} grants that role to the user.")
+
+
+def _candidate_roles(request: Attributes, feed: Feed) -> Iterator[tuple[str, str]]:
+    """The roles that allow a request, as flag and name. Those with the fewest rules come first."""
+    attributes = (request.verb, request.group, request.resource, request.name)
+    for kind, flag in ((rbac.ROLES, "role"), (rbac.CLUSTER_ROLES, "clusterrole")):
+        if kind is rbac.ROLES and not request.namespace:
+            continue
+        entries = feed.cache(kind).items(prefix_of(kind, request.namespace if kind is rbac.ROLES else ""))
+        candidates = []
+        for entry in entries:
+            if entry.obj.metadata.name.startswith(COMPONENT_ROLE_PREFIXES):
+                continue
+            ref = rbac_v1_pb2.RoleRef(kind=kind.kind, name=entry.obj.metadata.name)
+            rules = list(rbac.rules_of(ref, request.namespace if kind is rbac.ROLES else "", feed))
+            if any(rbac.allows(rule, *attributes) for rule in rules):
+                has_wildcard = any("*" in rule.verbs for rule in rules)
+                candidates.append((has_wildcard, len(rules), flag, entry.obj.metadata.name))
+        yield from ((flag, name) for _, _, flag, name in sorted(candidates))

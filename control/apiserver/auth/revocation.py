@@ -1,0 +1,37 @@
+"""Rejects users whose certificate is revoked (``ctl certificate revoke``), even during a watch."""
+
+from contextvars import ContextVar
+
+from control.api.errors import Unauthorized
+from control.api.kinds import by_name
+from control.api.security import revocations
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import MASTERS, User
+from control.apiserver.store.storage import key_of
+
+CONFIG_MAPS = by_name("configmaps")
+LIST = key_of(CONFIG_MAPS, revocations.NAMESPACE, revocations.NAME)
+
+_caller: ContextVar[User | None] = ContextVar("caller", default=None)
+
+
+def require_not_revoked(user: User, feed: Feed) -> User:
+    """Return the authenticated user of the current request. Raises Unauthorized if the certificate is revoked."""
+    _caller.set(user.asker or user)  # a web UI session may belong to an impersonated user
+    check_caller(feed)
+    return user
+
+
+def check_caller(feed: Feed) -> None:
+    """Raise Unauthorized if the certificate of the current request has been revoked.
+
+    The list does not apply to ``system:masters``, so that it cannot lock the administrator out.
+    """
+    user, config_map = _caller.get(), feed.cache(CONFIG_MAPS).get(LIST)
+    if user is None or config_map is None or user.valid_from_s is None or MASTERS in user.groups:
+        return
+    if revocations.is_revoked(
+        revocations.parse(config_map.data.get(revocations.KEY, "")), user.name, user.valid_from_s
+    ):
+        remedy = "run 'ctl join --again' with a new token" if user.node else "ask an administrator for a new one"
+        raise Unauthorized(f"this certificate of {user.name} is revoked: {remedy}")

@@ -1,0 +1,104 @@
+"""Create a cluster's initial objects: namespaces, roles, classes, and the services of the API and of DNS."""
+
+import asyncio
+import logging
+from typing import Any
+
+from control.api import errors
+from control.api.networking import ingress
+from control.api.pods import priorities
+from control.api.storage.claims import DEFAULT_CLASS, NODE_DISK
+from control.apiserver.admission.admission import PERMANENT
+from control.apiserver.auth import default_roles
+from control.apiserver.auth.rbac import CLUSTER_ROLES
+from control.apiserver.objects.allocation import SERVICES
+from control.apiserver.objects.registry import Registry
+from control.apiserver.objects.writer import WriteOptions
+from control.apiserver.requests import default_flows
+from protos.k8s.core_v1_pb2 import Namespace, Service
+from protos.k8s.flowcontrol_v1_pb2 import FlowSchema, PriorityLevelConfiguration
+from protos.k8s.meta_v1_pb2 import ObjectMeta
+from protos.k8s.networking_v1_pb2 import IngressClass
+from protos.k8s.scheduling_v1_pb2 import PriorityClass
+from protos.k8s.storage_v1_pb2 import StorageClass
+
+log = logging.getLogger(__name__)
+
+SECURE_PORT = 443
+DNS_NUMBER = 10
+"""The cluster DNS has the tenth address of the service range, by convention."""
+
+
+async def bootstrap(registry: Registry, port: int, for_pods: tuple[str, int] | None = None) -> None:
+    """Create the initial objects that are missing. Idempotent; raises ApiErrors.
+
+    ``port`` is the port of this server's gRPC API. ``for_pods`` is host and port of its HTTP API, if pods can reach it.
+    """
+    for name in PERMANENT:
+        namespace = Namespace()
+        namespace.metadata.name = name
+        await _ensure(registry, namespace)
+    await _ensure(registry, _storage_class())
+    await _ensure(registry, _ingress_class())
+    await asyncio.gather(*(_ensure(registry, role) for role in default_roles.built_in()))
+    for name in default_roles.ROLES:
+        await registry.change(CLUSTER_ROLES, "", name, default_roles.reconcile_role, WriteOptions())
+    for kind in (PriorityLevelConfiguration, FlowSchema):  # a schema's status reports whether its level exists
+        await asyncio.gather(*(_ensure(registry, flow) for flow in default_flows.built_in() if isinstance(flow, kind)))
+    for name, value in priorities.SYSTEM.items():
+        await _ensure(registry, PriorityClass(metadata=ObjectMeta(name=name), value=value))
+    await registry.feed.reach(await registry.revision(), timeout_s=5.0)
+    await _ensure(registry, _kubernetes(registry.allocator.first, port))
+    if for_pods is not None:
+        target = [{"op": "replace", "path": "/spec/ports/0/targetPort", "value": for_pods[1]}]
+        await registry.patch(SERVICES, "default", "kubernetes", "json", target)
+    if registry.allocator.network.num_addresses > DNS_NUMBER + 1:
+        try:
+            await _ensure(registry, _dns(str(registry.allocator.network[DNS_NUMBER])))
+        except errors.Invalid as err:  # an older cluster, where another service may have the address
+            log.warning("cannot create the service of the cluster DNS", extra={"cause": err.message})
+
+
+async def _ensure(registry: Registry, obj: Any) -> None:
+    try:
+        await registry.create(obj)
+    except errors.AlreadyExists:
+        return
+
+
+def _kubernetes(ip: str, port: int) -> Service:
+    """The service through which pods find the API. It has no selector, because its endpoints are the apiservers."""
+    service = Service()
+    service.metadata.name, service.metadata.namespace = "kubernetes", "default"
+    service.metadata.labels.update({"component": "apiserver", "provider": "kubernetes"})
+    service.spec.clusterIP = ip
+    entry = service.spec.ports.add(name="https", port=SECURE_PORT, protocol="TCP")
+    entry.targetPort.intVal = port
+    return service
+
+
+def _dns(ip: str) -> Service:
+    """The service of the cluster DNS. It has no selector, because every node's proxy serves DNS at its address."""
+    service = Service()
+    service.metadata.name, service.metadata.namespace = "kube-dns", "kube-system"
+    service.metadata.labels.update({"k8s-app": "kube-dns", "kubernetes.io/name": "CoreDNS"})
+    service.spec.clusterIP = ip
+    for name, protocol in (("dns", "UDP"), ("dns-tcp", "TCP")):
+        service.spec.ports.add(name=name, port=53, protocol=protocol)
+    return service
+
+
+def _storage_class() -> StorageClass:
+    """The default storage class: volumes on the disk of the node where the claim's first pod runs."""
+    standard = StorageClass(provisioner=NODE_DISK, reclaimPolicy="Delete", volumeBindingMode="WaitForFirstConsumer")
+    standard.metadata.name = "standard"
+    standard.metadata.annotations[DEFAULT_CLASS] = "true"
+    return standard
+
+
+def _ingress_class() -> IngressClass:
+    """The default ingress class, which the proxies serve."""
+    annotations = {ingress.DEFAULT_CLASS: "true"}
+    return IngressClass(
+        metadata=ObjectMeta(name=ingress.CLASS, annotations=annotations), spec={"controller": ingress.CONTROLLER}
+    )

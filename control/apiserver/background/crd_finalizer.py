@@ -1,0 +1,69 @@
+"""The CustomResourceDefinition finalizer: when a definition is marked for deletion, delete its objects first.
+
+Level-triggered: read the caches, delete what exists, and repeat after the next change. It also retries definitions
+whose names were taken, because the names may now be free, and those whose status lists rules as not evaluated.
+"""
+
+import logging
+
+from control.api import errors, meta
+from control.api.custom.definitions import kind_of
+from control.api.custom.status import warnings_of
+from control.apiserver.objects.deletion import CLEANUP
+from control.apiserver.objects.reader import select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.feed import DEFINITIONS
+from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+
+log = logging.getLogger(__name__)
+
+RESYNC_S = 5.0
+"""Longest time between two rounds while a definition is being deleted, seconds."""
+
+
+async def run_definition_lifecycle(registry: Registry) -> None:
+    """Delete the objects of definitions marked for deletion, then the definitions. Runs until cancelled."""
+    feed, cache = registry.feed, registry.feed.cache(DEFINITIONS)
+    await feed.ready.wait()
+    while True:
+        seen, changes, is_deleting = feed.revision, cache.changes, False
+        for item in list(cache.items(DEFINITIONS.registry_prefix)):
+            try:
+                if meta.is_deleting(item.obj):
+                    is_deleting = True
+                    await _delete_objects(registry, item.obj)
+                elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted") or warnings_of(item.obj):
+                    await registry.update(_copy_without_version(item.obj), "status")
+            except errors.NotFound:
+                continue
+            except errors.ApiError as err:
+                extra = {"definition": item.obj.metadata.name, "cause": err.message}
+                log.warning("cannot process a custom resource definition yet", extra=extra)
+        if is_deleting:
+            await feed.reach(seen + 1, RESYNC_S)
+        else:
+            await cache.changed(changes)  # there may have been changes during this round
+
+
+async def _delete_objects(registry: Registry, definition: CustomResourceDefinition) -> None:
+    """Delete the objects of a definition. When none is left, remove our finalizer from it."""
+    if CLEANUP not in definition.metadata.finalizers:
+        return
+    if definition.status.acceptedNames.kind:
+        storage = next(version for version in definition.spec.versions if version.storage)
+        selection = select(kind_of(definition, storage), "", "", "")
+        for obj in (await registry.scan(selection)).items:
+            await registry.delete(selection.kind, obj.metadata.namespace, obj.metadata.name)
+        if (await registry.scan(selection)).items:
+            return
+    updated = _copy_without_version(definition)
+    updated.metadata.finalizers.remove(CLEANUP)
+    await registry.update(updated)
+    log.info("custom kind deleted", extra={"definition": definition.metadata.name})
+
+
+def _copy_without_version(definition: CustomResourceDefinition) -> CustomResourceDefinition:
+    """A copy without a resourceVersion, which replaces whatever version is stored."""
+    changed: CustomResourceDefinition = meta.copy_of(definition)
+    changed.metadata.resourceVersion = ""
+    return changed

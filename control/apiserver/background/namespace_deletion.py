@@ -1,0 +1,167 @@
+"""Delete namespaces: when one is marked for deletion, delete everything in it, then the namespace itself.
+
+Level-triggered: read the caches, delete what exists, and repeat after the next change. Pods are deleted first, since
+they may need the other objects until they have terminated. The namespace's conditions report what remains.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+from control.api import errors, meta
+from control.api.kind import Kind
+from control.apiserver.admission.admission import NAMESPACES
+from control.apiserver.admission.strategy import NAMESPACE_FINALIZER
+from control.apiserver.objects.reader import Selection, select
+from control.apiserver.objects.registry import Registry
+from protos.k8s.core_v1_pb2 import Namespace
+
+log = logging.getLogger(__name__)
+
+RESYNC_S = 5.0
+"""Longest time between two rounds while a namespace is terminating, seconds."""
+
+CONCURRENCY = 10
+"""How many namespaces are processed concurrently, as in Kubernetes."""
+
+DISCOVERED, PARSED = "All resources successfully discovered", "All legacy kube types successfully parsed"
+DELETED = "All content successfully deleted, may be waiting on finalization"
+FINALIZERS, FINISHED = "Some content in the namespace has finalizers", "All content-preserving finalizers finished"
+
+
+@dataclass
+class RemainingContent:
+    """The content of a namespace after a round: objects by resource and by finalizer, and deletion errors."""
+
+    objects: Counter[str] = field(default_factory=Counter)
+    finalizers: Counter[str] = field(default_factory=Counter)
+    failures: list[str] = field(default_factory=list)
+    unknown: str = ""
+    """The error if an extension API server could not be queried for its objects in the namespace."""
+
+    def add(self, kind: Kind, obj: Any) -> None:
+        """Count one object."""
+        self.objects[f"{kind.plural}.{kind.group}"] += 1
+        self.finalizers.update(set(obj.metadata.finalizers))
+
+    def conditions(self) -> Iterator[tuple[str, str, str, str]]:
+        """Type, status, reason and message of each condition, in Kubernetes' words, which people search for."""
+        if self.unknown:
+            text = f"Discovery failed for some groups, 1 failing: {self.unknown}"
+            yield ("NamespaceDeletionDiscoveryFailure", "True", "DiscoveryFailed", text)
+        else:
+            yield ("NamespaceDeletionDiscoveryFailure", "False", "ResourcesDiscovered", DISCOVERED)
+        yield ("NamespaceDeletionGroupVersionParsingFailure", "False", "ParsedGroupVersions", PARSED)
+        if self.failures:
+            text = f"Failed to delete all resource types, {len(self.failures)} remaining: {', '.join(self.failures)}"
+            yield ("NamespaceDeletionContentFailure", "True", "ContentDeletionFailed", text)
+        else:
+            yield ("NamespaceDeletionContentFailure", "False", "ContentDeleted", DELETED)
+        if self.objects:
+            text = ", ".join(f"{name} has {number} resource instances" for name, number in sorted(self.objects.items()))
+            yield ("NamespaceContentRemaining", "True", "SomeResourcesRemain", f"Some resources are remaining: {text}")
+        else:
+            yield ("NamespaceContentRemaining", "False", "ContentRemoved", "All content successfully removed")
+        if self.finalizers:
+            text = ", ".join(
+                f"{name} in {number} resource instances" for name, number in sorted(self.finalizers.items())
+            )
+            yield ("NamespaceFinalizersRemaining", "True", "SomeFinalizersRemain", f"{FINALIZERS} remaining: {text}")
+        else:
+            yield ("NamespaceFinalizersRemaining", "False", "ContentHasNoFinalizers", FINISHED)
+
+
+async def run_namespace_lifecycle(registry: Registry) -> None:
+    """Empty and remove terminating namespaces until cancelled. A slow namespace does not block the others."""
+    cache, semaphore = registry.feed.cache(NAMESPACES), asyncio.Semaphore(CONCURRENCY)
+    active: set[str] = set()
+
+    async def follow(key: str, uid: str) -> None:
+        while (namespace := cache.get(key)) is not None and namespace.metadata.uid == uid:
+            seen = registry.feed.revision
+            async with semaphore:
+                await _empty(registry, namespace)
+            await registry.feed.reach(seen + 1, RESYNC_S)
+        active.discard(uid)
+
+    await registry.feed.ready.wait()
+    async with asyncio.TaskGroup() as tasks:
+        while True:
+            for name, uid in cache.tally(_terminating):
+                if uid not in active:
+                    active.add(uid)
+                    tasks.create_task(follow(NAMESPACES.registry_prefix + name, uid))
+            await cache.changed()
+
+
+def _terminating(namespace: Namespace) -> Iterator[tuple[tuple[str, str], int]]:
+    if meta.is_deleting(namespace):
+        yield (namespace.metadata.name, namespace.metadata.uid), 1
+
+
+async def _empty(registry: Registry, namespace: Namespace) -> None:
+    name, remaining = namespace.metadata.name, RemainingContent()
+    try:
+        kinds = [kind for kind in registry.feed.kinds.stored() if kind.namespaced]
+        for kind in sorted(kinds, key=lambda kind: kind.native != "Pod"):
+            await _delete(registry, select(kind, name, "", ""), remaining)
+            if kind.native == "Pod" and remaining.objects:
+                break
+        else:
+            await _delete_aggregated(registry, name, remaining)
+        if remaining.objects or remaining.failures or remaining.unknown:
+            await _update_conditions(registry, namespace, remaining)
+        else:
+            await _finalize(registry, namespace)
+    except errors.NotFound:
+        return
+    except errors.ApiError as err:
+        log.warning("cannot empty a namespace yet", extra={"namespace": name, "cause": err.message})
+
+
+async def _delete(registry: Registry, selection: Selection, remaining: RemainingContent) -> None:
+    """Delete the objects of one kind, and add to ``left`` those that are still there."""
+    if not registry.feed.cache(selection.kind).count(selection.prefix):
+        return
+    try:
+        await registry.delete_collection(selection)
+        for obj in (await registry.list(selection)).items:
+            remaining.add(selection.kind, obj)
+    except errors.ApiError as err:
+        remaining.failures.append(err.message)
+        log.warning("cannot empty a namespace yet", extra={"namespace": selection.namespace, "cause": err.message})
+
+
+async def _delete_aggregated(registry: Registry, namespace: str, remaining: RemainingContent) -> None:
+    """Delete the objects that extension API servers have in the namespace."""
+    if registry.elsewhere is None:
+        return
+    try:
+        async for resource, objects in registry.elsewhere.empty(namespace):
+            for obj in objects:
+                remaining.objects[resource] += 1
+                remaining.finalizers.update(set(obj.get("metadata", {}).get("finalizers") or ()))
+    except errors.Unavailable as err:
+        remaining.unknown = err.message
+
+
+async def _update_conditions(registry: Registry, namespace: Namespace, remaining: RemainingContent) -> None:
+    """Write the conditions if they differ."""
+    changed: Namespace = meta.copy_of(namespace)
+    changed.metadata.resourceVersion = ""
+    differs = [meta.set_condition(changed.status.conditions, *condition) for condition in remaining.conditions()]
+    if any(differs):
+        await registry.update(changed, "status")
+
+
+async def _finalize(registry: Registry, namespace: Namespace) -> None:
+    """Remove our finalizer. The namespace is deleted with its last one."""
+    updated: Namespace = meta.copy_of(namespace)
+    updated.metadata.resourceVersion = ""
+    if NAMESPACE_FINALIZER in updated.spec.finalizers:
+        updated.spec.finalizers.remove(NAMESPACE_FINALIZER)
+        await registry.update(updated, "finalize")
+        log.info("namespace deleted", extra={"namespace": namespace.metadata.name})

@@ -1,0 +1,46 @@
+"""Keep the usage in the status of each ResourceQuota up to date."""
+
+import asyncio
+import logging
+
+from control.api import errors, meta
+from control.api.admission import quotas
+from control.apiserver.admission.admission import QUOTAS, quota_usage
+from control.apiserver.objects.registry import Registry
+from protos.k8s.core_v1_pb2 import ResourceQuota
+
+log = logging.getLogger(__name__)
+
+RESYNC_S = 300.0
+"""Longest time between two rounds while there are quotas, seconds."""
+PAUSE_S = 0.005
+"""The pause after a round, per quota. Without it, every write in the cluster would cause a recount of all quotas."""
+
+
+async def run_quota_counting(registry: Registry) -> None:
+    """Keep the status of every quota up to date until cancelled."""
+    feed = registry.feed
+    await feed.ready.wait()
+    while True:
+        seen, all_quotas = feed.revision, [item.obj for item in feed.cache(QUOTAS).items(QUOTAS.registry_prefix)]
+        for quota in all_quotas:
+            await _count(registry, quota)
+            await asyncio.sleep(0)
+        if all_quotas:
+            await asyncio.sleep(PAUSE_S * len(all_quotas))
+            await feed.reach(seen + 1, RESYNC_S)
+        else:
+            await feed.cache(QUOTAS).changed()
+
+
+async def _count(registry: Registry, quota: ResourceQuota) -> None:
+    changed: ResourceQuota = meta.copy_of(quota)
+    changed.status.CopyFrom(quotas.status_of(quota, quotas.used(quota, quota_usage(quota, registry.feed))))
+    if meta.equal(changed, quota):
+        return
+    try:
+        await registry.update(changed, "status")
+    except (errors.NotFound, errors.Conflict):
+        return  # the quota has changed: the next round sees it
+    except errors.ApiError as err:
+        log.warning("cannot update the status of a quota", extra={"quota": meta.key(quota), "cause": err.message})

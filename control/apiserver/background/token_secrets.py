@@ -1,0 +1,67 @@
+"""Populate Secrets of type ``kubernetes.io/service-account-token``, and delete those whose ServiceAccount is gone."""
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+
+from control.api import errors, meta
+from control.api.security.ca_certificates import covers
+from control.apiserver.admission.service_account import CA_KEY
+from control.apiserver.objects.account_tokens import ACCOUNTS, SECRETS, token_for_secret
+from control.apiserver.objects.registry import Registry
+from control.apiserver.objects.writer import DeleteOptions
+from control.apiserver.store.storage import key_of
+from protos.k8s.core_v1_pb2 import Secret
+
+log = logging.getLogger(__name__)
+
+TYPE = "kubernetes.io/service-account-token"
+ACCOUNT_NAME, ACCOUNT_UID = "kubernetes.io/service-account.name", "kubernetes.io/service-account.uid"
+RESYNC_S, RETRY_S, PAUSE_S = 300.0, 5.0, 0.2
+
+
+async def run_token_secrets(registry: Registry, read_ca: Callable[[], str]) -> None:
+    """Reconcile the token Secrets until cancelled. ``read_ca`` returns the CA's current PEM."""
+    caches = [registry.feed.cache(kind) for kind in (SECRETS, ACCOUNTS)]
+    while True:
+        seen = [cache.changes for cache in caches]
+        secrets = [item.obj for item in caches[0].items(SECRETS.registry_prefix) if item.obj.type == TYPE]
+        timeout_s = RESYNC_S
+        for secret in secrets:
+            try:
+                with suppress(errors.NotFound, errors.Conflict):  # the Secret has changed, which starts another round
+                    await _reconcile(registry, secret, read_ca())
+            except errors.ApiError as err:
+                log.warning("cannot update a token Secret", extra={"secret": meta.key(secret), "cause": err.message})
+                timeout_s = RETRY_S
+        await asyncio.sleep(PAUSE_S)  # one round serves a burst of changes
+        waits = [asyncio.create_task(cache.changed(since)) for cache, since in zip(caches, seen, strict=True)]
+        try:
+            await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in waits:
+                task.cancel()
+
+
+async def _reconcile(registry: Registry, secret: Secret, ca: str) -> None:
+    if meta.is_deleting(secret):
+        return
+    namespace, annotations = secret.metadata.namespace, secret.metadata.annotations
+    name, uid = annotations.get(ACCOUNT_NAME, ""), annotations.get(ACCOUNT_UID, "")
+    # One watch feeds all caches in order, so an account that is older than the Secret is in its cache.
+    account = registry.feed.cache(ACCOUNTS).get(key_of(ACCOUNTS, namespace, name))
+    if account is None or uid not in ("", account.metadata.uid):
+        await registry.delete(SECRETS, namespace, secret.metadata.name, DeleteOptions(uid=secret.metadata.uid))
+        return
+    desired: Secret = meta.copy_of(secret)
+    desired.metadata.annotations[ACCOUNT_UID] = account.metadata.uid
+    if not secret.data.get("token"):
+        desired.data["token"] = token_for_secret(registry, account, secret).encode()
+    if not secret.data.get("namespace"):
+        desired.data["namespace"] = namespace.encode()
+    published = secret.data.get(CA_KEY, b"").decode(errors="replace")
+    if published != ca and not covers(published, ca):
+        desired.data[CA_KEY] = ca.encode()
+    if desired != secret:
+        await registry.update(desired)

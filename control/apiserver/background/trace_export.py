@@ -1,0 +1,68 @@
+"""Send the trace of each pod that has become ready to an OpenTelemetry collector, if one is configured."""
+
+import asyncio
+import logging
+from contextlib import aclosing
+
+from control.api import errors, meta
+from control.apiserver.objects.pods import PODS
+from control.apiserver.objects.reader import select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import LOCAL
+from protos.knarr import insight_pb2 as pb
+
+log = logging.getLogger(__name__)
+
+SETTLE_S = 3.0
+"""Delay between a pod's readiness and its trace, in seconds, so that its last writes are in the journal."""
+
+POST_S = 5.0
+WAITING_MAX = 200
+"""Maximum number of queued pods. Further pods are dropped, so that a slow collector has no effect on the server."""
+
+
+async def run_export(registry: Registry, endpoint: str) -> None:
+    """Trace pods until cancelled. Each trace is sent once, and not retried if the collector does not respond."""
+    waiting: asyncio.Queue[tuple[float, pb.ObjectRef]] = asyncio.Queue(WAITING_MAX)
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(_send(registry, endpoint, waiting), name="export-traces")
+        while True:
+            try:
+                await _listen(registry, waiting)
+            except errors.Expired:
+                log.warning("some traces are missing: pods changed faster than they could be followed")
+            except errors.Unavailable:  # the server is stopping
+                return
+
+
+async def _listen(registry: Registry, waiting: asyncio.Queue[tuple[float, pb.ObjectRef]]) -> None:
+    """Queue each pod that becomes ready. Raises Expired."""
+    await registry.feed.ready.wait()
+    events = registry.watch(select(PODS, "", "", ""), str(registry.feed.revision), False, False)
+    async with aclosing(events) as stream:
+        async for event in stream:
+            change = event.change
+            if change is None or change.now is None or change.before is None:
+                continue
+            if meta.pod_is_ready(change.now) and not meta.pod_is_ready(change.before) and not waiting.full():
+                ref = pb.ObjectRef(namespace=change.now.metadata.namespace, name=change.now.metadata.name)
+                waiting.put_nowait((asyncio.get_running_loop().time() + SETTLE_S, ref))
+
+
+async def _send(registry: Registry, endpoint: str, waiting: asyncio.Queue[tuple[float, pb.ObjectRef]]) -> None:
+    import aiohttp
+
+    from control.apiserver.diagnostics.trace import trace_pod
+    from control.insight.otlp import PATH, request_of
+
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(POST_S)) as session:
+        while True:
+            due, ref = await waiting.get()
+            await asyncio.sleep(due - asyncio.get_running_loop().time())
+            try:
+                body = request_of(await trace_pod(registry, LOCAL, ref))
+                async with session.post(f"{endpoint.rstrip('/')}{PATH}", json=body) as response:
+                    if response.status >= 400:
+                        log.warning("the collector rejected a trace", extra={"status": response.status})
+            except (errors.ApiError, aiohttp.ClientError, TimeoutError) as err:
+                log.warning("cannot send a trace", extra={"pod": ref.name, "cause": str(err)})

@@ -1,0 +1,62 @@
+"""Record an event for each write that has given an object unsupported settings.
+
+The client got them as warnings, but many clients show none. A setting that an object inherits from its controller was
+reported there, so a Deployment gets one event, and its ReplicaSets and pods get none.
+"""
+
+import logging
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from control.api import errors, meta
+from control.api.cluster.events import new_event, reference_to
+from control.api.kinds import SERVED
+from control.api.support.check import Finding, find_unsupported
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.storage import key_of
+from knarr.offload import compute
+
+log = logging.getLogger(__name__)
+
+REASON = "UnsupportedField"
+MESSAGE_MAX = 1024
+NAME_PREFIX_MAX = 200
+"""An event's name is that of its object and a suffix, and must be a valid name itself."""
+WORKLOADS = {
+    (kind.api_version, kind.kind): kind
+    for kind in SERVED
+    if kind.group in ("apps", "batch") or kind.kind == "ReplicationController"
+}
+
+
+async def run_unsupported_events(registry: Registry) -> None:
+    """Record the events until cancelled."""
+    while True:
+        obj, findings = await registry.unsupported.get()
+        try:
+            if findings := await compute(_without_inherited, findings, _controller_of(obj, registry.feed)):
+                await registry.create(_create_event(obj, findings))
+        except errors.ApiError as err:  # for example, the namespace is being deleted
+            log.info("cannot record unsupported fields", extra={"object": meta.key(obj), "cause": err.message})
+
+
+def _controller_of(obj: Any, feed: Feed) -> Any | None:
+    """The built-in workload that controls the object."""
+    owner = meta.controller_of(obj)
+    if owner is None or (kind := WORKLOADS.get((owner.apiVersion, owner.kind))) is None:
+        return None
+    return feed.cache(kind).get(key_of(kind, obj.metadata.namespace, owner.name))
+
+
+def _without_inherited(findings: Sequence[Finding], controller: Any | None) -> list[Finding]:
+    inherited = {finding.gap for finding in find_unsupported(controller)} if controller is not None else ()
+    return [finding for finding in findings if finding.gap not in inherited]
+
+
+def _create_event(obj: Any, findings: Sequence[Finding]) -> Any:
+    message, now = "; ".join(map(str, findings))[:MESSAGE_MAX], time.time()
+    event = new_event(reference_to(obj), "Warning", REASON, message, now, "apiserver")
+    event.metadata.name = f"{obj.metadata.name[:NAME_PREFIX_MAX].rstrip('.-').lower()}.{int(now * 1e9):x}"
+    return event

@@ -1,0 +1,111 @@
+"""Queries kubelets for the runtime data that explanations need: logs, listening sockets and the callers of a service.
+
+Each query requires permission to read the pod's log, or for callers the logs in the service's namespace. If a node is
+not ready, times out or does not run knarr's kubelet, the explanation is built without its data.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from control.api import errors, meta
+from control.api.cluster.nodes import host_address
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.diagnostics.snapshots import current_snapshot
+from control.apiserver.nodes.kubelets import GrpcKubelet, Kubelet
+from control.apiserver.objects.pods import PODS
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import User
+from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery, log_lines, log_request
+from knarr.offload import compute
+from protos.knarr import node_pb2, stream_pb2
+
+T = TypeVar("T")
+
+QUERY_TIMEOUT_S = 3.0
+"""Timeout for one round of queries, in seconds."""
+ROUNDS = 2
+"""A result may lead to another query."""
+QUERIES_MAX = 400
+HOSTS_MAX = 50
+
+
+async def explain_with_node_data(registry: Registry, user: User, explain: Callable[[ClusterView], T]) -> T:
+    """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes."""
+    results, cluster = dict[NodeQuery, Any](), current_snapshot(registry, None)
+
+    def run_explanation() -> tuple[T, list[NodeQuery]]:
+        world = current_snapshot(
+            registry, user
+        )  # a new snapshot: an interrupted explanation leaves the old one half read
+        world.answers.update(results)
+        return explain(world), list(world.questions)
+
+    async def fetch(question: NodeQuery) -> None:
+        name = "" if question.topic == "callers" else question.name
+        if is_allowed(user, Attributes.of("get", PODS, question.namespace, name, "log"), registry.feed):
+            with suppress(errors.ApiError, TimeoutError):
+                async with asyncio.timeout(QUERY_TIMEOUT_S):
+                    results[question] = await _run_query(registry, cluster, question)
+
+    for _ in range(ROUNDS):
+        result, questions = await compute(run_explanation)
+        questions = questions[: QUERIES_MAX - len(results)]
+        if not questions:
+            return result
+        results.update(dict.fromkeys(questions))
+        await asyncio.gather(*map(fetch, questions))
+    return (await compute(run_explanation))[0]
+
+
+async def _run_query(registry: Registry, cluster: ClusterView, question: NodeQuery) -> Any:
+    key = f"{question.namespace}/{question.name}"
+    if question.topic == "callers":
+        return await _callers(registry, cluster, cluster.get("services", key))
+    pod = cluster.get("pods", key)
+    kubelet = _kubelet(registry, cluster.get("nodes", pod.spec.nodeName) if pod is not None else None)
+    if question.topic != "sockets":
+        return log_lines(b"".join([chunk.data async for chunk in kubelet.log(log_request(question))]))
+    if not isinstance(kubelet, GrpcKubelet):
+        return None
+    try:
+        target = stream_pb2.ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
+        return (await kubelet.call("Sockets", target)).sockets
+    except (errors.NotFound, errors.BadRequest):
+        return ABSENT
+
+
+async def _callers(registry: Registry, cluster: ClusterView, service: Any) -> list[node_pb2.Caller]:
+    """The callers that each host has seen. A connection to a service is tracked on the host where it arrives."""
+    if service is None:
+        return []
+    balancer_ips = [entry.ip for entry in service.status.loadBalancer.ingress]
+    addresses = [
+        address for address in (*service.spec.clusterIPs, *service.spec.externalIPs, *balancer_ips) if "." in address
+    ]
+    hosts = {host_address(node): node for node in cluster.list("nodes") if _is_ready(node)}
+    callers: list[node_pb2.Caller] = []
+
+    async def fetch(node: Any) -> None:
+        with suppress(errors.ApiError):
+            if isinstance(kubelet := _kubelet(registry, node), GrpcKubelet):
+                request = node_pb2.CallersRequest(addresses=addresses)
+                callers.extend((await kubelet.call("Callers", request, QUERY_TIMEOUT_S - 1)).callers)
+
+    await asyncio.gather(*map(fetch, list(hosts.values())[:HOSTS_MAX]))
+    return callers
+
+
+def _is_ready(node: Any) -> bool:
+    return meta.condition_is(node.status.conditions, "Ready")
+
+
+def _kubelet(registry: Registry, node: Any | None) -> Kubelet:
+    """The kubelet of a node. Raises Unavailable."""
+    try:
+        if node is not None and _is_ready(node) and registry.kubelet_of is not None:
+            return registry.kubelet_of(node)
+    except errors.BadRequest:  # the node is hollow
+        pass
+    raise errors.Unavailable("the node has no reachable kubelet")

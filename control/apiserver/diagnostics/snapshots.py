@@ -1,0 +1,66 @@
+"""Snapshots of the objects that a user may read: the current state from the caches, or a past one from the store."""
+
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from control.api import errors
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.objects.reader import select
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import AUTHENTICATED, User
+from control.apiserver.store.storage import prefix_of
+from control.insight.cluster_view import ClusterView
+
+SCHEDULING_KINDS = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentvolumes", "storageclasses")
+"""The kinds that decide where a pod runs."""
+
+
+def _can_list(registry: Registry, user: User, kind: Kind, namespace: str) -> bool:
+    """Nodes may read nothing here: explanations may run in a thread, and only the event loop may use the node graph."""
+    return not user.node and is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
+
+
+def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
+    """The current cluster state. Without a user it has every object, and must not be exposed in a response."""
+
+    def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
+        if user is not None and not _can_list(registry, user, kind, namespace):
+            return None
+        return [entry.obj for entry in registry.feed.cache(kind).items(prefix_of(kind, namespace))]
+
+    def allows(account: str, verb: str, group: str, resource: str, namespace: str) -> bool:
+        """Reveal a service account's permissions only to users who may create SubjectAccessReviews."""
+        review = Attributes("create", "subjectaccessreviews", "authorization.k8s.io", "")
+        groups = (AUTHENTICATED, "system:serviceaccounts", f"system:serviceaccounts:{account.split(':')[2]}")
+        if user is not None and not is_allowed(user, review, registry.feed):
+            return False
+        return is_allowed(User(account, groups), Attributes(verb, resource, group, namespace), registry.feed)
+
+    return ClusterView(read, time.time(), registry.feed.kinds, allows)
+
+
+async def past_snapshot(registry: Registry, user: User, revision: int, then: float) -> ClusterView | None:
+    """The objects that decided where pods run, at a revision; None if the store no longer has it."""
+    by_kind: dict[Kind, Sequence[Any] | None] = {}
+    try:
+        for plural in SCHEDULING_KINDS:
+            kind = by_name(plural)
+            can_list = _can_list(registry, user, kind, "")
+            by_kind[kind] = (
+                (await registry.list(select(kind, "", "", ""), 0, "", str(revision), "Exact")).items
+                if can_list
+                else None
+            )
+    except errors.Expired:
+        return None
+
+    def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
+        objects = by_kind.get(kind)
+        return (
+            objects if objects is None or not namespace else [o for o in objects if o.metadata.namespace == namespace]
+        )
+
+    return ClusterView(read, then)

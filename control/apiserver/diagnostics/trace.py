@@ -1,0 +1,128 @@
+"""Builds the trace of a pod from the journal of writes and the kubelet's calls to the runtime."""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from control.api import errors
+from control.api.cluster.events import FIRST_CONNECTION
+from control.api.kinds import by_name
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.diagnostics import snapshots
+from control.apiserver.diagnostics.history import history
+from control.apiserver.objects.pods import PODS
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import User
+from control.insight.services import selected_pods
+from control.insight.timeline import seconds, text, timeline
+from control.insight.workloads import pods_of
+from protos.k8s.core_v1_pb2 import Endpoints
+from protos.knarr import insight_pb2 as pb
+
+ENDPOINTS, NODES = by_name("endpoints"), by_name("nodes")
+PULLED = re.compile(r'Successfully pulled image "([^"]+)".* Image size: (\d+) bytes')
+CAUSE_S = 60.0
+"""An owner's write counts as the cause of a pod only if it is at most this many seconds older."""
+SERVICES = 5
+
+
+def pod_of(registry: Registry, user: User, obj: Any) -> pb.ObjectRef:
+    """The newest pod of a workload. Raises BadRequest."""
+    world = snapshots.current_snapshot(registry, user)
+    pods = pods_of(obj, world)
+    if not pods:
+        raise errors.BadRequest(f"{obj.metadata.name} has no pod to trace: specify a pod")
+    newest = max(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)
+    return pb.ObjectRef(api_version="v1", kind="Pod", namespace=newest.metadata.namespace, name=newest.metadata.name)
+
+
+async def trace_pod(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.TraceResponse:
+    """The timeline of a pod, even of a deleted one. Raises NotFound."""
+    past = await history(registry, PODS, pb.HistoryRequest(object=ref, with_objects=True))
+    versions = past.versions[::-1]
+    first = next((at for at in reversed(range(len(versions))) if versions[at].verb == "create"), 0)
+    versions = versions[first:]  # not those of former pods of this name
+    pod = PODS.message.FromString(versions[-1].content.value)
+    response = pb.TraceResponse(trace_id=pod.metadata.uid.replace("-", ""))
+    calls = await _calls(registry, pod, response)
+    events = snapshots.current_snapshot(registry, user).events(pod)
+    _measure_pulls(calls, events)
+    causes = await _causes(registry, user, pod, seconds(versions[0].time)) if versions[0].time else []
+    served = [version async for version in _endpoint_writes(registry, user, pod, int(versions[0].resource_version))]
+    response.spans.extend(timeline(causes, versions, calls, served, _first_connection(events)))
+    if causes and causes[0].trace_id:
+        response.trace_id = causes[0].trace_id
+    return response
+
+
+async def _calls(registry: Registry, pod: Any, response: pb.TraceResponse) -> Sequence[pb.Span]:
+    if not pod.spec.nodeName:
+        return ()
+    try:
+        node = await registry.get(NODES, "", pod.spec.nodeName)
+        return await registry.spans(node, pod.metadata.uid)
+    except errors.ApiError as err:
+        response.missing.append(f"kubelet of {pod.spec.nodeName}: {err.message}")
+        return ()
+
+
+def _measure_pulls(calls: Sequence[pb.Span], events: Iterable[Any]) -> None:
+    """Add the sizes of pulled images, which events have."""
+    sizes = [match for event in events if (match := PULLED.search(event.message))]
+    for call in calls:
+        for name, size in (match.groups() for match in sizes):
+            if call.name == "PullImage" and call.detail == name:
+                call.detail = f"{name}, {int(size) / 1e6:.1f} MB"
+
+
+def _first_connection(events: Iterable[Any]) -> Iterator[pb.Span]:
+    """The first connection that a proxy has made to the pod."""
+    for event in events:
+        if event.reason == FIRST_CONNECTION:
+            begin = text(event.eventTime.seconds + event.eventTime.nanos / 1e9)
+            yield pb.Span(service="proxy", name="makes the first connection to it", begin=begin)
+
+
+async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> list[pb.Version]:
+    """The last writes of the owners before the pod was created, the topmost first."""
+    owner = next((owner for owner in obj.metadata.ownerReferences if owner.controller), None)
+    if owner is None:
+        return []
+    kind = registry.feed.kinds.by_kind(owner.apiVersion, owner.kind)
+    namespace = obj.metadata.namespace
+    if not is_allowed(user, Attributes.of("get", kind, namespace, owner.name), registry.feed):
+        return []
+    ref = pb.ObjectRef(api_version=owner.apiVersion, kind=owner.kind, namespace=namespace, name=owner.name)
+    try:
+        past = await history(registry, kind, pb.HistoryRequest(object=ref, with_objects=True))
+    except errors.NotFound:
+        return []
+    before = [version for version in past.versions if version.time and seconds(version.time) <= time_s]
+    cause = next(
+        (version for version in before if any(not change.startswith("status") for change in version.changes)), None
+    )
+    if cause is None or time_s - seconds(cause.time) > CAUSE_S:
+        return []
+    owner_object = kind.message.FromString(cause.content.value)
+    return [*await _causes(registry, user, owner_object, seconds(cause.time)), cause]
+
+
+async def _endpoint_writes(registry: Registry, user: User, pod: Any, since: int) -> Any:
+    """For each service of a pod, the first write of its Endpoints that contained the pod's address."""
+    world = snapshots.current_snapshot(registry, user)
+    services = [s for s in world.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, world)]
+    for service in services[:SERVICES]:
+        past, _ = await registry.past(ENDPOINTS, service.metadata.namespace, service.metadata.name)
+        later = (entry for entry in past if entry.revision > since and entry.stored is not None)
+        hit = next((entry.revision for entry in later if _has(entry.stored.obj, pod.metadata.uid)), 0)  # type: ignore[union-attr]
+        if journal_entry := (await registry.journal.of([hit])).get(hit):
+            ref = pb.ObjectRef(api_version="v1", kind="Service", name=service.metadata.name)
+            yield pb.Version(object=ref, time=text(journal_entry.time_s))
+
+
+def _names(service: Any, world: Any) -> Iterator[str]:
+    return (pod.metadata.name for pod in selected_pods(service, world))
+
+
+def _has(endpoints: Endpoints, uid: str) -> bool:
+    return any(address.targetRef.uid == uid for subset in endpoints.subsets for address in subset.addresses)

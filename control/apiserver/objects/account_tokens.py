@@ -1,0 +1,219 @@
+"""Service account tokens: JWTs with which programs authenticate, valid while their account and pod exist.
+
+Source: Kubernetes' reference "Managing Service Accounts", bound service account tokens.
+"""
+
+import hmac
+import time
+import uuid
+from collections.abc import Collection
+from typing import Any
+
+from control.api import errors, meta
+from control.api.kinds import Kind, by_name
+from control.api.pods.staticpods import is_mirror
+from control.api.security import jointokens, renewaltokens
+from control.apiserver.admission import service_account
+from control.apiserver.admission.noderestriction import audiences_for
+from control.apiserver.auth.authorization import Attributes, is_allowed
+from control.apiserver.auth.issuer import ISSUER
+from control.apiserver.auth.rbac import ACCOUNT
+from control.apiserver.auth.renewal import user_of_renewal_token
+from control.apiserver.objects.registry import Registry
+from control.apiserver.store.identity import AUTHENTICATED, User, account_groups
+from control.apiserver.store.storage import key_of
+from knarr import jwt
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.authentication_v1_pb2 import TokenRequest, TokenReview
+
+SECRETS = by_name("secrets")
+ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("nodes")
+EXTRA = "authentication.kubernetes.io/"
+"""Prefix of the keys in a user's ``extra`` attributes."""
+LIFETIME_S, LIFETIME_S_MIN, LIFETIME_S_MAX = 3600, 600, 1 << 32
+EXTENDED_LIFETIME_S = 365 * 86400
+"""The real lifetime of a pod's default token, for programs that read it only once."""
+
+
+async def create_token(
+    registry: Registry, namespace: str, name: str, request: TokenRequest, user: User
+) -> TokenRequest:
+    """Return ``request`` with a token for service account ``name``. Raises NotFound, Invalid, Conflict, Forbidden."""
+    if registry.signer is None:
+        raise errors.NotImplementedYet("this apiserver cannot sign tokens: set --service-account-signing-key-file")
+    response: TokenRequest = meta.copy_of(request)
+    spec = response.spec
+    if not spec.HasField("expirationSeconds"):
+        spec.expirationSeconds = LIFETIME_S
+    if not LIFETIME_S_MIN <= spec.expirationSeconds <= LIFETIME_S_MAX:
+        message = f"Invalid value: {spec.expirationSeconds}: must be between {LIFETIME_S_MIN} and {LIFETIME_S_MAX}"
+        raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", message, "spec.expirationSeconds")])
+    if not spec.audiences:
+        spec.audiences.append(ISSUER)
+    account = await registry.get(ACCOUNTS, namespace, name)
+    bound: dict[str, Any] = {"namespace": namespace, "serviceaccount": _reference(account)}
+    pod = await _bound_pod(registry, account, spec.boundObjectRef) if spec.HasField("boundObjectRef") else None
+    if pod is not None:
+        bound["pod"] = _reference(pod)
+        node = registry.feed.cache(NODES).get(key_of(NODES, "", pod.spec.nodeName))
+        if node is not None:
+            bound["node"] = _reference(node)
+    if user.node:
+        _check_node(registry, user, account, pod, request)
+    now, lifetime_s = int(time.time()), spec.expirationSeconds
+    if pod is not None and lifetime_s == service_account.TOKEN_LIFETIME_S and set(spec.audiences) == {ISSUER}:
+        bound["warnafter"], lifetime_s = (
+            now + lifetime_s,
+            EXTENDED_LIFETIME_S,
+        )  # the response still names the requested lifetime
+    claims = {
+        "aud": list(spec.audiences),
+        "exp": now + lifetime_s,
+        "iat": now,
+        "iss": ISSUER,
+        "jti": str(uuid.uuid4()),
+        "kubernetes.io": bound,
+        "sub": ACCOUNT.format(account.metadata),
+    }
+    response.metadata.name, response.metadata.namespace = name, namespace
+    response.metadata.creationTimestamp.seconds = now
+    response.status.token = jwt.encode(claims, registry.signer)
+    response.status.expirationTimestamp.seconds = now + spec.expirationSeconds
+    return response
+
+
+def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: core.Secret) -> str:
+    """A long-lived token, which is valid while ``secret`` holds it. The API server must have a signing key."""
+    assert registry.signer is not None
+    bound = {"namespace": account.metadata.namespace, "serviceaccount": _reference(account)}
+    now = int(time.time())
+    claims = {
+        "aud": [ISSUER],
+        "exp": now + LIFETIME_S_MAX,
+        "iat": now,
+        "iss": ISSUER,
+        "jti": str(uuid.uuid4()),
+        "kubernetes.io": {**bound, "secret": _reference(secret)},
+        "sub": ACCOUNT.format(account.metadata),
+    }
+    return jwt.encode(claims, registry.signer)
+
+
+def _check_node(
+    registry: Registry, user: User, account: core.ServiceAccount, pod: core.Pod | None, request: TokenRequest
+) -> None:
+    """Raise Forbidden unless a pod of the node needs the token, or a role lets the node request the audience."""
+    metadata = account.metadata
+    if pod is None or pod.spec.nodeName != user.node or is_mirror(pod):
+        raise errors.forbidden(ACCOUNTS, metadata.name, "a node may only request tokens for pods that run on it")
+    for audience in set(request.spec.audiences or [""]) - audiences_for(pod, registry.feed):
+        attributes = Attributes(
+            "request-serviceaccounts-token-audience", audience, "", metadata.namespace, metadata.name
+        )
+        if not is_allowed(user, attributes, registry.feed):
+            raise errors.forbidden(ACCOUNTS, metadata.name, f'the pod mounts no token for the audience "{audience}"')
+
+
+def _reference(obj: Any) -> dict[str, str]:
+    return {"name": obj.metadata.name, "uid": obj.metadata.uid}
+
+
+async def _bound_pod(registry: Registry, account: core.ServiceAccount, reference: Any) -> core.Pod:
+    """The pod that a token is to be bound to. It must run as the account."""
+    name = account.metadata.name
+    if (reference.apiVersion, reference.kind) != ("v1", "Pod"):
+        message = f'Unsupported value: "{reference.kind}": supported values: "Pod"'
+        cause = errors.Cause("FieldValueNotSupported", message, "spec.boundObjectRef.kind")
+        raise errors.invalid(ACCOUNTS, name, [cause])
+    pod: core.Pod = await registry.get(PODS, account.metadata.namespace, reference.name)
+    if reference.uid and reference.uid != pod.metadata.uid:
+        raise errors.conflict(PODS, reference.name, f"the UID in the reference ({reference.uid}) is another pod's")
+    if pod.spec.serviceAccountName != name:
+        raise errors.forbidden(ACCOUNTS, name, f"pod {pod.metadata.name} runs as another service account")
+    return pod
+
+
+async def user_of_token(registry: Registry, token: str) -> User:
+    """The service account of ``token``, or the node that joins or renews with it. Raises Unauthorized."""
+    if (bootstrap_token := jointokens.parse(token)) is not None:
+        return _bootstrap_user(registry, bootstrap_token)
+    if token.startswith(renewaltokens.PREFIX):
+        return user_of_renewal_token(token, registry.client_ca, registry.feed)
+    return _user(await _claims(registry, token, (ISSUER,)))
+
+
+def _bootstrap_user(registry: Registry, token: jointokens.Token) -> User:
+    """The user of a bootstrap token. Raises Unauthorized."""
+    secret = registry.feed.cache(SECRETS).get(key_of(SECRETS, jointokens.NAMESPACE, jointokens.PREFIX + token.id))
+    stored = jointokens.token_of(secret, "authentication", time.time()) if secret is not None else None
+    if secret is None or stored is None or not hmac.compare_digest(stored.secret, token.secret):
+        raise errors.Unauthorized("Unauthorized")
+    return User(f"system:bootstrap:{token.id}", (*jointokens.groups_of(secret), AUTHENTICATED))
+
+
+async def review_token(registry: Registry, review: TokenReview) -> None:
+    """Authenticate the token of ``review``, and write the result to its status. Raises BadRequest without a token."""
+    if not review.spec.token:
+        raise errors.BadRequest("token is required for TokenReview in authentication")
+    audiences = review.spec.audiences or (ISSUER,)
+    review.ClearField("status")
+    try:
+        claims = await _claims(registry, review.spec.token, audiences)
+    except errors.Unauthorized:
+        review.status.error = "the token is invalid, has expired, is for another audience, or its account is gone"
+        return
+    review.status.authenticated = True
+    review.status.user.CopyFrom(_user(claims).info())
+    review.status.audiences.extend(audience for audience in audiences if audience in claims["aud"])
+
+
+async def _claims(registry: Registry, token: str, audiences: Collection[str]) -> dict[str, Any]:
+    """The claims of a valid token for one of ``audiences``. Raises Unauthorized."""
+    claims = jwt.decode(token, registry.signer, time.time()) if registry.signer is not None else None
+    if claims is None or set(audiences).isdisjoint(claims["aud"]):
+        raise errors.Unauthorized("Unauthorized")
+    bound = claims["kubernetes.io"]
+    for kind, word in ((ACCOUNTS, "serviceaccount"), (PODS, "pod")):
+        if word in bound and not await _exists(registry, kind, bound["namespace"], **bound[word]):
+            raise errors.Unauthorized("Unauthorized")
+    if "secret" in bound and not await _secret_holds(registry, bound["namespace"], token, **bound["secret"]):
+        raise errors.Unauthorized("Unauthorized")
+    return claims
+
+
+async def _secret_holds(registry: Registry, namespace: str, token: str, name: str, uid: str) -> bool:
+    """Whether the Secret still holds the token. Read the store if the cache does not show that yet."""
+
+    def holds(secret: core.Secret | None) -> bool:
+        if secret is None or secret.metadata.uid != uid or meta.is_deleting(secret):
+            return False
+        return hmac.compare_digest(secret.data.get("token", b""), token.encode())
+
+    try:
+        cached = registry.feed.cache(SECRETS).get(key_of(SECRETS, namespace, name))
+        return holds(cached) or holds(await registry.get(SECRETS, namespace, name))
+    except errors.NotFound:
+        return False
+
+
+def _user(claims: dict[str, Any]) -> User:
+    bound = claims["kubernetes.io"]
+    extra = {
+        f"{word}-{part}": bound[word][part] for word in ("pod", "node") if word in bound for part in ("name", "uid")
+    }
+    if "jti" in claims:  # tokens of older versions have none
+        extra["credential-id"] = f"JTI={claims['jti']}"
+    groups = (*account_groups(bound["namespace"]), AUTHENTICATED)
+    extras = {EXTRA + name: (value,) for name, value in extra.items()}
+    return User(claims["sub"], groups, uid=bound["serviceaccount"]["uid"], extra=extras)
+
+
+async def _exists(registry: Registry, kind: Kind, namespace: str, name: str, uid: str) -> bool:
+    """Whether the object with this uid still exists. Read the store if the cache does not have it yet."""
+    cached = registry.feed.cache(kind).get(key_of(kind, namespace, name))
+    if cached is not None and cached.metadata.uid == uid:
+        return True
+    try:
+        return bool((await registry.get(kind, namespace, name)).metadata.uid == uid)
+    except errors.NotFound:
+        return False

@@ -1,0 +1,148 @@
+"""Assigns the values that depend on other objects when an object is stored: addresses, names, a service account.
+
+Kinds name these functions as their ``completion`` and ``settlement``; the registry calls them.
+"""
+
+import random
+from collections.abc import Iterator
+from typing import Any, Protocol
+
+from control.api import errors, meta
+from control.api.custom.status import accept_names, report_unevaluated_rules
+from control.api.kind import Kind
+from control.api.kinds import by_name
+from control.api.pods.staticpods import is_mirror
+from control.apiserver.admission import service_account, strategy
+from control.apiserver.auth.issuer import Issuer
+from control.apiserver.objects import clusterips
+from control.apiserver.objects.pod_cidrs import NODES, PodRanges
+from control.apiserver.objects.service_allocator import (
+    ALLOCATOR_NAME,
+    MANAGER,
+    Allocator,
+    Claim,
+    NotAvailable,
+    claims_of,
+)
+from control.apiserver.store.feed import DEFINITIONS, Feed
+from control.apiserver.store.preconditions import NOTHING, Basis, Companion
+from control.apiserver.store.storage import key_of
+from knarr.offload import edit
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
+
+SERVICES, PODS, ACCOUNTS = by_name("services"), by_name("pods"), by_name("serviceaccounts")
+IP_ADDRESSES = by_name("ipaddresses")
+
+
+class Server(Protocol):
+    """The part of the registry that these functions use."""
+
+    feed: Feed
+    allocator: Allocator
+    pod_ranges: PodRanges
+    signer: Issuer | None
+
+    async def get(self, kind: Kind, namespace: str, name: str) -> Any:
+        """The current state of one object. Raises NotFound."""
+
+
+async def complete_pod(server: Server, pod: core.Pod) -> Basis:
+    """Run a new pod as its service account, with a token if the server signs any. Raises Forbidden without account.
+
+    The account comes from the watch cache if possible. The transaction fails if that copy is outdated.
+    """
+    if server.signer is None or is_mirror(pod):
+        return NOTHING
+    namespace, name = pod.metadata.namespace, pod.spec.serviceAccountName or service_account.DEFAULT
+    basis, key = NOTHING, key_of(ACCOUNTS, namespace, name)
+    if (cached := server.feed.cache(ACCOUNTS).stored(key)) is not None:
+        account, basis = cached.obj, Basis(unchanged={key: cached.revision})
+    else:
+        account = await _account(server, pod, namespace, name)
+    volume = strategy.generated_name(service_account.VOLUME_PREFIX, random.choice)
+    await edit(pod, lambda new: service_account.assign_service_account(new, account, volume))
+    return basis
+
+
+async def _account(server: Server, pod: core.Pod, namespace: str, name: str) -> core.ServiceAccount:
+    try:
+        account: core.ServiceAccount = await server.get(ACCOUNTS, namespace, name)
+        return account
+    except errors.NotFound as err:
+        if name != service_account.DEFAULT:  # the default account is created soon after its namespace
+            message = f"error looking up service account {namespace}/{name}: {err.message}"
+            raise errors.forbidden(PODS, pod.metadata.name, message) from err
+        return core.ServiceAccount(metadata={"name": name})
+
+
+def contested_by_service(service: core.Service) -> Any:
+    """The part of a service that has its addresses and ports."""
+    return service.spec
+
+
+async def settle_service(server: Server, new: core.Service | None, old: core.Service | None) -> tuple[Companion, ...]:
+    """Allocate the addresses and node ports of a service. Raises Invalid if one is taken.
+
+    The companions are the IPAddress objects of its cluster IPs.
+    """
+    if new is not None:
+        server.allocator.more, in_use = clusterips.other_ranges(server.feed), _InUse(server.feed, new)
+        try:
+            await edit(new, lambda service: server.allocator.allocate(service, in_use, old))
+        except NotAvailable as err:
+            raise errors.invalid(SERVICES, new.metadata.name, [err.cause]) from err
+    return clusterips.companions(new, old, server.feed)
+
+
+class _InUse:
+    """The addresses and ports of all services but one, and the addresses for which others have created an IPAddress."""
+
+    def __init__(self, feed: Feed, but: core.Service) -> None:
+        services, self._addresses = feed.cache(SERVICES), feed.cache(IP_ADDRESSES)
+        self._holders = services.tally(_count_claims)
+        self._own = claims_of(services.get(key_of(SERVICES, but.metadata.namespace, but.metadata.name)))
+
+    def __contains__(self, claim: object) -> bool:
+        address = self._addresses.get(key_of(IP_ADDRESSES, "", claim)) if isinstance(claim, str) else None
+        is_reserved = address is not None and address.metadata.labels.get(MANAGER) != ALLOCATOR_NAME
+        return is_reserved or self._holders[claim] > (claim in self._own)
+
+
+def _count_claims(service: core.Service) -> Iterator[tuple[Claim, int]]:
+    return ((claim, 1) for claim in claims_of(service))
+
+
+def contested_by_node(node: core.Node) -> str:
+    """The range of pod addresses."""
+    return node.spec.podCIDR
+
+
+async def settle_node(server: Server, new: core.Node | None, old: core.Node | None) -> tuple[Companion, ...]:
+    """Reject a node whose pod CIDR overlaps with that of another node. Raises Conflict."""
+    if new is None:
+        return ()
+    name = new.metadata.name
+    if old is None and server.feed.cache(NODES).get(key_of(NODES, "", name)) is not None:
+        return ()  # the name is taken, so report AlreadyExists instead
+    for cidr in new.spec.podCIDRs or [new.spec.podCIDR]:
+        if other := server.pod_ranges.owner(cidr, but=name):
+            message = f"{cidr} overlaps with the pod addresses of node {other}: choose another range"
+            raise errors.conflict(NODES, name, message)
+    return ()
+
+
+async def settle_definition(
+    server: Server, new: CustomResourceDefinition | None, old: CustomResourceDefinition | None
+) -> tuple[Companion, ...]:
+    """Write to a definition's status whether its names are accepted, and which rules are not evaluated."""
+    if new is not None:
+        report_unevaluated_rules(new)
+        accept_names(new, _others(server, DEFINITIONS, new))
+    return ()
+
+
+def _others(server: Server, kind: Kind, obj: Any) -> list[Any]:
+    """The other objects of a kind. The caller waits until the caches show all that are stored."""
+    objects = (item.obj for item in server.feed.cache(kind).items(kind.registry_prefix))
+    return [other for other in objects if meta.key(other) != meta.key(obj)]

@@ -1,0 +1,107 @@
+"""Serializes decisions that depend on other objects: free addresses and ports, names, and quota.
+
+Each decision returns the :class:`Basis` that it depends on. Within one apiserver, a lock blocks other writers until
+the object is stored; between apiservers, the transaction fails and the registry retries.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from control.api.admission.quotas import MEASURED
+from control.api.kind import Kind, load
+from control.apiserver.admission import admission, policies
+from control.apiserver.admission.webhooks import MUTATING, VALIDATING
+from control.apiserver.auth.authorization import reauthorize
+from control.apiserver.objects.reader import FRESH_S
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.preconditions import NOTHING, Basis, Outdated
+from control.apiserver.store.storage import Storage, Stored
+
+DYNAMIC_ADMISSION_KINDS = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
+"""Kinds that configure admission webhooks and policies."""
+RULES = frozenset({*DYNAMIC_ADMISSION_KINDS, *admission.ADMISSION_INPUTS} - {admission.NAMESPACES})
+"""Kinds whose objects govern other writes. A write is retried if one of them has changed at another server."""
+RULES_TABLE = "rules"
+
+
+class Decisions:
+    """The decisions of one apiserver. ``server`` is the first argument of each kind's ``settlement`` function."""
+
+    def __init__(self, server: Any, storage: Storage, feed: Feed) -> None:
+        self._server, self._storage, self._feed = server, storage, feed
+        self._allocation_locks = defaultdict[Kind, asyncio.Lock](asyncio.Lock)
+        self._quotas = asyncio.Lock()
+
+    def admission_basis(self, kind: Kind, subresource: str = "") -> Basis:
+        """The basis of authorization and admission: the rules, which a write of ``kind`` may change."""
+        if kind not in RULES or subresource == "status":
+            return Basis({RULES_TABLE: self._feed.revision})
+        return Basis(written=(RULES_TABLE,))
+
+    def namespace_basis(self, kind: Kind, namespace: str) -> Basis:
+        """The additional basis of a new object: its namespace, which must not have been deleted."""
+        key = admission.NAMESPACES.registry_prefix + namespace
+        cached = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
+        return NOTHING if cached is None else Basis(unchanged={key: int(cached.metadata.resourceVersion)})
+
+    async def prepare_retry(self, err: Outdated) -> None:
+        """Prepare to retry a write. Raises Forbidden if its user has lost the permission in the meantime."""
+        await self._feed.reach(err.revision, FRESH_S)
+        reauthorize(self._feed)
+
+    @asynccontextmanager
+    async def allocate_shared(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
+        """Set what depends on other objects of the kind, which do not change until the caller has stored ``new``."""
+        if not kind.settlement or not _is_contested(kind, new, old):
+            yield NOTHING
+            return
+        async with self._allocation_locks[kind]:
+            seen = await self._wait_for_caches()
+            companions = await load(kind.settlement)(self._server, new, old)
+            yield Basis({kind.plural: seen}, (kind.plural,), companions=companions)
+
+    @asynccontextmanager
+    async def within_quotas(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
+        """Check the quotas of the namespace. No other object grows until the caller has stored ``new``."""
+        has_same_usage = old is not None and (kind.native not in MEASURED or new.spec == old.spec)
+        namespace = new.metadata.namespace
+        if has_same_usage or not admission.quotas_for(kind, namespace, self._feed):
+            yield NOTHING
+            return
+        async with self._quotas:
+            seen = await self._wait_for_caches()
+            admission.check_quotas(kind, new, old, self._feed)
+            table = f"{admission.QUOTAS.plural}/{namespace}"
+            yield Basis({table: seen}, (table,))
+
+    async def deletion_basis(self, kind: Kind, old: Stored) -> Basis:
+        """The operations that accompany the deletion of an object."""
+        if kind is admission.NAMESPACES:
+            return Basis(ended=(f"{admission.QUOTAS.plural}/{old.obj.metadata.name}",))
+        if not kind.settlement:
+            return NOTHING
+        await self._feed.reach(old.revision, FRESH_S)
+        return Basis(companions=await load(kind.settlement)(self._server, None, old.obj))
+
+    async def _wait_for_caches(self) -> int:
+        """Wait until the caches show every acknowledged write. Returns their revision."""
+        await self._feed.reach(await self._storage.revision(), FRESH_S)
+        return self._feed.revision
+
+
+def has_dynamic_admission(kind: Kind, namespace: str, feed: Feed) -> bool:
+    """Whether a webhook, a policy or a quota may apply to new objects of a kind."""
+    return any(len(feed.cache(configuration)) for configuration in DYNAMIC_ADMISSION_KINDS) or bool(
+        admission.quotas_for(kind, namespace, feed)
+    )
+
+
+def _is_contested(kind: Kind, new: Any, old: Any | None) -> bool:
+    """Whether a write requests something that other objects may compete for."""
+    if not kind.contested:
+        return True
+    part = load(kind.contested)
+    return bool(part(new) != (part(old) if old is not None else ""))

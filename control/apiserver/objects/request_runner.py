@@ -1,0 +1,79 @@
+"""Runs a request handler: retries rejections from stale caches, waits for a flow control seat, and limits the cost.
+
+An apiserver reads roles, accounts, namespaces and CustomResourceDefinitions from its caches. A client may have just
+written them through another server. A request that is rejected while the caches are behind the store is therefore
+handled once more after they have caught up.
+"""
+
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from typing import Any, TypeVar
+
+from google.protobuf.message import DecodeError as ProtobufError
+
+from control.api import errors
+from control.api.serialization.decode import DecodeError
+from control.api.serialization.scalars import TOO_DEEP
+from control.apiserver.objects.registry import Registry
+from control.apiserver.requests.audit import run_with_seat, wait_for_seat
+from control.apiserver.requests.flow_control import Busy
+from control.client.watchdog import HeldLoop, Steps
+from knarr.offload import TooLong, limit
+
+T = TypeVar("T")
+
+FROM_CACHES = (errors.Unauthorized, errors.Forbidden, errors.NotFound, errors.BadRequest, errors.MethodNotAllowed)
+"""Errors that stale caches can cause."""
+
+
+async def run_handler(
+    registry: Registry, handle: Callable[[], Awaitable[T]], has_begun: Callable[[], bool] = lambda: False
+) -> T:
+    """Return the result of ``handle``, retrying once if stale caches may have caused its error.
+
+    ``has_begun`` returns whether the client has already received part of the response.
+    """
+    seen = registry.feed.revision
+    with _limits():
+        try:
+            return await Steps(run_with_seat(handle))
+        except FROM_CACHES:
+            if has_begun() or not await registry.has_caught_up(seen):
+                raise
+        return await Steps(run_with_seat(handle))
+
+
+@contextmanager
+def _limits() -> Iterator[None]:
+    """Convert the exceptions that a request's content can cause anywhere in its handling to ApiErrors."""
+    limit()
+    try:
+        yield
+    except RecursionError as err:
+        raise errors.BadRequest(TOO_DEEP) from err
+    except (DecodeError, ProtobufError, OverflowError) as err:
+        raise errors.BadRequest(f"the object cannot be read: {err}") from err
+    except (TooLong, HeldLoop) as err:
+        raise errors.Timeout(f"the request is too costly: {err}; send or request less data at once") from err
+
+
+async def run_stream_handler(
+    registry: Registry, handle: Callable[[], AsyncGenerator[Any, None]]
+) -> AsyncGenerator[Any, None]:
+    """Like ``run_handler``, for a stream. It is retried only before its first message."""
+    seen, is_open = registry.feed.revision, False
+    with _limits():
+        try:
+            async with aclosing(handle()) as messages:
+                async for message in messages:
+                    is_open = True
+                    yield message
+                return
+        except Busy as busy:
+            await wait_for_seat(busy)
+        except FROM_CACHES:
+            if is_open or not await registry.has_caught_up(seen):
+                raise
+        async with aclosing(handle()) as messages:
+            async for message in messages:
+                yield message

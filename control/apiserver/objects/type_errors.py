@@ -1,0 +1,153 @@
+"""Kubernetes' messages for JSON that does not fit the types of an object. Clients show the text, and some match on it.
+
+Kubernetes reports only the first mismatch, with the names of its Go types, which are those of the protobuf messages.
+"""
+
+import json
+import re
+from typing import Any, NamedTuple
+
+from google.protobuf.descriptor import Descriptor
+
+from control.api.errors import BadRequest
+from control.api.meta import copy_of
+from control.api.serialization.encode import encode
+from control.api.serialization.fields import Field, fields_of
+from control.api.serialization.scalars import JSON
+
+STEP = re.compile(r"\[((?:[^\]]|\](?![.\[]|$))*)\]|([^.\[]+)")
+"""A member, or an item of a list or map, in a path such as ``spec.ports[0].name``."""
+TYPES = {"double": "float64", "bytes": "[]uint8"}
+TIME = "2006-01-02T15:04:05Z07:00"
+SYNTAX = {
+    "Expecting value": "looking for beginning of value",
+    "Expecting property name enclosed in double quotes": "looking for beginning of object key string",
+    "Expecting ':' delimiter": "after object key",
+    "Expecting ',' delimiter": "after object key:value pair",
+    "Extra data": "after top-level value",
+}
+"""Python's messages for text that is not JSON, and Go's counterparts."""
+UNFINISHED = "unexpected end of JSON input"
+QUANTITY = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
+
+
+class Location(NamedTuple):
+    """The target of a path: the struct with the member, the path without items, the Go type, the field's encoding."""
+
+    struct: str
+    members: tuple[str, ...]
+    type: str
+    special: str = ""
+
+
+def syntax_error_message(data: bytes) -> str:
+    """``invalid character 'x' looking for beginning of value``, for text that is not JSON."""
+    text = data.decode("utf-8", "replace")
+    try:
+        json.loads(text)
+    except json.JSONDecodeError as err:
+        char = text[err.pos :].lstrip()[:1]
+        return f"invalid character '{char}' {SYNTAX[err.msg]}" if char and err.msg in SYNTAX else UNFINISHED
+    except RecursionError:
+        return "exceeded max depth"
+    except ValueError:
+        return "a number has too many digits"
+    return "invalid value"
+
+
+def check_json(data: JSON) -> None:
+    """Raise BadRequest for data that JSON cannot express. One such object would break every list of its kind."""
+    try:
+        json.dumps(data, allow_nan=False, ensure_ascii=False).encode()
+    except (ValueError, TypeError) as err:
+        raise BadRequest(f"the object has a value that JSON cannot express: {err}") from err
+
+
+def check_message(message: Any) -> None:
+    """Like ``check_json``, for a protobuf message, which accepts any bytes as a quantity, a time or embedded JSON."""
+    try:
+        check_json(encode(message))
+    except (ValueError, TypeError, OverflowError) as err:
+        raise BadRequest(f"the object has a value that JSON cannot express: {err}") from err
+
+
+def check_written(obj: Any, subresource: str) -> None:
+    """Like ``check_message``, for the parts that a write through the subresource takes from the client unchecked."""
+    rest = copy_of(obj)
+    del rest.metadata.managedFields[:]
+    if subresource == "status" and "spec" in rest.DESCRIPTOR.fields_by_name:
+        rest.ClearField("spec")
+    check_message(rest)
+
+
+def type_error_message(data: JSON, message: type[Any], path: str) -> str:
+    """``json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32``."""
+    inner: Any = message.DESCRIPTOR
+    field: Field | None = None
+    location, value = Location(inner.name, (), _go_type(inner)), data
+    for item, member in STEP.findall(path):
+        if member:
+            message_fields = fields_of(inner)
+            if member not in message_fields.members:
+                break
+            chain, field = message_fields.members[member]
+            struct, embedded = inner.name, []
+            for name in chain:
+                inner = inner.fields_by_name[name].message_type
+                embedded.append(inner.name)
+            value = value.get(member) if isinstance(value, dict) else None
+            location = Location(struct, (*location.members, *embedded, member), _type_of(inner, field, whole=True))
+        else:
+            assert field is not None
+            value = _item(value, item)
+            location = location._replace(type=_type_of(inner, field, whole=False))
+        inner = _message_of(inner, field) or inner
+    special = fields_of(inner).special if field is not None and field.message else ""
+    return _value_message(location._replace(special=special), value)
+
+
+def _item(value: JSON, key: str) -> JSON:
+    if isinstance(value, list):
+        return value[int(key)] if key.isdecimal() and int(key) < len(value) else None
+    return value.get(key) if isinstance(value, dict) else None
+
+
+def _message_of(owner: Descriptor, field: Field) -> Any:
+    """The message of a field, or of the values of a map."""
+    descriptor = owner.fields_by_name.get(field.name)
+    inner = descriptor.message_type if descriptor is not None else None
+    return inner.fields_by_name["value"].message_type if inner is not None and field.map else inner
+
+
+def _type_of(owner: Descriptor, field: Field, whole: bool) -> str:
+    inner = _message_of(owner, field)
+    name = _go_type(inner) if inner is not None else TYPES.get(field.scalar, field.scalar)
+    if whole and (field.repeated or field.map):
+        return f"[]{name}" if field.repeated else f"map[string]{name}"
+    return name
+
+
+def _go_type(descriptor: Descriptor) -> str:
+    """``v1.PodSpec``."""
+    return f"{descriptor.full_name.split('.')[-2]}.{descriptor.name}"
+
+
+def _value_message(location: Location, value: JSON) -> str:
+    if location.special == "quantity" and isinstance(value, str | int | float) and not isinstance(value, bool):
+        return QUANTITY
+    if location.special in ("time", "microtime") and isinstance(value, str):
+        return f'parsing time "{value}" as "{TIME}": cannot parse "{value}" as "2006"'
+    if location.type == "[]uint8" and isinstance(value, str):
+        valid_prefix = re.match("(?:[A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{0,3}", value)
+        return f"illegal base64 data at input byte {valid_prefix.end() if valid_prefix else 0}"
+    into = f"struct field {location.struct}.{'.'.join(location.members)}" if location.members else "value"
+    return f"json: cannot unmarshal {kind_of(value)} into Go {into} of type {location.type}"
+
+
+def kind_of(value: JSON) -> str:
+    """The name of a JSON type, and a number that does not fit."""
+    if isinstance(value, bool):
+        return "bool"
+    if isinstance(value, int | float):
+        return f"number {value}" if isinstance(value, float) or abs(value) >= 2**31 else "number"
+    return "string" if isinstance(value, str) else "array" if isinstance(value, list) else "object"

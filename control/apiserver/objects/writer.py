@@ -1,0 +1,445 @@
+"""Create, update and delete single objects, independent of gRPC and HTTP.
+
+A write prepares the object (strategy), sets defaults, runs admission and validation, and ends in one transaction that
+only succeeds if the stored object is still the one it was computed from. After a lost race the write is computed again;
+if the caller named a resourceVersion, it fails with Conflict instead. Every step whose time grows with the object
+goes through ``knarr.offload``.
+"""
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from control.api import defaults, errors, meta
+from control.api.fieldmanager import managedfields
+from control.api.fieldmanager.managedfields import UPDATE, Manager
+from control.api.formats import times
+from control.api.kind import ANSWERED, Kind, load
+from control.api.kinds import UnknownKind
+from control.api.support.check import Finding
+from control.api.validation import validate_new, validate_part
+from control.apiserver.admission import access_reviews, admission, strategy, warnings
+from control.apiserver.admission.podsecurity import check_security
+from control.apiserver.admission.warnings import check_and_warn
+from control.apiserver.admission.webhooks import Webhooks
+from control.apiserver.auth.issuer import Issuer
+from control.apiserver.objects import deletion, ownership
+from control.apiserver.objects.concurrency import Decisions
+from control.apiserver.objects.event_leases import EventLeases
+from control.apiserver.objects.pod_cidrs import NODES, PodRanges
+from control.apiserver.objects.reader import FRESH_S, Reader, check_stored, check_subresource
+from control.apiserver.objects.service_allocator import Allocator
+from control.apiserver.objects.type_errors import check_written
+from control.apiserver.requests import audit
+from control.apiserver.requests.write_pacing import WritePacer
+from control.apiserver.store.feed import Feed
+from control.apiserver.store.identity import LOCAL, User
+from control.apiserver.store.journal import set_author
+from control.apiserver.store.preconditions import NOTHING, Basis, Outdated
+from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
+from knarr.offload import compute, edit
+
+NAME_TRIES, WRITE_TRIES = 8, 50
+UNSUPPORTED_QUEUE_MAX = 1000
+BUSY = "too many conflicts with writes through other servers: try again"
+PARTS = ("", "status", "finalize", "ephemeralcontainers", "resize", "binding", "approval")
+"""The object itself, and the subresources that are a part of it. A write through one changes only that part."""
+
+
+@dataclass(frozen=True)
+class WriteOptions:
+    """How to change an object: through which subresource ("" is the object itself), and for whom.
+
+    Attributes:
+        owned: whether managedFields are final: the change has set them itself, or is not recorded there.
+        version: the API version of the request, if objects are stored in another.
+        beside: ``(new)`` returns additional operations for the transaction.
+    """
+
+    subresource: str = ""
+    user: User = LOCAL
+    dry_run: bool = False
+    owned: bool = False
+    version: str = ""
+    beside: Callable[[Any], Basis] | None = None
+
+
+@dataclass(frozen=True)
+class DeleteOptions:
+    """How to delete; ``grace_s`` None is the kind's default. uid and resource_version are preconditions."""
+
+    grace_s: int | None = None
+    propagation: str = ""
+    uid: str = ""
+    resource_version: str = ""
+    dry_run: bool = False
+
+
+NOW = DeleteOptions()
+
+
+class Writer(Reader):
+    """The verbs for single objects, over one store and its watch caches."""
+
+    def __init__(
+        self, storage: Storage, feed: Feed, allocator: Allocator, events: EventLeases, signer: Issuer | None = None
+    ) -> None:
+        """``signer`` signs service account tokens; without it there are none."""
+        super().__init__(storage, feed)
+        self.allocator, self.events = allocator, events
+        self.pod_ranges = PodRanges(feed.cache(NODES))
+        self.signer = signer
+        self.webhooks = Webhooks(feed)
+        self.auditor, self.turns = audit.Auditor(), WritePacer()
+        self.leave: Callable[[], Awaitable[None]] = _no_endpoints
+        """Removes this server from the endpoints of the service ``kubernetes``."""
+        self.metrics: Callable[[], Awaitable[str]] = _no_metrics
+        """Returns the metrics in the Prometheus text format."""
+        self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
+        """Stored objects with their new unsupported settings. ``background/unsupported_events.py`` records events for them."""
+        self._decisions = Decisions(self, storage, feed)
+
+    def _kind_of(self, obj: Any) -> Kind:
+        try:
+            return self.feed.kinds.by_message(obj)
+        except UnknownKind as err:
+            raise errors.BadRequest(str(err)) from err
+
+    # -- creating ------------------------------------------------------------------------------------------------
+
+    async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
+        """Store a new object, or evaluate a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
+        return await self._create_with(obj, namespace, WriteOptions("", user, dry_run))
+
+    async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
+        kind, user = self._kind_of(obj), options.user
+        audit.carried(obj)
+        set_author(user)
+        if kind.source == ANSWERED:
+            new = meta.copy_of(obj)
+            resolve_namespace(kind, new, namespace)
+            check_and_warn(kind, new)
+            if kind.completion:
+                await load(kind.completion)(self, new)
+                return new
+            return access_reviews.evaluate_review(new, user, self.feed)
+        check_stored(kind)
+        generated = not obj.metadata.name and bool(obj.metadata.generateName)
+        taken = 0
+        for _ in range(WRITE_TRIES):
+            new = await compute(meta.copy_of, obj)
+            resolve_namespace(kind, new, namespace)
+            if generated:
+                new.metadata.name = strategy.generated_name(new.metadata.generateName, random.choice)
+            try:
+                return await self._create(kind, new, options)
+            except Outdated as err:
+                await self._decisions.prepare_retry(err)
+            except KeyExists as err:
+                taken += 1
+                if not generated or taken == NAME_TRIES:
+                    existing = await self._storage.get(kind, key_of(kind, new.metadata.namespace, new.metadata.name))
+                    raise _already_exists(kind, new.metadata.name, existing) from err
+        raise errors.TooManyRequests(BUSY, errors.Details(retry_after_seconds=1))
+
+    async def _create(self, kind: Kind, obj: Any, options: WriteOptions) -> Any:
+        user, dry_run = options.user, options.dry_run
+        namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
+        basis = self._decisions.admission_basis(kind) | self._decisions.namespace_basis(kind, namespace)
+        request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
+
+        def prepare(new: Any) -> None:
+            if not options.owned:
+                ownership.record_create(kind, new, user.manager, now.seconds, options.version)
+            strategy.prepare_create(kind, new, now)
+            defaults.set_defaults(new, kind)
+
+        basis |= await self._admit(request, prepare, lambda new, before: strategy.restore(kind, new, before))
+        async with self._decisions.allocate_shared(kind, obj, None) as allocation:
+            _raise_if_invalid(kind, name, await compute(validate_new, obj, kind))
+            await self.webhooks.validate(request)
+            findings = await compute(self._check, request)
+            async with self._decisions.within_quotas(kind, obj, None) as quota_basis:
+                stored = await self._write_new(kind, obj, options, basis | allocation | quota_basis)
+        self._report_unsupported(request, findings)
+        return stored
+
+    async def _admit(
+        self, request: admission.Request, prepare: Callable[[Any], None], restore: Callable[[Any, Any], None]
+    ) -> Basis:
+        """Prepare ``request.obj``, and let the server's hooks and then the webhooks change it.
+
+        After a change by webhooks, ``restore(new, before)`` restores the server-owned fields, and the hooks run again,
+        so that an injected container gets its token and its default resources.
+        """
+        obj, basis = request.obj, NOTHING
+
+        async def run_hooks(first: Callable[[Any], None]) -> None:
+            nonlocal basis
+
+            def change(new: Any) -> None:
+                first(new)
+                admission.admit(replace(request, obj=new), self.feed)
+
+            await edit(obj, change)
+            if request.verb == "create" and request.kind.completion:
+                basis |= await load(request.kind.completion)(self, obj)
+
+        def restore_all(new: Any) -> None:
+            error = managedfields.find_error(new)
+            entries = managedfields.read(before if error else new)
+            if error:
+                warnings.add(f"mutating admission left invalid metadata.managedFields, which were restored: {error}")
+            restore(new, before)
+            managedfields.write(new, entries)
+
+        await run_hooks(prepare)
+        before = await compute(meta.copy_of, obj)
+        await self.webhooks.mutate(request, lambda: run_hooks(restore_all))
+        return basis
+
+    def _check(self, request: admission.Request) -> list[Finding]:
+        """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace.
+
+        Returns the unsupported settings that the request adds.
+        """
+        if request.subresource != "binding":
+            check_written(request.obj, request.subresource)
+        can_add_settings = request.subresource in ("", "ephemeralcontainers")
+        findings = check_and_warn(request.kind, request.obj, request.old) if can_add_settings else []
+        if request.verb == "create" or request.subresource == "resize":
+            admission.check_limits(request.kind, request.obj, self.feed)
+        check_security(request, self.feed)
+        return findings
+
+    def _report_unsupported(self, request: admission.Request, findings: list[Finding]) -> None:
+        if findings and not request.dry_run and not self.unsupported.full():
+            self.unsupported.put_nowait((request.obj, findings))
+
+    async def _write_new(self, kind: Kind, obj: Any, options: WriteOptions, basis: Basis) -> Any:
+        name = obj.metadata.name
+        key = key_of(kind, obj.metadata.namespace, name)
+        if options.dry_run:
+            if (existing := await self._storage.get(kind, key)) is not None:
+                raise _already_exists(kind, name, existing)
+            return obj
+        lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
+        revision = await _store_within_size_limit(
+            obj, options, lambda: self._storage.create(kind, key, obj, lease, basis)
+        )
+        obj.metadata.resourceVersion = await self._wait_for_write(kind, revision)
+        audit.carried(answered=obj)
+        return obj
+
+    async def _wait_for_write(self, kind: Kind, revision: int) -> str:
+        """The resourceVersion of a write. If the kind affects other requests, wait until the caches show the write.
+
+        So a new namespace, role or quota is in force for the caller's next request.
+        """
+        if kind in admission.ADMISSION_INPUTS:
+            await self.feed.reach(revision, FRESH_S)
+        return str(revision)
+
+    # -- changing ------------------------------------------------------------------------------------------------
+
+    async def change(
+        self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
+    ) -> Any:
+        """Replace the object by ``change(old)``, which is called again if another write came first."""
+        subresource = options.subresource
+        check_subresource(kind, subresource)
+        if subresource not in PARTS:  # permission for a subresource does not cover the rest of the object
+            text = f"{kind.resource}/{subresource} cannot be updated or patched"
+            raise errors.MethodNotAllowed(text, errors.about(kind, name))
+        set_author(options.user, subresource)
+
+        async def write_update(old: Stored) -> tuple[Any, bool]:
+            new = await compute(change, old.obj)
+            if not kind.namespaced:
+                new.metadata.namespace = ""
+            _check_preconditions(kind, old.obj, new.metadata.uid, new.metadata.resourceVersion)
+            more = options.beside(new) if options.beside is not None else NOTHING
+            return await self._replace(kind, old, new, options, more), False
+
+        return (await self._write(kind, namespace, name, write_update))[0]
+
+    async def _write(
+        self, kind: Kind, namespace: str, name: str, write: Callable[[Stored], Awaitable[tuple[Any, bool]]]
+    ) -> tuple[Any, bool]:
+        """The result of ``write(old)``, which is called again if another write came first.
+
+        The first attempt uses the object in the watch cache. The transaction fails if that is outdated; an outcome that
+        writes nothing, such as a rejection, is confirmed by a read.
+        """
+        old: Stored | None = self._cached(kind, namespace, name)
+        is_current = old is None
+        if old is None:
+            old = await self._read(kind, namespace, name)
+        for _ in range(WRITE_TRIES):
+            if old is None:
+                raise errors.not_found(kind, name)
+            rejection: errors.ApiError | None = None
+            try:
+                result = await write(old)
+                if is_current or result[0].metadata.resourceVersion != old.obj.metadata.resourceVersion:
+                    return result
+            except Outdated as err:
+                await self._decisions.prepare_retry(err)
+                continue
+            except Changed as err:
+                old, is_current = err.current, True
+                continue
+            except errors.ApiError as err:
+                if is_current or isinstance(err, errors.Unavailable | errors.Timeout):  # the write may have happened
+                    raise
+                rejection = err
+            cached, old, is_current = old, await self._read(kind, namespace, name), True
+            if old.revision == cached.revision:
+                if rejection is not None:
+                    raise rejection
+                return result
+        raise errors.conflict(kind, name, errors.MODIFIED)
+
+    async def _replace(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, more: Basis) -> Any:
+        subresource, user, dry_run = options.subresource, options.user, options.dry_run
+        identity, now = (old.obj.metadata.namespace, old.obj.metadata.name), times.now()
+        request = admission.Request("update", kind, *identity, user, new, old.obj, subresource, dry_run)
+
+        def prepare(new: Any) -> None:
+            new.metadata.resourceVersion = old.obj.metadata.resourceVersion
+            manager = Manager(user.manager, UPDATE, options.version or kind.api_version, subresource)
+            if options.owned:
+                entries = [*new.metadata.managedFields]
+                strategy.prepare(kind, new, old.obj, subresource, now)
+                del new.metadata.managedFields[:]
+                new.metadata.managedFields.extend(entries)
+            elif subresource:  # first drop the changes that it does not permit
+                strategy.prepare(kind, new, old.obj, subresource, now)
+                ownership.record_update(kind, old.obj, new, manager, now.seconds)
+            else:  # what the strategy sets has no owner
+                ownership.record_update(kind, old.obj, new, manager, now.seconds)
+                strategy.prepare(kind, new, old.obj, subresource, now)
+
+        admitted = self._decisions.admission_basis(kind, subresource) | more
+        await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
+        async with self._decisions.allocate_shared(kind, new, old.obj) as allocation:
+            _raise_if_invalid(
+                kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, warnings.add)
+            )
+            findings = await compute(self._check, request)
+            await self.webhooks.validate(request)
+            async with self._decisions.within_quotas(kind, new, old.obj) as quota_basis:
+                stored = await self._store_changed(kind, old, new, options, admitted | allocation | quota_basis)
+        self._report_unsupported(request, findings)
+        return stored
+
+    async def _store_changed(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, basis: Basis) -> Any:
+        if await compute(ownership.is_unchanged, new, old.obj):
+            managedfields.copy(old.obj, new)
+            if not old.is_stale:
+                return new
+        if options.dry_run:
+            return new
+        if deletion.is_done(kind, new):
+            basis |= await self._decisions.deletion_basis(kind, old)
+            revision = await self._storage.delete(kind, old.key, old.revision, basis)
+        else:
+            lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
+            revision = await _store_within_size_limit(
+                new, options, lambda: self._storage.replace(kind, old.key, new, old.revision, lease, basis)
+            )
+        new.metadata.resourceVersion = await self._wait_for_write(kind, revision)
+        audit.carried(answered=new)
+        return new
+
+    # -- deleting ------------------------------------------------------------------------------------------------
+
+    async def delete(
+        self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
+    ) -> tuple[Any, bool]:
+        """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
+        set_author(user, "deletion")
+
+        async def write_deletion(old: Stored) -> tuple[Any, bool]:
+            _check_preconditions(kind, old.obj, options.uid, options.resource_version)
+            request = admission.Request("delete", kind, namespace, name, user, None, old.obj, dry_run=options.dry_run)
+            admitted = self._decisions.admission_basis(kind)
+            admission.admit(request, self.feed)
+            await self.webhooks.mutate(request)
+            await self.webhooks.validate(request)
+            return await self._delete(kind, old, options, admitted)
+
+        return await self._write(kind, namespace, name, write_deletion)
+
+    async def _delete(self, kind: Kind, old: Stored, options: DeleteOptions, basis: Basis) -> tuple[Any, bool]:
+        plan = deletion.plan_deletion(kind, old.obj, options.grace_s, options.propagation, times.now().seconds)
+        result = plan.marked if plan.marked is not None else meta.copy_of(old.obj)
+        if options.dry_run:
+            return result, plan.removed
+        if plan.removed:
+            basis |= await self._decisions.deletion_basis(kind, old)
+            revision = await self._storage.delete(kind, old.key, old.revision, basis)
+            result.metadata.resourceVersion = await self._wait_for_write(kind, revision)
+        elif plan.marked is not None:
+            revision = await self._storage.replace(kind, old.key, result, old.revision, basis=basis)
+            result.metadata.resourceVersion = await self._wait_for_write(kind, revision)
+        return result, plan.removed
+
+
+async def _store_within_size_limit(obj: Any, options: WriteOptions, store: Callable[[], Awaitable[int]]) -> int:
+    """Call ``store``. If the object is too large, try without managedFields, unless an apply depends on them."""
+    try:
+        return await store()
+    except ObjectTooLarge:
+        if options.owned or not obj.metadata.managedFields:
+            raise
+    del obj.metadata.managedFields[:]
+    return await store()
+
+
+async def _no_endpoints() -> None:
+    """A registry without a server has no endpoints."""
+
+
+async def _no_metrics() -> str:
+    """A registry without a server has no metrics."""
+    return ""
+
+
+def _already_exists(kind: Kind, name: str, existing: Stored | None) -> errors.AlreadyExists:
+    """The error for a new object whose name is in use, possibly by an object that is being deleted."""
+    error = errors.already_exists(kind, name)
+    if existing is None or not meta.is_deleting(existing.obj):
+        return error
+    return errors.AlreadyExists(f"object is being deleted: {error.message}", error.details)
+
+
+def _check_preconditions(kind: Kind, obj: Any, uid: str, version: str) -> None:
+    name = obj.metadata.name
+    if uid and uid != obj.metadata.uid:
+        raise errors.conflict(
+            kind, name, f"Precondition failed: UID in precondition: {uid}, UID in object meta: {obj.metadata.uid}"
+        )
+    if version and version != obj.metadata.resourceVersion:
+        raise errors.conflict(kind, name, errors.MODIFIED)
+
+
+def resolve_namespace(kind: Kind, obj: Any, namespace: str) -> None:
+    """Set the namespace of an object to that of the request. Raises BadRequest if it names another one.
+
+    Like Kubernetes, an object of a cluster-scoped kind loses its namespace: many published manifests have one there.
+    """
+    own = obj.metadata.namespace
+    if not kind.namespaced:
+        obj.metadata.namespace = ""
+        return
+    if namespace and own and own != namespace:
+        raise errors.BadRequest("the namespace of the provided object does not match the namespace sent on the request")
+    obj.metadata.namespace = own or namespace or "default"
+
+
+def _raise_if_invalid(kind: Kind, name: str, causes: "list[errors.Cause]") -> None:
+    if causes:
+        raise errors.invalid(kind, name, causes)

@@ -1,0 +1,200 @@
+"""API priority and fairness: gives each request a seat at the priority level of its flow, or lets it wait for one.
+
+The first authorization check of a request calls ``Fairness.enter``, which takes a microsecond or two while seats are
+free. If none is, it raises ``Busy``, and the request is handled again once it has one. Watches and streams need no
+seat.
+"""
+
+import asyncio
+import math
+from collections import Counter
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from control.api.errors import Details, TooManyRequests
+from control.api.kinds import by_name
+from control.apiserver.requests.fair_queuing import Full, Level
+from control.apiserver.requests.flow_matching import flow_of, matches, matches_path, sort_by_precedence
+from control.apiserver.requests.metrics import STREAMS
+from knarr.metrics import Text
+
+if TYPE_CHECKING:
+    from control.apiserver.requests.request import Attributes
+    from control.apiserver.store.feed import Feed
+    from control.apiserver.store.identity import User
+    from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
+
+SCHEMAS, LEVELS = by_name("flowschemas"), by_name("prioritylevelconfigurations")
+SEATS = 100
+"""How many requests are handled concurrently. Kubernetes' apiserver allows 600, but uses all CPUs. This one uses a
+single CPU, so all requests in flight delay each other, and admitting more does not increase throughput."""
+FLOW_CACHE_MAX = 4096
+
+
+@dataclass(eq=False, slots=True)
+class Flow:
+    """A classified flow of requests. ``uid`` is that of its schema; ``lasts`` marks requests that need no seat."""
+
+    level: Level
+    schema: str
+    uid: str
+    name: str
+    lasts: bool
+    seen: int = 0
+    """The number of requests since the last count."""
+
+
+class Seat:
+    """The seat of one request. ``is_taken`` is whether it counts against its level."""
+
+    __slots__ = ("flow", "is_taken")
+
+    def __init__(self, flow: Flow, is_taken: bool) -> None:
+        self.flow, self.is_taken = flow, is_taken
+
+    def leave(self) -> None:
+        """Release the seat to the next request."""
+        if self.is_taken:
+            self.is_taken = False
+            self.flow.level.leave()
+
+
+class Busy(Exception):
+    """All seats are taken. Await ``turn``, and handle the request again."""
+
+    def __init__(self, seat: Seat) -> None:
+        super().__init__("too many requests")
+        self.seat = seat
+
+    async def turn(self) -> None:
+        """Wait for the seat. Raises TooManyRequests."""
+        try:
+            await self.seat.flow.level.wait(self.seat.flow.name)
+        except Full as err:
+            message = "too many requests, please try again later"
+            raise TooManyRequests(message, Details(retry_after_seconds=1)) from err
+        self.seat.is_taken = True
+
+
+class Fairness:
+    """The levels of one server, from the objects in ``feed``."""
+
+    def __init__(self, feed: "Feed", seats: int = SEATS) -> None:
+        self._seats = seats
+        self.changed = asyncio.Event()
+        """Set when a request detects that a flow schema or a priority level has changed."""
+        self._schema_cache, self._level_cache = feed.cache(SCHEMAS), feed.cache(LEVELS)
+        self._seen = -1
+        """The number of cache changes that have been loaded."""
+        self._levels: dict[str, Level] = {}
+        self._schemas: list[flowcontrol.FlowSchema] = []
+        self._flows: dict[tuple[str, tuple[str, ...], str, str, str, str], Flow | None] = {}
+        self._dispatched: Counter[tuple[str, str]] = Counter()
+
+    def enter(self, user: "User", attributes: "Attributes") -> Seat | None:
+        """The request's seat; None if no schema covers it. Raises Busy with the seat that it gets later."""
+        if self._seen != self._schema_cache.changes + self._level_cache.changes:
+            self._read()
+        key = user.name, user.groups, attributes.verb, attributes.group, attributes.resource, attributes.namespace
+        try:
+            flow = self._flows[key]
+        except KeyError:
+            flow = self._find(user, attributes)
+            if len(self._flows) >= FLOW_CACHE_MAX:
+                self._forget()
+            self._flows[key] = flow
+        if flow is None:
+            return None
+        flow.seen += 1
+        if flow.lasts:
+            return Seat(flow, False)
+        if flow.level.enter():
+            return Seat(flow, True)
+        raise Busy(Seat(flow, False))
+
+    def classify(self, user: "User", verb: str, path: str) -> Seat | None:
+        """Like ``enter``, for a non-resource URL such as discovery. Such a request never waits."""
+        if self._seen != self._schema_cache.changes + self._level_cache.changes:
+            self._read()
+        for schema in self._schemas:
+            level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
+            if level is not None and matches_path(schema, user, verb, path):
+                return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", lasts=True), False)
+        return None
+
+    def _find(self, user: "User", attributes: "Attributes") -> Flow | None:
+        for schema in self._schemas:
+            level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
+            if level is not None and matches(schema, user, attributes):
+                lasts = attributes.verb == "watch" or attributes.resource.partition("/")[2] in STREAMS
+                return Flow(level, schema.metadata.name, schema.metadata.uid, flow_of(schema, user, attributes), lasts)
+        return None
+
+    def _forget(self) -> None:
+        """Empty the table of flows, but keep their counts."""
+        self._count()
+        self._flows.clear()
+
+    def _count(self) -> None:
+        for flow in filter(None, self._flows.values()):
+            self._dispatched[flow.schema, flow.level.name] += flow.seen
+            flow.seen = 0
+
+    def _read(self) -> None:
+        """Reload the schemas and levels. Requests that have a seat, or wait for one, keep their level."""
+        schemas, levels = self._schema_cache, self._level_cache
+        self._seen = schemas.changes + levels.changes
+        self.changed.set()
+        self._forget()
+        self._schemas = sort_by_precedence(item.obj for item in schemas.items(SCHEMAS.registry_prefix))
+        specs = {item.obj.metadata.name: item.obj for item in levels.items(LEVELS.registry_prefix)}
+        shares = sum(_share(spec).nominalConcurrencyShares for spec in specs.values()) or 1
+        self._levels = {name: _level(spec, shares, self._seats, self._levels.get(name)) for name, spec in specs.items()}
+        limited = [level for level in self._levels.values() if level.seats is not None]
+        for level in limited:
+            level.others = limited
+        for level in self._levels.values():
+            level.dispatch()
+
+    def write(self, text: Text) -> None:
+        """Write the metrics, under Kubernetes' names."""
+        prefix = "apiserver_flowcontrol_"
+        self._count()
+        for (schema, level), count in sorted(self._dispatched.items()):
+            labels = {"flow_schema": schema, "priority_level": level}
+            text.counter(f"{prefix}dispatched_requests_total", "Requests, by flow schema.", count, **labels)
+        for name, state in sorted(self._levels.items()):
+            text.gauge(
+                f"{prefix}current_executing_requests", "Requests in flight.", state.executing, priority_level=name
+            )
+            text.gauge(f"{prefix}current_inqueue_requests", "Queued requests.", state.waiting, priority_level=name)
+            if state.seats is not None:
+                text.gauge(f"{prefix}nominal_limit_seats", "Seats.", state.seats, priority_level=name)
+            for reason, count in sorted(state.refused.items()):
+                labels = {"priority_level": name, "reason": reason}
+                text.counter(f"{prefix}rejected_requests_total", "Rejected requests.", count, **labels)
+
+
+def _share(
+    level: "flowcontrol.PriorityLevelConfiguration",
+) -> "flowcontrol.LimitedPriorityLevelConfiguration | flowcontrol.ExemptPriorityLevelConfiguration":
+    return level.spec.limited if level.spec.type == "Limited" else level.spec.exempt
+
+
+def _level(spec: "flowcontrol.PriorityLevelConfiguration", shares: int, seats: int, old: Level | None) -> Level:
+    """The level that an object describes: ``old`` with new limits, if there is one."""
+    level = old if old is not None else Level(spec.metadata.name)
+    level.uid = spec.metadata.uid
+    if spec.spec.type != "Limited":
+        level.seats = None
+        return level
+    limited = spec.spec.limited
+    level.seats = math.ceil(seats * limited.nominalConcurrencyShares / shares)
+    level.lendable = round(level.seats * limited.lendablePercent / 100)
+    percent = limited.borrowingLimitPercent if limited.HasField("borrowingLimitPercent") else math.inf
+    level.borrowable = level.seats * percent / 100 if level.seats else 0
+    queuing = limited.limitResponse.queuing
+    is_queued = limited.limitResponse.type == "Queue"
+    level.queues, level.hand = (queuing.queues, queuing.handSize) if is_queued else (0, 1)
+    level.length_max = queuing.queueLengthLimit
+    return level

@@ -1,0 +1,57 @@
+"""A cache of the JSON of stored objects: each version is encoded once for all gets, lists and watches.
+
+The uid and the resourceVersion of an object determine its content, even with several API servers on one store, so an
+entry is never stale. Objects that a dry run returns, and those of DELETED events, have the version of the stored
+object but different content: they must not use this cache.
+"""
+
+import json
+from typing import Any
+
+from control.api.kinds import type_name
+from control.api.serialization.encode import encode
+
+BYTES_MAX = 32 << 20
+"""The maximum size of the cache."""
+
+
+def dumps(data: Any) -> bytes:
+    """Compact JSON text."""
+    return json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+class JsonCache:
+    """JSON texts by kind and uid. Each object has one entry, for the version that was read last."""
+
+    def __init__(self, bytes_max: int = BYTES_MAX) -> None:
+        self._bytes_max, self._bytes = bytes_max, 0
+        self._texts: dict[tuple[Any, str, str], tuple[str, bytes]] = {}
+
+    def of(self, obj: Any, part: str = "") -> bytes:
+        """The object without apiVersion and kind, as lists have it, or only its field ``part``."""
+        key, version = (obj.DESCRIPTOR, obj.metadata.uid, part), obj.metadata.resourceVersion
+        cached_version, text = self._texts.get(key, ("", b""))
+        if cached_version and cached_version == version:
+            return text
+        encoded = dumps(encode(getattr(obj, part) if part else obj))
+        if version and obj.metadata.uid:
+            self._bytes += len(encoded) - len(text)
+            self._texts[key] = version, encoded
+        if self._bytes > self._bytes_max:
+            self._texts.clear()
+            self._bytes = 0
+        return encoded
+
+    def whole(self, obj: Any) -> bytes:
+        """The object with apiVersion and kind."""
+        type_meta = type_name(obj)
+        text = self.of(obj)
+        return (
+            b'{"apiVersion":%b,"kind":%b,%b' % (dumps(type_meta[0]), dumps(type_meta[1]), text[1:])
+            if type_meta
+            else text
+        )
+
+
+STORED = JsonCache()
+"""The cache of this process."""

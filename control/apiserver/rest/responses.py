@@ -1,0 +1,164 @@
+"""Encodes objects, lists, tables and errors as HTTP responses, in the format that the client accepts."""
+
+import json
+import time
+from collections.abc import Callable, Mapping, Sequence
+from itertools import accumulate
+from typing import Any, TypeVar
+
+from aiohttp import web
+from google.protobuf.message import Message
+
+from control.api import errors
+from control.api.codec import to_envelope, to_json, to_yaml
+from control.api.kind import Kind
+from control.api.serialization.encode import encode
+from control.api.status import to_status
+from control.apiserver.objects.reader import Listing
+from control.apiserver.rest.json_cache import STORED, JsonCache, dumps
+from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
+from control.apiserver.rest.tables import partial, row_of, table
+from knarr.offload import compute
+from protos.k8s.meta_v1_pb2 import Status
+
+NO_CACHE = {"Cache-Control": "no-cache, private"}
+PLAIN = Form()
+"""JSON without a transform."""
+PARTIAL = b'"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1"'
+STEP = 20
+"""How many objects of a list are encoded before yielding to other requests."""
+WARNINGS_MAX = 40
+"""Python's clients reject a response with more than 100 headers."""
+WARNINGS_CHARS_MAX, WARNING_CHARS_MAX = 4096, 256
+"""Kubernetes' limits. If the warnings exceed the first, each is cut to the second and the last ones are dropped."""
+
+T = TypeVar("T")
+
+
+def document(data: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
+    """A JSON body."""
+    return _json_response(dumps(data), status, headers)
+
+
+def _json_response(text: bytes, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
+    return web.Response(body=text, status=status, content_type=JSON, headers={**NO_CACHE, **(headers or {})})
+
+
+def error_response(err: errors.ApiError) -> web.Response:
+    """A Status body with the error's code, and a Retry-After header if the error has a delay."""
+    headers = {}
+    if err.details.retry_after_seconds:
+        headers["Retry-After"] = str(err.details.retry_after_seconds)
+    return document(status_json(err), err.code, headers)
+
+
+def status_json(err: errors.ApiError) -> dict[str, Any]:
+    """The Status of an error. As in Kubernetes, that of a BadRequest has no details."""
+    status = to_status(err)
+    if isinstance(err, errors.BadRequest):
+        status.ClearField("details")
+    return {"kind": "Status", "apiVersion": "v1", **encode(status)}
+
+
+def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Response:
+    """A Status that reports success."""
+    status = Status(status="Success", code=code)
+    status.details.name, status.details.group, status.details.kind = name, kind.group, kind.plural
+    status.details.uid = uid
+    return document(to_json(status), code)
+
+
+def stored_response(kind: Kind, obj: Message, form: Form, include: str) -> web.Response:
+    """One object as it is stored."""
+    return _json_response(STORED.whole(obj)) if form == PLAIN else object_response(kind, obj, form, include)
+
+
+def object_response(
+    kind: Kind, obj: Message, form: Form, include: str, code: int = 200, warnings: Sequence[str] = ()
+) -> web.Response:
+    """One object, as a write returns it. Warnings become headers."""
+    if form.encoding == PROTOBUF:
+        response = web.Response(body=to_envelope(obj), status=code, content_type=PROTOBUF)
+    elif form.encoding == YAML:
+        response = web.Response(body=to_yaml(obj).encode(), status=code, content_type=YAML)
+    else:
+        response = document(_object(kind, obj, form, include), code)
+    warn(response, warnings)
+    return response
+
+
+def warn(response: web.StreamResponse, warnings: Sequence[str]) -> None:
+    """Add warnings as headers, which clients show to their users."""
+    if sum(map(len, warnings)) > WARNINGS_CHARS_MAX:
+        cut = [text[:WARNING_CHARS_MAX] for text in warnings]
+        warnings = [text for text, end in zip(cut, accumulate(map(len, cut)), strict=True) if end <= WARNINGS_CHARS_MAX]
+    for text in warnings[:WARNINGS_MAX]:
+        response.headers.add("Warning", f"299 - {json.dumps(text)}")
+
+
+def _object(kind: Kind, obj: Any, form: Form, include: str) -> dict[str, Any]:
+    if form.transform == "Table" and isinstance(obj, kind.message):
+        version = {"resourceVersion": obj.metadata.resourceVersion}
+        return table(kind, [obj], time.time(), include, version)
+    return partial(obj) if form.transform else to_json(obj)
+
+
+async def list_response(kind: Kind, page: Listing, form: Form, include: str, texts: JsonCache = STORED) -> web.Response:
+    """A list of objects. If they differ from the stored ones, ``texts`` must be a new cache.
+
+    The list is encoded in steps, so that a long list does not block other requests.
+    """
+    metadata: dict[str, Any] = {"resourceVersion": str(page.revision)}
+    if page.continue_token:
+        metadata["continue"] = page.continue_token
+    if page.remaining:
+        metadata["remainingItemCount"] = page.remaining
+    if form.encoding == PROTOBUF:
+        return web.Response(body=await _list_envelope(kind, page, metadata), content_type=PROTOBUF)
+    if form.transform == "Table":
+        now = time.time()
+        head = table(kind, [], now, include, metadata)
+        rows = await _map_in_steps(page.items, lambda obj: _row(kind, obj, now, include, texts))
+        return _json_response(_with_parts(head, "rows", rows))
+    if form.transform:
+        type_meta = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
+        parts = await _map_in_steps(page.items, lambda obj: dumps(partial(obj)))
+        return _json_response(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+    type_meta = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
+    if form.encoding == YAML:
+        data = {**type_meta, "metadata": metadata, "items": await _map_in_steps(page.items, encode)}
+        return web.Response(body=(await compute(to_yaml, data)).encode(), content_type=YAML)
+    parts = await _map_in_steps(page.items, texts.of)
+    return _json_response(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+
+
+def _row(kind: Kind, obj: Any, now_s: float, include: str, texts: JsonCache) -> bytes:
+    """A row of a table. Most clients request the metadata with it, whose JSON may already be cached."""
+    if include in ("Object", "None"):
+        return dumps(row_of(kind, obj, now_s, include))
+    row = dumps(row_of(kind, obj, now_s, "None"))
+    return b'%b,"object":{%b,"metadata":%b}}' % (row[:-1], PARTIAL, texts.of(obj, "metadata"))
+
+
+async def _map_in_steps(objects: Sequence[Any], convert: Callable[[Any], T]) -> list[T]:
+    """The result of ``convert`` for each object, computed in steps so that other requests can run."""
+
+    def step(at: int) -> list[T]:
+        return [convert(obj) for obj in objects[at : at + STEP]]
+
+    return [part for at in range(0, len(objects), STEP) for part in await compute(step, at)]
+
+
+def _with_parts(head: dict[str, Any], name: str, parts: Sequence[bytes]) -> bytes:
+    """JSON text: the members of ``head``, and a list of texts under ``name``."""
+    head.pop(name, None)
+    return b'%b,"%b":[%b]}' % (dumps(head)[:-1], name.encode(), b",".join(parts))
+
+
+async def _list_envelope(kind: Kind, page: Listing, metadata: dict[str, Any]) -> bytes:
+    """The list as stored bytes. Each item is encoded by itself: messages that are joined as bytes are merged."""
+    head = kind.list_message()
+    for name, value in metadata.items():
+        setattr(head.metadata, name, value)
+    parts = _map_in_steps(page.items, lambda obj: kind.list_message(items=[obj]).SerializeToString(deterministic=True))
+    return to_envelope(head, b"".join(await parts))

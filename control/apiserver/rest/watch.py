@@ -1,0 +1,120 @@
+"""A watch over HTTP: one JSON event per line, flushed one by one, until the timeout or until the client disconnects.
+
+A client that asks for a WebSocket gets a message per event. Browsers need that: they open few HTTP connections at once.
+"""
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from typing import Any
+
+from aiohttp import web
+
+from control.api import errors
+from control.api.kind import Kind
+from control.api.serialization.encode import to_json
+from control.apiserver.objects.reader import Event
+from control.apiserver.rest.json_cache import STORED, dumps
+from control.apiserver.rest.negotiation import JSON, Form
+from control.apiserver.rest.responses import status_json
+from control.apiserver.rest.tables import partial, table
+from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
+from knarr.offload import compute
+
+LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
+INITIAL_END = {"k8s.io/initial-events-end": "true"}
+
+
+class Renderer:
+    """Turns the events of one watch into JSON text. Only the first event of a table has the columns."""
+
+    def __init__(self, kind: Kind, form: Form, include: str) -> None:
+        self._kind, self._form, self._include, self._columns = kind, form, include, True
+
+    async def render(self, event: Event) -> bytes:
+        """``{"type", "object"}`` of an event."""
+        if event.type == "BOOKMARK":
+            return dumps({"type": "BOOKMARK", "object": self._bookmark(event)})
+        is_last, obj = event.type == "DELETED", event.initial
+        if event.change is not None:
+            obj = event.change.last() if is_last else event.change.now
+        text, self._columns = await compute(self._object, obj, is_last), False
+        return b'{"type":"%b","object":%b}' % (event.type.encode(), text)
+
+    def _bookmark(self, event: Event) -> dict[str, Any]:
+        metadata: dict[str, Any] = {"resourceVersion": str(event.revision), "creationTimestamp": None}
+        if event.initial_end:
+            metadata["annotations"] = INITIAL_END
+        return {"kind": self._kind.kind, "apiVersion": self._kind.api_version, "metadata": metadata}
+
+    def _object(self, obj: Any, is_last: bool) -> bytes:
+        """``is_last`` marks the previous content with the newest version. It must bypass the cache, because an object
+        that only left the selection still has that version, with different content."""
+        if self._form.transform == "Table":
+            metadata = {"resourceVersion": obj.metadata.resourceVersion}
+            return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=self._columns))
+        if self._form.transform:
+            return dumps(partial(obj))
+        return dumps(to_json(obj)) if is_last else STORED.whole(obj)
+
+
+async def stream_events(
+    request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
+) -> web.StreamResponse:
+    """Respond to ``request`` with ``events``. An error during the stream becomes the last event, of type ERROR."""
+    if request.headers.get("Upgrade", "").lower() == "websocket":
+        return await _stream_messages(request, events, renderer, timeout_s)
+    response = web.StreamResponse(headers={"Content-Type": JSON, "Cache-Control": "no-cache, private"})
+    response.enable_chunked_encoding()
+    await response.prepare(request)
+
+    async def send(event: bytes) -> None:
+        await response.write(event + b"\n")
+
+    if await _send_all(events, renderer, timeout_s, send):
+        await response.write_eof()
+    return response
+
+
+async def _stream_messages(
+    request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
+) -> web.WebSocketResponse:
+    """Like ``stream_events``, over a WebSocket. It ends when the client closes it, even if there are no events."""
+    socket = await accept(request, offered_protocols(request))
+
+    async def send(event: bytes) -> None:
+        await socket.send_str(event.decode())
+
+    sending = asyncio.create_task(_send_all(events, renderer, timeout_s, send), name="watch-events")
+    closing = asyncio.create_task(ClientMessages(socket).receive(), name="watch-client")
+    try:
+        await asyncio.wait([sending, closing], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in (sending, closing):
+            task.cancel()
+        await asyncio.gather(sending, closing, return_exceptions=True)
+    await socket.close()
+    return socket
+
+
+async def _send_all(
+    events: AsyncGenerator[Event, None],
+    renderer: Renderer,
+    timeout_s: float,
+    send: Callable[[bytes], Awaitable[None]],
+) -> bool:
+    """Send every event until the timeout. Returns whether the client is still connected."""
+    try:
+        limit_s = timeout_s or random.uniform(LIMIT_S_MIN, LIMIT_S_MAX)
+        async with asyncio.timeout(limit_s), aclosing(events) as stream:
+            async for event in stream:
+                await send(await renderer.render(event))
+    except TimeoutError:
+        pass
+    except errors.ApiError as err:
+        await send(dumps({"type": "ERROR", "object": status_json(err)}))
+    except ConnectionResetError:
+        return False
+    return True

@@ -1,0 +1,69 @@
+"""Decorators for gRPC handlers: audit logging, retries, and conversion of errors to gRPC statuses."""
+
+import functools
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AbstractContextManager, aclosing
+from typing import Any
+from urllib.parse import unquote
+
+import grpc
+from google.protobuf.message import Message
+
+from control.api import errors
+from control.apiserver.objects.request_runner import run_handler, run_stream_handler
+from control.apiserver.requests.audit import Auditor, Entry
+from control.apiserver.rpc.grpc_errors import abort
+from control.apiserver.store.journal import trace_id, trace_of
+
+SERVICE = "knarr.cluster.v1.Cluster"
+WRITES = frozenset(("Create", "Update", "Patch", "Delete", "DeleteCollection", "Bind", "Evict", "CreateToken"))
+
+Handler = Callable[[Any, Any, grpc.aio.ServicerContext], Awaitable[Any]]
+
+
+def unary_handler(handler: Handler) -> Handler:
+    """Turn the ApiErrors of a unary handler into gRPC errors. The server logs anything else and returns UNKNOWN."""
+
+    async def within(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
+        with _audit(self, context, handler.__name__) as entry:
+            if handler.__name__ in WRITES:
+                await self._registry.turns.take(f"{handler.__name__} {entry.agent}")
+            return await run_handler(self._registry, lambda: handler(self, request, context))
+
+    @functools.wraps(handler)
+    async def wrapper(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
+        try:
+            return await within(self, request, context)
+        except errors.ApiError as err:
+            await abort(context, err)
+
+    wrapper.__dict__["within"] = within  # for in-process callers, which receive the ApiErrors directly
+    return wrapper
+
+
+def stream_handler(handler: Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[Any, None]]) -> Any:
+    """Like ``unary_handler``, for a handler that streams."""
+
+    @functools.wraps(handler)
+    async def wrapper(self: Any, request: Any, context: grpc.aio.ServicerContext) -> AsyncGenerator[Any, None]:
+        try:
+            with _audit(self, context, handler.__name__):
+                work = handler(self, request, context)
+                if isinstance(request, Message):  # a stream of requests cannot be read twice
+                    work = run_stream_handler(self._registry, lambda: handler(self, request, context))
+                async with aclosing(work) as messages:
+                    async for message in messages:
+                        yield message
+        except errors.ApiError as err:
+            await abort(context, err)
+
+    return wrapper
+
+
+def _audit(service: Any, context: grpc.aio.ServicerContext, method: str) -> AbstractContextManager[Entry]:
+    """Log the call that is handled within the block, if there is an audit log."""
+    headers = dict(context.invocation_metadata() or ())
+    trace_id.set(trace_of(str(headers.get("traceparent", ""))))
+    source = unquote(context.peer()).partition(":")[2].rpartition(":")[0].strip("[]")
+    auditor: Auditor = service._registry.auditor
+    return auditor.audited(f"/{SERVICE}/{method}", source, str(headers.get("user-agent", "")))

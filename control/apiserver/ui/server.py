@@ -1,0 +1,224 @@
+"""Serves the web UI on a loopback address, together with Kubernetes' HTTP API for signed-in users.
+
+It uses plain HTTP, because browsers do not trust the cluster's own CA. A request is therefore authenticated only by
+the token in its header, which no other website can send:
+
+- **Other websites** cannot read or send the token, and browsers never send it automatically (it is not a cookie).
+- **A website whose name resolves to this address** (DNS rebinding) is rejected by the host name in its requests.
+- **Framing** the UI is forbidden, as are scripts, styles and connections of other origins.
+- **The secret in the URL** works once, within a minute. It is in the fragment, which browsers do not send, and the UI
+  removes it from the browser's history.
+- **Other users of the host**, who can see the command line of the browser, cannot use the secret in it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+
+from control.api import errors
+from control.apiserver.store.identity import User
+from control.apiserver.ui.sessions import SESSION_S, Sessions
+from knarr.linux.socket_owner import owner_of
+from raftstore.client import Client
+from raftstore.client import errors as etcd_errors
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+    Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
+
+Authenticate = Callable[[str | None], User]
+"""Finds the user of a token, which may be missing. Raises Unauthorized."""
+
+log = logging.getLogger(__name__)
+
+FILES = Path(__file__).parent / "page"
+PREFIX = "/ui/"
+SESSION = PREFIX + "session"
+STORED = b"/registry/.page/"
+STORE_S = 2.0
+"""How long the store may take to read or write the sessions, seconds."""
+NAMES = frozenset(["127.0.0.1", "localhost"])
+"""The host names that requests may use."""
+
+TYPES = {
+    ".html": "text/html",
+    ".css": "text/css",
+    ".js": "text/javascript",
+    ".svg": "image/svg+xml",
+}
+POLICY = "; ".join(
+    [
+        "default-src 'none'",
+        "script-src 'self'",
+        "style-src 'self'",
+        "img-src 'self'",
+        "connect-src 'self' ws://{host}",
+        "base-uri 'none'",
+        "form-action 'none'",
+        "frame-ancestors 'none'",
+        "require-trusted-types-for 'script'",
+    ]
+)
+HEADERS = {
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+    "Referrer-Policy": "no-referrer",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+}
+
+
+class HttpApi(Protocol):
+    """See ``control.apiserver.rest.gateway: Gateway``."""
+
+    def application(self, before: Any = None) -> "web.Application":
+        """The application, which runs the middleware ``before`` first."""
+
+
+class WebUI:
+    """The listener of the web UI. It starts with the first invitation, so an unused UI costs nothing."""
+
+    def __init__(self, listen: str, gateway: Callable[[Authenticate], HttpApi], store: Client, server: str) -> None:
+        """``listen`` is ``host:port``; port 0 picks a free one. ``gateway`` creates the HTTP API for signed-in users.
+        ``store`` keeps the port and the sessions, under the name of this API ``server``."""
+        self._store, self._key = store, STORED + server.encode()
+        host, _, port = listen.rpartition(":")
+        self._host, self._port = host, int(port)
+        self._gateway = gateway
+        self._sessions = Sessions()
+        self._runner: web.AppRunner | None = None
+        self._starting = asyncio.Lock()
+
+    async def invite(self, user: User, owner: int | None = None) -> tuple[str, str]:
+        """The UI's URL, and the secret with which one browser can sign in as ``user``. Raises InternalError."""
+        async with self._starting:
+            if self._runner is None:
+                self._runner = await self._start()
+        host, port = self._runner.addresses[0][:2]
+        return f"http://{host}:{port}{PREFIX}", self._sessions.invite(user, owner)
+
+    async def resume(self) -> None:
+        """Serve on the previous port if sessions of an earlier process are open, so that their browsers reconnect."""
+        try:
+            async with asyncio.timeout(STORE_S):
+                stored = (await self._store.range(self._key)).kvs
+            port, _, sessions = stored[0].value.decode().partition(" ") if stored else ("", "", "{}")
+            async with self._starting:
+                if self._sessions.load(sessions) and self._runner is None:
+                    self._port = self._port or int(port)
+                    self._runner = await self._start()
+        except (etcd_errors.EtcdError, TimeoutError, ValueError, TypeError, KeyError, errors.InternalError) as err:
+            log.warning("cannot restore the web UI's sessions", extra={"cause": str(err)})
+
+    async def _save(self, port: int) -> None:
+        try:
+            async with self._starting, asyncio.timeout(STORE_S):
+                await self._store.put(self._key, f"{port} {self._sessions.dump()}".encode())
+        except (etcd_errors.EtcdError, TimeoutError) as err:  # the UI must work even when the store rejects writes
+            log.warning("cannot store the web UI's sessions", extra={"cause": str(err)})
+
+    async def aclose(self) -> None:
+        """Stop serving."""
+        if self._runner is not None:
+            await self._runner.cleanup()
+
+    async def _start(self) -> "web.AppRunner":
+        from aiohttp import web
+
+        @web.middleware
+        async def before(request: web.Request, handler: "Handler") -> web.StreamResponse:
+            return await self._before(request, handler)
+
+        app = self._gateway(self._user).application(before)
+        app.on_response_prepare.append(_add_security_headers)
+        runner = web.AppRunner(app, access_log=None, shutdown_timeout=2.0, handler_cancellation=True)
+        await runner.setup()
+        try:
+            await web.TCPSite(runner, self._host, self._port).start()
+        except OSError as err:
+            log.warning("the web UI's port is in use; choosing a free one", extra={"port": self._port})
+            try:
+                await web.TCPSite(runner, self._host, 0).start()
+            except OSError:
+                await runner.cleanup()
+                raise errors.InternalError(f"the web UI cannot be served on {self._host}: {err}") from err
+        return runner
+
+    def _user(self, token: str | None) -> User:
+        """The user who is signed in with a token. Raises Unauthorized."""
+        user = self._sessions.user_of(token) if token else None
+        if user is None:
+            raise errors.Unauthorized("you are not signed in, or your session has expired: run 'ctl ui' again")
+        return user
+
+    async def _before(self, request: "web.Request", handler: "Handler") -> "web.StreamResponse":
+        """Handle requests for the UI itself, and pass on those for the API."""
+        from aiohttp import web
+
+        if request.url.host not in NAMES:
+            raise errors.Forbidden(f"the web UI is at http://{self._host}, not at {request.url.host}")
+        if request.path == SESSION:
+            return await self._session(request)
+        if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
+            return _file(request.path.removeprefix(PREFIX) or "index.html")
+        if request.path == "/" and "Authorization" not in request.headers:
+            return web.Response(status=302, headers={"Location": PREFIX})
+        return await handler(request)
+
+    async def _session(self, request: "web.Request") -> "web.StreamResponse":
+        """POST a secret or ticket to sign in, DELETE to sign out. Raises Unauthorized, Forbidden, MethodNotAllowed."""
+        from aiohttp import web
+
+        port = self._runner.addresses[0][1] if self._runner is not None else 0
+        if request.method == "DELETE":
+            if self._sessions.leave(request.headers.get("Authorization", "").removeprefix("Bearer ")):
+                await self._save(port)
+            return web.Response(status=204)
+        if request.method != "POST":
+            raise errors.MethodNotAllowed("use POST to sign in and DELETE to sign out")
+        if request.headers.get("Origin", "") not in ("", f"http://{request.host}"):
+            raise errors.Forbidden("another website sent this request")
+        secret, owner = await request.text(), await asyncio.to_thread(_owner, request)
+        invitation = self._sessions.find_invitation(secret)
+        if invitation is not None and invitation.owner not in (None, owner):
+            raise errors.Forbidden("this URL was issued for the browser of another user on this host")
+        ticket = self._sessions.enter(secret, owner) or secret
+        token = self._sessions.token_for(ticket, owner)
+        if token is None:
+            raise errors.Unauthorized("this URL was already used, or is older than a minute: run 'ctl ui' again")
+        if invitation is not None:
+            await self._save(port)
+        session = {"token": token, "ticket": ticket, "user": self._user(token).name, "seconds": SESSION_S}
+        return web.json_response(session, headers={"Cache-Control": "no-store"})
+
+
+def _owner(request: "web.Request") -> int | None:
+    """The local user who sent a request."""
+    if request.transport is None:
+        return None
+    client, server = (request.transport.get_extra_info(name) for name in ("peername", "sockname"))
+    return owner_of(client, server)
+
+
+def _file(name: str) -> "web.StreamResponse":
+    """A static file of the UI. Raises NotFound."""
+    from aiohttp import web
+
+    path = FILES / name
+    if "/" in name or path.suffix not in TYPES or not path.is_file():
+        raise errors.NotFound(f"the web UI has no file {name}")
+    return web.Response(
+        body=path.read_bytes(),
+        content_type=TYPES[path.suffix],
+        charset="utf-8",
+        headers={"Cache-Control": "no-cache"},
+    )
+
+
+async def _add_security_headers(request: "web.Request", response: "web.StreamResponse") -> None:
+    """Add the security headers, which forbid everything that the UI does not need, also to the API's responses."""
+    response.headers.update(HEADERS)
+    response.headers["Content-Security-Policy"] = POLICY.format(host=request.host)

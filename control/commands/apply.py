@@ -1,0 +1,104 @@
+"""Client-side apply: changes objects to match manifests, and keeps the fields that other writers have set.
+
+It works on the JSON that the user wrote. A decoded object cannot replace that, because it does not distinguish a field
+that is empty (``namespaceSelector: {}``) from one that was omitted.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any
+
+from control.api import errors
+from control.api.kinds import by_message
+from control.api.serialization.encode import to_json
+from control.commands.listing import run_inline
+from control.commands.output import json_text
+
+if TYPE_CHECKING:
+    from control.api.serialization.documents import Manifest
+    from control.client import Client
+
+LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+"""The annotation with the last applied manifest. Fields that it has and the new manifest lacks are removed."""
+CLIENT_SIDE_MANAGER = "kubectl-client-side-apply"
+"""The field manager. It is kubectl's, because tools that migrate objects to server-side apply look for this name."""
+
+
+async def apply_one(
+    client: Client,
+    manifest: Manifest,
+    mode: str,
+    run: Callable[..., Awaitable[Any]] = run_inline,
+    overwrite: bool = True,
+) -> tuple[Any, str]:
+    """Apply one manifest; returns the result and what was done. ``mode`` is the value of ``--dry-run``.
+
+    Without ``overwrite``, raises BadRequest if it would overwrite a field that was changed since the last apply.
+    """
+    obj = manifest.obj
+    name, namespace = obj.metadata.name, obj.metadata.namespace
+    if not name and obj.metadata.generateName:
+        raise errors.BadRequest(f"from {obj.metadata.generateName}: cannot use generate name with apply; use create")
+    try:
+        live = await client.get(type(obj), name, namespace=namespace)
+    except errors.NotFound:
+        await run(set_last_applied, obj, manifest.document)
+        obj.metadata.ClearField("resourceVersion")
+        return (obj if mode == "client" else await client.create(obj, dry_run=mode == "server")), "created"
+    patch, patch_type = await run(create_patch, manifest, live, overwrite)
+    if not patch:
+        return live, "unchanged"
+    if mode == "client":
+        return live, "configured"
+    stored = await client.patch(type(obj), name, patch, namespace, patch_type, dry_run=mode == "server")
+    return stored, "configured"
+
+
+def create_patch(manifest: Manifest, live: Any, overwrite: bool = True) -> tuple[dict[str, Any], str]:
+    """The patch that applies the manifest to ``live``, and its type. Raises BadRequest. Pure."""
+    from control.api.patching.threeway import three_way_patch
+
+    kind, obj = by_message(live), manifest.obj
+    desired = configuration_of(obj, manifest.known_fields())
+    desired["metadata"]["annotations"][LAST_APPLIED] = applied_text(configuration_of(obj, manifest.document))
+    is_strategic = not kind.custom and kind.kind != "CustomResourceDefinition"  # schemas have keys such as $ref
+    descriptor = live.DESCRIPTOR if is_strategic else None
+    patch, conflicts = three_way_patch(_last_applied(live), desired, to_json(live), descriptor)
+    conflicts = [path for path in conflicts if not path.endswith(LAST_APPLIED)]
+    if conflicts and not overwrite:
+        raise errors.BadRequest(
+            f'{kind.kind} "{obj.metadata.name}" was changed since the last apply, and --overwrite is false: '
+            + ", ".join(conflicts)
+        )
+    return patch, "strategic" if is_strategic else "merge"
+
+
+def set_last_applied(obj: Any, document: dict[str, Any] | None = None) -> None:
+    """Record the manifest in a new object, as if it had been applied. A generated object has no ``document``."""
+    obj.metadata.annotations[LAST_APPLIED] = applied_text(configuration_of(obj, document or to_json(obj)))
+
+
+def configuration_of(obj: Any, document: dict[str, Any]) -> dict[str, Any]:
+    """The user's JSON with the namespace that ``obj`` was placed in, and without an earlier manifest's annotation."""
+    metadata = {key: value for key, value in (document.get("metadata") or {}).items() if key != "namespace"}
+    if obj.metadata.namespace:
+        metadata["namespace"] = obj.metadata.namespace
+    annotations = metadata.get("annotations") or {}
+    metadata["annotations"] = {key: value for key, value in annotations.items() if key != LAST_APPLIED}
+    return {**document, "metadata": metadata}
+
+
+def applied_text(configuration: dict[str, Any]) -> str:
+    """The annotation's text, identical to kubectl's, so that users can alternate between the two."""
+    return json_text(configuration) + "\n"
+
+
+def _last_applied(live: Any) -> dict[str, Any]:
+    """The manifest that was applied last; empty if the annotation is missing or damaged."""
+    try:
+        applied = json.loads(live.metadata.annotations.get(LAST_APPLIED, ""))
+    except ValueError:
+        return {}
+    return applied if isinstance(applied, dict) else {}

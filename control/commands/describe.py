@@ -1,0 +1,102 @@
+"""Builds the output of ``describe``: an object, its related objects and its events."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+from control.api import errors
+from control.api.describers.ingress import backends_of
+from control.api.formats.selectors import selector_of
+from control.api.kind import Kind, load
+from control.api.kinds import by_name
+from control.api.storage.claims import used_by
+from control.commands.events import events_about
+from control.commands.listing import list_all, run_inline
+from protos.k8s import coordination_v1_pb2 as coordination
+from protos.k8s import core_v1_pb2 as core
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from control.api.describers.common import Lines
+    from control.client import Client
+
+NODE_LEASES = "kube-node-lease"
+
+
+async def describe_object(
+    client: Client, kind: Kind, obj: Any, with_events: bool, run: Callable[..., Awaitable[Any]] = run_inline
+) -> Lines:
+    """The lines that describe an object. Reads related objects and events."""
+    events = await events_about(client, obj, kind.kind) if with_events else None
+    related = await _RELATED[kind.resource](client, obj) if kind.resource in _RELATED else ()
+    lines: Lines = await run(load(kind.description), obj, *related, events, time.time())
+    return lines
+
+
+async def _slices(client: Client, service: str, namespace: str) -> list[Any]:
+    return await list_all(client, by_name("endpointslices"), namespace, f"kubernetes.io/service-name={service}")
+
+
+async def _of_service(client: Client, obj: Any) -> Sequence[Any]:
+    return [await _slices(client, obj.metadata.name, obj.metadata.namespace)]
+
+
+async def _of_ingress(client: Client, obj: Any) -> Sequence[Any]:
+    namespace = obj.metadata.namespace
+    backends: dict[str, tuple[Any, Sequence[Any]] | None] = {}
+    for name in {backend.service.name for backend in backends_of(obj) if backend.HasField("service")}:
+        service = await _get_or_none(client, core.Service, name, namespace)
+        backends[name] = (service, await _slices(client, name, namespace)) if service else None
+    return [backends]
+
+
+async def _of_node(client: Client, obj: Any) -> Sequence[Any]:
+    lease = await _get_or_none(client, coordination.Lease, obj.metadata.name, NODE_LEASES)
+    pods = await list_all(client, by_name("pods"), "", field_selector=f"spec.nodeName={obj.metadata.name}")
+    return [lease, [pod for pod in pods if pod.status.phase not in ("Succeeded", "Failed")]]
+
+
+async def _of_namespace(client: Client, obj: Any) -> Sequence[Any]:
+    return [await list_all(client, by_name(kind), obj.metadata.name) for kind in ("resourcequotas", "limitranges")]
+
+
+async def _owned_pods(client: Client, obj: Any) -> Sequence[Any]:
+    return [await _owned(client, obj, "pods")]
+
+
+async def _owned_replica_sets(client: Client, obj: Any) -> Sequence[Any]:
+    return [await _owned(client, obj, "replicasets")]
+
+
+async def _owned(client: Client, obj: Any, plural: str) -> list[Any]:
+    objects = await list_all(client, by_name(plural), obj.metadata.namespace, selector_of(obj) or "")
+    return [child for child in objects if any(o.uid == obj.metadata.uid for o in child.metadata.ownerReferences)]
+
+
+async def _of_claim(client: Client, obj: Any) -> Sequence[Any]:
+    pods = await list_all(client, by_name("pods"), obj.metadata.namespace)
+    return [[pod for pod in pods if obj.metadata.name in used_by(pod)]]
+
+
+async def _get_or_none(client: Client, message: type[Any], name: str, namespace: str) -> Any | None:
+    try:
+        return await client.get(message, name, namespace=namespace)
+    except errors.NotFound:
+        return None
+
+
+_RELATED: dict[str, Callable[[Client, Any], Awaitable[Sequence[Any]]]] = {
+    "services": _of_service,
+    "ingresses.networking.k8s.io": _of_ingress,
+    "nodes": _of_node,
+    "namespaces": _of_namespace,
+    "replicationcontrollers": _owned_pods,
+    "replicasets.apps": _owned_pods,
+    "deployments.apps": _owned_replica_sets,
+    "statefulsets.apps": _owned_pods,
+    "daemonsets.apps": _owned_pods,
+    "persistentvolumeclaims": _of_claim,
+}
+"""The kinds that are described together with other objects, and functions that read these from the server."""

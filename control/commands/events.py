@@ -1,0 +1,35 @@
+"""Lists the events of an object."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from control.api.kinds import by_name
+from control.api.pods.staticpods import MIRROR
+from control.commands.listing import list_all
+
+if TYPE_CHECKING:
+    from control.client import Client
+    from protos.k8s import core_v1_pb2 as core
+
+
+def event_sort_key(event: core.Event) -> tuple[int, int, str]:
+    """Sort key: the time when an event last happened, then its name."""
+    stamps: list[Any] = [event.lastTimestamp, event.series.lastObservedTime, event.eventTime, event.firstTimestamp]
+    seconds, nanos = max(((stamp.seconds, stamp.nanos) for stamp in stamps), default=(0, 0))
+    return seconds, nanos, event.metadata.name
+
+
+def selector_for(kind: str, name: str, namespace: str = "", uid: str = "") -> str:
+    """The field selector for events about one object."""
+    fields = {"kind": kind, "name": name, "namespace": namespace, "uid": uid}
+    return ",".join(f"involvedObject.{key}={value}" for key, value in fields.items() if value)
+
+
+async def events_about(client: Client, obj: Any, kind: str) -> list[core.Event]:
+    """The events about one object, oldest first."""
+    meta = obj.metadata
+    uid = meta.annotations.get(MIRROR, meta.uid)  # events of a static pod are about itself, not its mirror
+    selector = selector_for(kind, meta.name, meta.namespace, "" if kind == "Node" else uid)
+    events = await list_all(client, by_name("events"), meta.namespace, field_selector=selector)
+    return sorted(events, key=event_sort_key)

@@ -1,0 +1,25 @@
+"""Formats objects as JSON or YAML, byte for byte as kubectl does. Pure."""
+
+import json
+from typing import Any
+
+
+def json_text(document: Any, indent: int | None = None) -> str:
+    """JSON as kubectl writes it: Go's encoder escapes only the characters that are unsafe inside HTML scripts."""
+    separators = (",", ": " if indent else ":")
+    text = json.dumps(document, indent=indent, separators=separators, sort_keys=True, ensure_ascii=False)
+    for char in "<>&\u2028\u2029":
+        text = text.replace(char, f"\\u{ord(char):04x}")
+    return text
+
+
+def to_yaml(document: dict[str, Any]) -> str:
+    """A document as kubectl prints it."""
+    from control.commands import yaml_output  # imported lazily: the YAML library is slow to load
+
+    return yaml_output.dump(document)
+
+
+def list_of(items: list[dict[str, Any]]) -> dict[str, Any]:
+    """Wrap objects in a List document."""
+    return {"apiVersion": "v1", "items": items, "kind": "List", "metadata": {"resourceVersion": ""}}

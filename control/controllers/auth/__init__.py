@@ -1,0 +1,1 @@
+"""The controllers of certificates, bootstrap tokens and default service accounts."""

@@ -1,0 +1,264 @@
+"""The replica calculator: how many replicas an autoscaled workload needs, given the usage of its pods. Pure.
+
+Source: kubernetes.io, Horizontal Pod Autoscaling, "Algorithm details".
+"""
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from fractions import Fraction
+from typing import Any, NamedTuple
+
+from control.api import meta
+from control.api.formats.quantity import format_value, parse, resource_value
+from control.api.pods.resources import pod_requests
+from control.controllers.workloads.ownership import is_active
+from protos.k8s import autoscaling_v2_pb2 as autoscaling
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
+
+TOLERANCE = "0.1"
+"""How far usage may differ from the target, as a fraction of it, before the number of replicas changes."""
+INITIALIZATION_S = 300
+"""For this many seconds after its start, a pod that is not ready counts as starting, and its CPU usage is ignored."""
+FIRST_READINESS_S = 30
+"""An older pod whose last change to unready was within this time after its start was never ready, seconds."""
+
+
+TARGETS = {
+    "Resource": ("averageValue", "averageUtilization"),
+    "ContainerResource": ("averageValue", "averageUtilization"),
+    "Pods": ("averageValue",),
+    "Object": ("value", "averageValue"),
+    "External": ("value", "averageValue"),
+}
+"""The targets that a metric of each type can have."""
+
+Values = Mapping[str, Fraction]
+"""The values of one custom or external metric, by the name of the object; an external metric has no object."""
+
+
+class MetricUnavailable(Exception):
+    """A metric currently has no value. ``reason`` is the reason for the event and the condition."""
+
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+@dataclass(frozen=True)
+class Proposal:
+    """The replica count that one metric proposes, the measured value, and the metric's name for messages."""
+
+    replicas: int
+    measured: autoscaling.MetricStatus
+    metric: str
+
+
+class Load(NamedTuple):
+    """One pod's usage, target and request (0 when the target is an amount)."""
+
+    used: Fraction
+    target: Fraction
+    requested: Fraction
+
+
+def propose(
+    spec: autoscaling.HorizontalPodAutoscalerSpec,
+    metric: autoscaling.MetricSpec,
+    replicas: int,
+    pods: Iterable[core.Pod],
+    usage: Mapping[str, PodMetrics],
+    now: float,
+    values: Values | None = None,
+) -> Proposal:
+    """The replica count that one metric of ``spec`` proposes. ``usage`` is by pod name. Raises MetricUnavailable.
+
+    ``values`` is only needed for custom and external metrics, that is, types other than (Container)Resource.
+    """
+    active, target = [pod for pod in pods if is_active(pod)], _source_of(metric, metric).target
+    if not any(target.HasField(name) for name in TARGETS[metric.type]):
+        raise MetricUnavailable(
+            f"FailedGet{metric.type}Metric", f"its target has no {' or '.join(TARGETS[metric.type])}"
+        )
+    if metric.type in ("Object", "External"):
+        return _propose_for_total(spec.behavior, metric, replicas, active, sum((values or {}).values(), Fraction(0)))
+    known, starting, missing = _loads(metric, active, usage, now, values or {})
+    if not known:
+        message = f"no ready pod has reported its {_name(metric)} usage"
+        raise MetricUnavailable(f"FailedGet{metric.type}Metric", message)
+    proposed = _replicas(spec.behavior, replicas, known, starting, missing)
+    return Proposal(proposed, _status(metric, known), _title(metric))
+
+
+def _loads(
+    metric: autoscaling.MetricSpec,
+    pods: Iterable[core.Pod],
+    usage: Mapping[str, PodMetrics],
+    now: float,
+    values: Values,
+) -> tuple[list[Load], list[Load], list[Load]]:
+    """The loads of the pods that have metrics, of pods that are starting, and of pods whose metrics are missing."""
+    known: list[Load] = []
+    starting: list[Load] = []
+    missing: list[Load] = []
+    source, only = _source_of(metric, metric), metric.containerResource.container
+    for pod in pods:
+        name, is_early = pod.metadata.name, pod.status.phase == "Pending"
+        if metric.type == "Pods":
+            used, load = values.get(name), _amount(source.target)
+        else:
+            measured, load = usage.get(name), _load(pod, source.name, source.target, only)
+            used = None if measured is None else _used(measured, source.name, only)
+            is_early = is_early or bool(measured and source.name == "cpu" and _is_starting(pod, measured, now))
+        if is_early:
+            starting.append(load)
+        elif used is None:
+            missing.append(load)
+        else:
+            known.append(load._replace(used=used))
+    return known, starting, missing
+
+
+def _source_of(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec | autoscaling.MetricStatus) -> Any:
+    """The field for the metric's type, in the metric itself or in a status."""
+    return getattr(message, metric.type[:1].lower() + metric.type[1:])
+
+
+def _amount(target: autoscaling.MetricTarget) -> Load:
+    """The load of a pod whose target is an average value."""
+    return Load(Fraction(0), parse(target.averageValue.string), Fraction(0))
+
+
+def _used(measured: PodMetrics, name: str, only: str) -> Fraction:
+    """A pod's usage of a resource, or that of the container ``only``."""
+    counted = (container for container in measured.containers if only in ("", container.name))
+    return sum((resource_value(container.usage, name) for container in counted), Fraction(0))
+
+
+def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str) -> Load:
+    """The target and the request of a pod, or of the container ``only``. Raises MetricUnavailable."""
+    if not target.HasField("averageUtilization"):
+        return _amount(target)
+    if pod.spec.resources.requests and not only:
+        if not (total := Fraction(pod_requests(pod).get(name, 0), 1000 if name == "cpu" else 1)):
+            message = f"missing pod-level request for {name} in Pod {pod.metadata.name}"
+            raise MetricUnavailable("FailedGetResourceMetric", message)
+        return Load(Fraction(0), total * target.averageUtilization / 100, total)
+    sidecars = (spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always")
+    counted = [spec for spec in (*sidecars, *pod.spec.containers) if only in ("", spec.name)]
+    reason = "FailedGetContainerResourceMetric" if only else "FailedGetResourceMetric"
+    if not counted:
+        raise MetricUnavailable(reason, f"Pod {pod.metadata.name} has no container {only}")
+    requested = Fraction(0)
+    for spec in counted:
+        if not (value := resource_value(spec.resources.requests, name)):
+            message = f"missing request for {name} in container {spec.name} of Pod {pod.metadata.name}"
+            raise MetricUnavailable(reason, message)
+        requested += value
+    return Load(Fraction(0), requested * target.averageUtilization / 100, requested)
+
+
+def _propose_for_total(
+    behavior: autoscaling.HorizontalPodAutoscalerBehavior,
+    metric: autoscaling.MetricSpec,
+    replicas: int,
+    pods: Sequence[core.Pod],
+    value: Fraction,
+) -> Proposal:
+    """The proposal for a value that belongs to all pods together, such as the length of a queue."""
+    source = _source_of(metric, metric)
+    by_pod = source.target.HasField("averageValue")
+    target = parse(source.target.averageValue.string) * replicas if by_pod else parse(source.target.value.string)
+    ratio = value / target
+    ready = replicas if by_pod else sum(pod.status.phase == "Running" and meta.pod_is_ready(pod) for pod in pods)
+    proposed = replicas if abs(ratio - 1) <= _tolerance(behavior, ratio > 1) else math.ceil(ratio * ready)
+    status = autoscaling.MetricStatus(type=metric.type)
+    part = _source_of(metric, status)
+    part.metric.CopyFrom(source.metric)
+    if metric.type == "Object":
+        part.describedObject.CopyFrom(source.describedObject)
+    current = part.current.averageValue if by_pod else part.current.value
+    current.string = _format_milli(value / replicas if by_pod else value)
+    return Proposal(proposed, status, _title(metric))
+
+
+def _is_starting(pod: core.Pod, measured: PodMetrics, now: float) -> bool:
+    """Whether the pod is starting, so that its CPU usage is not representative."""
+    ready = meta.find_condition(pod.status.conditions, "Ready")
+    if ready is None or not pod.status.HasField("startTime"):
+        return True
+    started, changed = pod.status.startTime.seconds, ready.lastTransitionTime.seconds
+    if now - started < INITIALIZATION_S:
+        return ready.status != "True" or measured.timestamp.seconds < changed + measured.window.duration / 10**9
+    return ready.status != "True" and changed - started < FIRST_READINESS_S
+
+
+def _replicas(
+    behavior: autoscaling.HorizontalPodAutoscalerBehavior,
+    replicas: int,
+    known: Sequence[Load],
+    starting: Sequence[Load],
+    missing: Sequence[Load],
+) -> int:
+    """The replica count at which each pod would meet its target. Unknown values are assumed to dampen the change."""
+    up = _ratio(known) > 1
+    assumed = (
+        [*starting, *missing] if up else [load._replace(used=max(load.requested, load.target)) for load in missing]
+    )
+    loads = [*known, *assumed]
+    ratio = _ratio(loads)
+    if abs(ratio - 1) <= _tolerance(behavior, up) or (ratio > 1) != up:
+        return replicas
+    proposed = math.ceil(ratio * len(loads))
+    return max(proposed, replicas) if up else min(proposed, replicas)
+
+
+def _tolerance(behavior: autoscaling.HorizontalPodAutoscalerBehavior, up: bool) -> Fraction:
+    rules = behavior.scaleUp if up else behavior.scaleDown
+    return parse(rules.tolerance.string if rules.HasField("tolerance") else TOLERANCE)
+
+
+def _ratio(loads: Iterable[Load]) -> Fraction:
+    """The pods' usage as a fraction of their target."""
+    loads = list(loads)
+    return sum((load.used for load in loads), Fraction(0)) / sum((load.target for load in loads), Fraction(0))
+
+
+def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
+    """The pods' average usage."""
+    used, status = sum((load.used for load in known), Fraction(0)), autoscaling.MetricStatus(type=metric.type)
+    source, reported = _source_of(metric, metric), _source_of(metric, status)
+    reported.current.averageValue.string = _format_milli(used / len(known))
+    if metric.type == "Pods":
+        reported.metric.CopyFrom(source.metric)
+        return status
+    reported.name = source.name
+    if metric.type == "ContainerResource":
+        reported.container = source.container
+    if source.target.HasField("averageUtilization"):
+        reported.current.averageUtilization = int(used * 100 / sum(load.requested for load in known))
+    return status
+
+
+def _format_milli(value: Fraction) -> str:
+    return format_value(Fraction(int(value * 1000), 1000))
+
+
+def _name(metric: autoscaling.MetricSpec) -> str:
+    """The metric's name, or that of its resource."""
+    source = _source_of(metric, metric)
+    name: str = source.name if metric.type in ("Resource", "ContainerResource") else source.metric.name
+    return name
+
+
+def _title(metric: autoscaling.MetricSpec) -> str:
+    """The metric as it is named in Kubernetes' messages."""
+    name, source = _name(metric), _source_of(metric, metric)
+    if metric.type == "Object":
+        return f"{source.describedObject.kind} metric {name}"
+    if metric.type in ("Pods", "External"):
+        return f"{metric.type.lower()} metric {name}"
+    container = " container" if metric.type == "ContainerResource" else ""
+    share = " utilization (percentage of request)" if source.target.HasField("averageUtilization") else ""
+    return f"{name}{container} resource{share}"

@@ -1,0 +1,1 @@
+"""The garbage collectors of dependents and of pods."""

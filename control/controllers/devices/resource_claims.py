@@ -1,0 +1,139 @@
+"""The ResourceClaim controller: creates claims from templates, and deallocates the devices of terminated pods."""
+
+import logging
+
+from control.api import meta
+from control.api.pods import devices
+from control.client import errors
+from control.controllers.controller import Controller, Environment
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate
+
+log = logging.getLogger(__name__)
+
+POD, CLAIM = "pod ", "claim "
+"""The prefixes that distinguish the two kinds of keys in the queue."""
+
+
+def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> ResourceClaim:
+    """The claim that a pod gets from a template. ``name`` is the name of the claim in the pod's spec. Pure."""
+    claim = ResourceClaim()
+    claim.metadata.CopyFrom(template.spec.metadata)
+    claim.metadata.generateName, claim.metadata.namespace = f"{pod.metadata.name}-{name}-", pod.metadata.namespace
+    claim.metadata.annotations[devices.POD_CLAIM] = name
+    claim.metadata.ownerReferences.add(
+        apiVersion="v1", kind="Pod", name=pod.metadata.name, uid=pod.metadata.uid, controller=True,
+        blockOwnerDeletion=True,
+    )  # fmt: skip
+    claim.spec.CopyFrom(template.spec.spec)
+    return claim
+
+
+class ResourceClaimController(Controller):
+    """Reconciles the pods that claim devices, and every claim."""
+
+    name = "resource-claim"
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.pods = env.informer(core.Pod)
+        self.claims = env.informer(ResourceClaim)
+        self.pods.add_handler(self._pod_changed)
+        self.claims.add_handler(self._claim_changed)
+
+    def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
+        pod = new if new is not None else old
+        assert pod is not None
+        if not pod.spec.resourceClaims:
+            return
+        if new is not None and devices.lacks_claims(new):
+            self.queue.add(POD + meta.key(new))
+        if new is None or meta.pod_is_finished(new):
+            for name in filter(None, devices.claim_names(pod).values()):
+                self.queue.add(f"{CLAIM}{pod.metadata.namespace}/{name}")
+
+    def _claim_changed(self, old: ResourceClaim | None, new: ResourceClaim | None) -> None:
+        if new is not None:
+            self.queue.add(CLAIM + meta.key(new))
+
+    async def sync(self, key: str) -> None:
+        """Create the missing claims of a pod, or check the consumers of a claim."""
+        if key.startswith(POD):
+            pod = self.pods.get(key.removeprefix(POD))
+            if pod is not None and not meta.is_deleting(pod) and not meta.pod_is_finished(pod):
+                await self._create_claims(pod)
+            return
+        claim = self.claims.get(key.removeprefix(CLAIM))
+        try:
+            if claim is not None:
+                await self._check(claim)
+        except errors.NotFound:
+            log.debug("claim was deleted meanwhile", extra={"claim": key})
+
+    async def _create_claims(self, pod: core.Pod) -> None:
+        """Create the claims, and write their names to the pod's status."""
+        known = {name: claim_name for name, claim_name in devices.claim_names(pod).items() if claim_name}
+        for pod_claim in pod.spec.resourceClaims:
+            if pod_claim.resourceClaimTemplateName and pod_claim.name not in known:
+                known[pod_claim.name] = await self._claim(pod, pod_claim)
+        templated = {entry.name for entry in pod.spec.resourceClaims if entry.resourceClaimTemplateName}
+        statuses = [{"name": name, "resourceClaimName": known[name]} for name in known if name in templated]
+        body = {"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": statuses}}
+        await self.client.patch(
+            core.Pod, pod.metadata.name, body, pod.metadata.namespace, patch_type="strategic", subresource="status"
+        )
+
+    async def _claim(self, pod: core.Pod, pod_claim: core.PodResourceClaim) -> str:
+        """The name of a claim for the pod. A claim that was created before a controller restart is reused."""
+        page = await self.client.list(ResourceClaim, pod.metadata.namespace)
+        for claim in page.items:
+            is_owned = any(owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
+            if is_owned and claim.metadata.annotations.get(devices.POD_CLAIM) == pod_claim.name:
+                return claim.metadata.name
+        try:
+            template = await self.client.get(
+                ResourceClaimTemplate, pod_claim.resourceClaimTemplateName, pod.metadata.namespace
+            )
+        except errors.NotFound as err:
+            subject = (
+                f'PodResourceClaim {pod_claim.name}: resource claim template "{pod_claim.resourceClaimTemplateName}"'
+            )
+            self.recorder.warning(pod, "FailedResourceClaimCreation", f"{subject} not found")
+            raise errors.Unavailable(f"{subject} not found") from err  # retried, because it may be created later
+        created = await self.client.create(claim_for(pod, pod_claim.name, template))
+        return created.metadata.name
+
+    async def _check(self, claim: ResourceClaim) -> None:
+        """Deallocate the devices when no pod uses them any more. A claim from a template is deleted with its pod."""
+        consumers = [user for user in claim.status.reservedFor if await self._uses(claim.metadata.namespace, user)]
+        if len(consumers) < len(claim.status.reservedFor):
+            changed: ResourceClaim = meta.copy_of(claim)
+            changed.status.ClearField("reservedFor")
+            changed.status.reservedFor.extend(consumers)
+            if not consumers:
+                changed.status.ClearField("allocation")
+                changed.status.ClearField("devices")
+            claim = await self.client.update_status(changed)
+        elif meta.is_deleting(claim) and not consumers and claim.status.HasField("allocation"):
+            changed = meta.copy_of(claim)
+            changed.status.ClearField("allocation")
+            claim = await self.client.update_status(changed)
+        if not claim.status.HasField("allocation") and not consumers and meta.is_deleting(claim):
+            await self.drop_finalizer(claim, devices.PROTECTION)
+        elif devices.POD_CLAIM in claim.metadata.annotations and not consumers and not meta.is_deleting(claim):
+            owner = next((reference for reference in claim.metadata.ownerReferences if reference.kind == "Pod"), None)
+            pod = self.pods.get(f"{claim.metadata.namespace}/{owner.name}") if owner is not None else None
+            if pod is not None and owner is not None and pod.metadata.uid == owner.uid and meta.pod_is_finished(pod):
+                await self.client.delete(ResourceClaim, claim.metadata.name, claim.metadata.namespace)
+
+    async def _uses(self, namespace: str, user: ResourceClaimConsumerReference) -> bool:
+        """Whether a pod can still use a claim that is reserved for it."""
+        if user.resource != "pods" or user.apiGroup:
+            return True
+        pod = self.pods.get(f"{namespace}/{user.name}")
+        if pod is None or pod.metadata.uid != user.uid:  # read from the server: the cache may be stale
+            try:
+                pod = await self.client.get(core.Pod, user.name, namespace)
+            except errors.NotFound:
+                return False
+        return pod.metadata.uid == user.uid and not meta.pod_is_finished(pod)

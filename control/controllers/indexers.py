@@ -1,0 +1,108 @@
+"""Informer indexes that find objects by label, selector and controller without scanning their namespace.
+
+Each function adds the index that it needs to the informer when it is first called.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Generic, TypeVar
+
+from google.protobuf.message import Message
+
+from control.api import meta
+from control.api.formats.selectors import Selector
+from control.client import Informer
+
+T = TypeVar("T", bound=Message)
+
+
+def _by_label(obj: Any) -> list[str]:
+    return [f"{obj.metadata.namespace}/{key}={value}" for key, value in obj.metadata.labels.items()]
+
+
+def _by_controller(obj: Any) -> list[str]:
+    controller = meta.controller_of(obj)
+    return [f"{obj.metadata.namespace}/{controller.uid}"] if controller is not None else []
+
+
+def _by_stem(obj: Any) -> list[str]:
+    return [meta.key(obj).rpartition("-")[0]]
+
+
+def list_selected(informer: Informer[Any], namespace: str, selector: Selector) -> list[Any]:
+    """The objects of a namespace that a selector matches, by key. Only those with its rarest label are checked."""
+    if selector.nothing:
+        return []
+    informer.add_index("label", _by_label)
+    terms = [[f"{namespace}/{term.key}={v}" for v in term.values] for term in selector.requirements if term.op == "In"]
+    if terms:
+        rarest = min(terms, key=lambda labels: sum(informer.count("label", label) for label in labels))
+        candidates = _merge(informer.by_index("label", label) for label in rarest)
+    else:
+        candidates = informer.by_index("namespace", namespace)
+    return [obj for obj in candidates if selector.matches(obj.metadata.labels)]
+
+
+def list_controlled(informer: Informer[Any], owner: Any) -> list[Any]:
+    """The objects whose controller is ``owner``, by key."""
+    informer.add_index("controller", _by_controller)
+    return informer.by_index("controller", f"{owner.metadata.namespace}/{owner.metadata.uid}")
+
+
+def list_claimable(informer: Informer[Any], owner: Any, selector: Selector) -> list[Any]:
+    """The objects that ``owner`` controls, or may adopt, by key."""
+    free = [
+        obj for obj in list_selected(informer, owner.metadata.namespace, selector) if meta.controller_of(obj) is None
+    ]
+    return _merge([list_controlled(informer, owner), free])
+
+
+def list_by_stem(informer: Informer[Any], namespace: str, stem: str) -> list[Any]:
+    """The objects whose name is ``stem``, a dash and one more word, by key."""
+    informer.add_index("stem", _by_stem)
+    return informer.by_index("stem", f"{namespace}/{stem}")
+
+
+def _merge(parts: Iterable[list[Any]]) -> list[Any]:
+    filled = [part for part in parts if part]
+    return filled[0] if len(filled) == 1 else sorted((obj for part in filled for obj in part), key=meta.key)
+
+
+class SelectorIndex(Generic[T]):
+    """Finds the objects whose selector matches given labels, such as the services of a pod.
+
+    The index stores each object under the labels for which its selector requires one value. A search therefore takes
+    one lookup for each distinct set of such label keys, of which a cluster has few.
+    """
+
+    def __init__(self, informer: Informer[T], selector_of: Callable[[T], Selector]) -> None:
+        self._informer, self._selector_of = informer, selector_of
+        self._index = f"selector-{id(self)}"
+        self._key_sets: set[tuple[str, ...]] = set()
+        informer.add_index(self._index, self._index_keys)
+
+    def keys(self, *objects: Any | None) -> set[str]:
+        """The keys of the indexed objects that select one of ``objects``."""
+        return {
+            meta.key(match)
+            for obj in objects
+            if obj is not None
+            for keys in self._key_sets
+            for match in self._informer.by_index(self._index, _entry(obj, keys, obj.metadata.labels))
+            if self._selector_of(match).matches(obj.metadata.labels)
+        }
+
+    def _index_keys(self, obj: T) -> list[str]:
+        try:
+            selector = self._selector_of(obj)
+        except ValueError:  # an invalid operator that validation accepted
+            return []
+        fixed = {
+            term.key: min(term.values) for term in selector.requirements if (term.op, len(term.values)) == ("In", 1)
+        }
+        keys = tuple(sorted(fixed))
+        self._key_sets.add(keys)
+        return [] if selector.nothing else [_entry(obj, keys, fixed)]
+
+
+def _entry(obj: Any, keys: tuple[str, ...], labels: Mapping[str, str]) -> str:
+    return repr((obj.metadata.namespace, keys, [labels.get(key) for key in keys]))

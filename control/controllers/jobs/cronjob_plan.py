@@ -1,0 +1,168 @@
+"""The CronJob reconciler: creates Jobs on a schedule. Pure.
+
+A job's name contains the minute at which it was due, so a controller that was killed before it could record the start
+does not start the job twice.
+"""
+
+import re
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import NamedTuple
+
+from control.api import meta
+from control.api.formats import cron, times
+from control.controllers.jobs.job_plan import finished_condition
+from protos.k8s import batch_v1_pb2 as batch
+from protos.k8s import core_v1_pb2 as core
+
+DUE_AT = "batch.kubernetes.io/cronjob-scheduled-timestamp"
+MANUAL = "cronjob.kubernetes.io/instantiate"
+"""Annotation of a job that a user created manually from the CronJob. Only the history limits count it."""
+
+ZONE_PREFIX = re.compile(r"(?:CRON_)?TZ=(\S+) +")
+
+MISSED_MAX = 100
+"""More missed starts than this cause a warning, because a clock may be wrong."""
+
+
+class Event(NamedTuple):
+    """An event to record."""
+
+    type: str
+    reason: str
+    message: str
+
+
+ALREADY_ACTIVE = Event(
+    "Normal",
+    "JobAlreadyActive",
+    "Not starting job because prior execution is running and concurrency policy is Forbid",
+)
+TOO_MANY_MISSED = Event(
+    "Warning",
+    "TooManyMissedTimes",
+    "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew",
+)
+
+
+@dataclass(frozen=True)
+class Actions:
+    """The actions for one CronJob, in this order."""
+
+    delete: Sequence[batch.Job]
+    create: batch.Job | None
+    status: batch.CronJobStatus
+    news: Sequence[Event]
+    look_again_s: float | None = None
+
+
+def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, deleted: Container[str] = ()) -> Actions:
+    """Plan the next actions for ``owner``, which controls ``jobs``. ``deleted``: uids of jobs that it has deleted."""
+    active = [job for job in jobs if not finished_condition(job) and MANUAL not in job.metadata.annotations]
+    delete = [*_surplus(jobs, "Complete", owner.spec.successfulJobsHistoryLimit)]
+    delete += _surplus(jobs, "Failed", owner.spec.failedJobsHistoryLimit)
+    status, events = _status(owner, jobs, active), [*_job_events(owner, jobs, deleted)]
+    if meta.is_deleting(owner):
+        return Actions(delete, None, status, events)
+    schedule, warnings = _schedule(owner.spec, now)
+    events += warnings
+    if schedule is None:
+        return Actions(delete, None, status, events)
+    due, due_events = _due(owner, schedule, now)
+    if due is not None and active and owner.spec.concurrencyPolicy == "Forbid":
+        due, due_events = None, [ALREADY_ACTIVE]
+    if due is not None:
+        delete += active if owner.spec.concurrencyPolicy == "Replace" else []
+        status.lastScheduleTime.seconds = due
+    create = new_job(owner, due) if due is not None else None
+    following = schedule.next_after(now)
+    return Actions(delete, create, status, events + due_events, following - now if following is not None else None)
+
+
+def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None, list[Event]]:
+    """The schedule, or None if no job is to start; and the warnings about it.
+
+    Validation does not rule these out: the controller's host may lack a time zone, and an API server keeps old objects.
+    """
+    text, zone, warnings = spec.schedule, spec.timeZone, []
+    try:
+        if zone:
+            cron.zone_of(zone)
+    except cron.CronError as err:
+        return None, [Event("Warning", "UnknownTimeZone", f'invalid timeZone: "{zone}": {err}')]
+    if spec.suspend:
+        return None, []
+    if prefix := ZONE_PREFIX.match(text):
+        message = f'CRON_TZ or TZ used in schedule "{text}" is not officially supported; use spec.timeZone instead'
+        text, zone, warnings = text[prefix.end() :], prefix[1], [Event("Warning", "UnsupportedSchedule", message)]
+    try:
+        schedule = cron.parse(text, zone)
+    except cron.CronError as err:
+        message = f'unparseable schedule: "{spec.schedule}" : {err}'
+        return None, [*warnings, Event("Warning", "UnparseableSchedule", message)]
+    if schedule.next_after(now) is None:
+        message = f"invalid schedule: {spec.schedule} : no date in the next five years matches it"
+        return None, [*warnings, Event("Warning", "InvalidSchedule", message)]
+    return schedule, warnings
+
+
+def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int | None, list[Event]]:
+    """The latest scheduled time that has not run and is not too late, and the events to record about missed ones."""
+    since: float = max(owner.status.lastScheduleTime.seconds, owner.metadata.creationTimestamp.seconds)
+    due = schedule.last_between(since, now)
+    if owner.spec.HasField("startingDeadlineSeconds"):
+        since = max(since, now - owner.spec.startingDeadlineSeconds)
+    if due is None or due < since:
+        missed = f"Missed scheduled time to start a job: {times.format_seconds(due or 0)}"
+        return None, [Event("Warning", "MissSchedule", missed)] if due is not None else []
+    many = len([*islice(schedule.between(since, now), MISSED_MAX + 1)]) > MISSED_MAX
+    return due, [TOO_MANY_MISSED] if many else []
+
+
+def new_job(owner: batch.CronJob, due: int) -> batch.Job:
+    """The job that was due at the Unix time ``due``."""
+    template = owner.spec.jobTemplate
+    job = batch.Job(spec=template.spec)
+    job.metadata.name = f"{owner.metadata.name}-{due // 60}"
+    job.metadata.namespace = owner.metadata.namespace
+    job.metadata.labels.update(template.metadata.labels)
+    job.metadata.annotations.update({**template.metadata.annotations, DUE_AT: times.format_seconds(due)})
+    job.metadata.ownerReferences.append(meta.owner_reference(owner))
+    return job
+
+
+def _surplus(jobs: Iterable[batch.Job], condition: str, limit: int) -> Sequence[batch.Job]:
+    """Finished jobs beyond the history limit, oldest first."""
+    done = [job for job in jobs if finished_condition(job) == condition and not meta.is_deleting(job)]
+    done.sort(key=lambda job: (job.status.startTime.seconds, job.metadata.name))
+    return done[: max(0, len(done) - limit)]
+
+
+def _job_events(owner: batch.CronJob, jobs: Iterable[batch.Job], deleted: Container[str]) -> Iterable[Event]:
+    """Events for the differences between the jobs and the list of active jobs in the status."""
+    active = {reference.uid: reference.name for reference in owner.status.active}
+    for job in jobs:
+        name, annotations, condition = job.metadata.name, job.metadata.annotations, finished_condition(job)
+        if active.pop(job.metadata.uid, None) is not None:
+            if condition:
+                yield Event("Normal", "SawCompletedJob", f"Saw completed job: {name}, condition: {condition}")
+        elif not condition and (MANUAL in annotations or DUE_AT not in annotations):
+            yield Event("Warning", "UnexpectedJob", f"Saw a job that the controller did not create or forgot: {name}")
+    for uid, name in active.items():
+        if uid not in deleted:
+            yield Event("Normal", "MissingJob", f"Active job went missing: {name}")
+
+
+def _status(owner: batch.CronJob, jobs: Iterable[batch.Job], active: Iterable[batch.Job]) -> batch.CronJobStatus:
+    status = batch.CronJobStatus()
+    status.CopyFrom(owner.status)
+    del status.active[:]
+    for job in active:
+        name, namespace, uid = job.metadata.name, job.metadata.namespace, job.metadata.uid
+        status.active.append(
+            core.ObjectReference(kind="Job", apiVersion="batch/v1", name=name, namespace=namespace, uid=uid)
+        )
+    if successes := [job.status.completionTime.seconds for job in jobs if job.status.HasField("completionTime")]:
+        status.lastSuccessfulTime.seconds = max(status.lastSuccessfulTime.seconds, *successes)
+    return status

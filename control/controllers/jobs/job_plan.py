@@ -1,0 +1,286 @@
+"""The Job reconciler: runs pods until enough of them have succeeded. Pure.
+
+A job is decided when a rule determines its success or failure (condition SuccessCriteriaMet or FailureTarget). It is
+finished (Complete or Failed) when its last pod has terminated and is counted (``tracking.py``).
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from itertools import islice
+from typing import NamedTuple
+
+from control.api import meta
+from control.api.formats import indexes
+from control.controllers.jobs.failure_policy import (
+    backoff_left,
+    backoff_left_of_index,
+    failures_before,
+    match_failure_policy,
+    successor_annotations,
+)
+from control.controllers.jobs.tracking import (
+    INDEX,
+    INDEXES_MAX,
+    TRACKING,
+    Tally,
+    decisive_condition,
+    has_valid_index,
+    index_of,
+    indexes_of,
+    is_indexed,
+    is_tracked,
+    record,
+    releasable_pods,
+    tally_of,
+    waits_for_termination,
+)
+from control.controllers.workloads.ownership import Claim, claim, pod_from
+from control.controllers.workloads.replicaset_plan import BURST, deletion_rank
+from protos.k8s import batch_v1_pb2 as batch
+from protos.k8s import core_v1_pb2 as core
+
+INDEX_VARIABLE = "JOB_COMPLETION_INDEX"
+CONTROLLER = "kubernetes.io/job-controller"
+"""The value of ``spec.managedBy`` in jobs that this controller runs, if it is set."""
+
+GENERATED_NAME_MAX = 58
+
+
+class Verdict(NamedTuple):
+    """The result of a decided job. ``type`` is the condition that reports it."""
+
+    type: str
+    reason: str
+    message: str
+
+    @property
+    def failed(self) -> bool:
+        """Whether the job has failed."""
+        return self.type == "FailureTarget"
+
+
+@dataclass(frozen=True)
+class Actions:
+    """The actions for one Job: remove the finalizer from ``free``, create and delete pods, write ``status``."""
+
+    claim: Claim
+    free: Sequence[core.Pod] = ()
+    create: Sequence[core.Pod] = ()
+    delete: Sequence[core.Pod] = ()
+    status: batch.JobStatus | None = None
+    look_again_s: float | None = None
+
+
+def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
+    """Plan the next actions for a ``job`` that has not finished.
+
+    ``pods`` are those of its namespace. ``settled``: the cache shows every earlier creation and deletion. Until then,
+    nothing is created or deleted.
+    """
+    claimed = claim(job, pods)
+    if claimed.adopt:
+        return Actions(claimed)  # adopted pods need the finalizer first
+    if meta.is_deleting(job):
+        return Actions(claimed, free=list(filter(is_tracked, claimed.mine)))
+    tally = tally_of(job, claimed.mine)
+    verdict = decide(job, tally, settled, now)
+    status = _status(job, tally, verdict, settled, now)
+    if verdict is not None:
+        delete = tally.active if settled else ()
+        uncounted = () if verdict.failed else filter(is_tracked, delete)
+        return Actions(claimed, [*releasable_pods(job, tally), *uncounted], (), delete, status)
+    predecessors = _predecessors(job, tally)
+    held = {pod.metadata.uid for pod in predecessors.values()}
+    delete = _pods_to_delete(job, tally) if settled else ()
+    free = [pod for pod in releasable_pods(job, tally) if pod.metadata.uid not in held]
+    create, wait_s = _pods_to_create(job, tally, predecessors, now) if settled and not delete else ((), None)
+    waits = [wait for wait in (wait_s, _deadline_left(job, now)) if wait is not None]
+    return Actions(claimed, [*free, *filter(is_tracked, delete)], create, delete, status, min(waits, default=None))
+
+
+def is_managed(job: batch.Job) -> bool:
+    """Whether this controller runs the job. It does not run jobs that an older version stored without a selector."""
+    return job.spec.managedBy in ("", CONTROLLER) and bool(job.spec.selector.ListFields())
+
+
+def finished_condition(job: batch.Job) -> str:
+    """``Complete`` or ``Failed`` once the job has finished, otherwise ""."""
+    return next((end for end in ("Complete", "Failed") if meta.condition_is(job.status.conditions, end)), "")
+
+
+def expires_in(job: batch.Job, now: float) -> float | None:
+    """Seconds until a finished job is to be deleted, 0 or less when it has expired; None if it has no TTL."""
+    end = meta.find_condition(job.status.conditions, finished_condition(job))
+    if end is None or not job.spec.HasField("ttlSecondsAfterFinished"):
+        return None
+    return float(end.lastTransitionTime.seconds + job.spec.ttlSecondsAfterFinished - now)
+
+
+# -- deciding ----------------------------------------------------------------------------------------------------
+
+
+def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict | None:
+    """The verdict in the job's conditions, or else that of the first matching rule; None while the job is undecided."""
+    spec = job.spec
+    if (known := decisive_condition(job)) is not None:
+        return Verdict(known.type, known.reason, known.message)
+    for judgement in (match_failure_policy(job, pod) for pod in tally.failed):
+        if judgement.action == "FailJob":
+            return Verdict("FailureTarget", "PodFailurePolicy", judgement.message)
+    if tally.failed_total > spec.backoffLimit or _restarts_too_often(job, tally):
+        return Verdict("FailureTarget", "BackoffLimitExceeded", "Job has reached the specified backoff limit")
+    if (left := _deadline_left(job, now)) is not None and left <= 0:
+        return Verdict("FailureTarget", "DeadlineExceeded", "Job was active longer than specified deadline")
+    failed = indexes.count(tally.failed_indexes)
+    if spec.HasField("maxFailedIndexes") and failed > spec.maxFailedIndexes:
+        message = "Job has exceeded the specified maximal number of failed indexes"
+        return Verdict("FailureTarget", "MaxFailedIndexesExceeded", message)
+    if failed and failed + tally.succeeded_total >= spec.completions:
+        return Verdict("FailureTarget", "FailedIndexes", "Job has failed indexes")
+    for index, rule in enumerate(spec.successPolicy.rules):
+        if _is_met(rule, tally.completed_indexes):
+            return Verdict("SuccessCriteriaMet", "SuccessPolicy", f"Matched rules at index {index}")
+    enough = tally.succeeded_total >= (spec.completions if spec.HasField("completions") else 1)
+    if enough and settled and not tally.active:
+        return Verdict("SuccessCriteriaMet", "CompletionsReached", "Reached expected number of succeeded pods")
+    return None
+
+
+def _restarts_too_often(job: batch.Job, tally: Tally) -> bool:
+    """Whether the pods have restarted too often. Pods that restart in place do not fail, so their restarts count."""
+    if job.spec.template.spec.restartPolicy != "OnFailure":
+        return False
+    states = [pod.status for pod in tally.active]
+    restarts = sum(c.restartCount for state in states for c in (*state.initContainerStatuses, *state.containerStatuses))
+    return restarts >= max(job.spec.backoffLimit, 1)
+
+
+def _deadline_left(job: batch.Job, now: float) -> float | None:
+    """Seconds that the job may still be active, counted from its start or resumption; None if there is no limit."""
+    if not job.spec.HasField("activeDeadlineSeconds") or job.spec.suspend:
+        return None
+    started = job.status.startTime.seconds if job.status.HasField("startTime") else now
+    return float(started + job.spec.activeDeadlineSeconds - now)
+
+
+def _is_met(rule: batch.SuccessPolicyRule, completed: indexes.Indexes) -> bool:
+    """Whether all indexes of the rule have succeeded, or as many of them as its ``succeededCount``.
+
+    A rule without indexes counts all indexes of the job.
+    """
+    if not rule.HasField("succeededIndexes"):
+        return bool(completed) and indexes.count(completed) >= rule.succeededCount
+    required = indexes.parse(rule.succeededIndexes, INDEXES_MAX)
+    enough = rule.succeededCount if rule.HasField("succeededCount") else indexes.count(required)
+    return bool(completed) and indexes.common(required, completed) >= enough
+
+
+# -- pods --------------------------------------------------------------------------------------------------------
+
+
+def _desired_active(job: batch.Job, tally: Tally) -> int:
+    """How many pods should run. Without a number of completions, none is started after the first success."""
+    if job.spec.suspend:
+        return 0
+    if not job.spec.HasField("completions"):
+        return len(tally.active) if tally.succeeded_total else job.spec.parallelism
+    return max(0, min(job.spec.parallelism, job.spec.completions - tally.succeeded_total))
+
+
+def _pods_to_delete(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
+    """Active pods to delete: those that cannot be counted, then the surplus pods that are cheapest to lose."""
+    useful: list[core.Pod] = []
+    useless: list[core.Pod] = []
+    seen: set[int] = set()
+    for pod in sorted(tally.active, key=lambda pod: deletion_rank(pod, 1), reverse=True):
+        own = indexes_of([pod]) if is_indexed(job) else set()
+        (useful if is_tracked(pod) and has_valid_index(job, pod) and not own & seen else useless).append(pod)
+        seen |= own
+    return [*useless, *useful[_desired_active(job, tally) :]][:BURST]
+
+
+def _pods_to_create(
+    job: batch.Job, tally: Tally, predecessors: dict[int, core.Pod], now: float
+) -> tuple[Sequence[core.Pod], float | None]:
+    """The pods to create now, and the seconds until others may replace failed ones (None: none wait)."""
+    terminating = tally.ending if waits_for_termination(job) else ()
+    missing = min(_desired_active(job, tally) - len(tally.active) - len(terminating), BURST)
+    if missing <= 0:
+        return (), None
+    if not job.spec.HasField("backoffLimitPerIndex") and (wait_s := backoff_left(tally.pods, now)):
+        return (), wait_s
+    if not is_indexed(job):
+        return [new_pod(job)] * missing, None
+    taken = indexes.single(indexes_of([*tally.active, *terminating]))
+    done = indexes.merge((*tally.completed_indexes, *tally.failed_indexes, *taken))
+    waits = {index: backoff_left_of_index(pod, now) for index, pod in predecessors.items()}
+    ready = (index for index in indexes.missing(done, job.spec.completions) if not waits.get(index))
+    create = [new_pod(job, index, predecessors.get(index)) for index in islice(ready, missing)]
+    return create, min(filter(None, waits.values()), default=None)
+
+
+def _predecessors(job: batch.Job, tally: Tally) -> dict[int, core.Pod]:
+    """The last failed pod of each index that waits for a new pod, if the job has a back-off limit per index.
+
+    The failed pod is kept until then, because its annotations record how often the index has failed.
+    """
+    if not job.spec.HasField("backoffLimitPerIndex"):
+        return {}
+    settled = indexes.merge(
+        (*tally.completed_indexes, *tally.failed_indexes, *indexes.single(indexes_of(tally.active)))
+    )
+    by_age = sorted(tally.failed, key=lambda pod: (failures_before(pod), pod.metadata.creationTimestamp.seconds))
+    last = {index_of(pod): pod for pod in by_age}
+    return {index: pod for index, pod in last.items() if index is not None and not indexes.has(settled, index)}
+
+
+def new_pod(job: batch.Job, index: int | None = None, predecessor: core.Pod | None = None) -> core.Pod:
+    """A new pod of the job. In an Indexed job it is for ``index``, and replaces ``predecessor`` if that failed."""
+    pod = pod_from(job, job.spec.template)
+    pod.metadata.finalizers.append(TRACKING)
+    if index is None:
+        return pod
+    suffix = f"-{index}-"
+    pod.metadata.generateName = job.metadata.name[: GENERATED_NAME_MAX - len(suffix)] + suffix
+    pod.spec.hostname = f"{job.metadata.name}-{index}"
+    pod.metadata.labels[INDEX] = pod.metadata.annotations[INDEX] = str(index)
+    if job.spec.HasField("backoffLimitPerIndex"):
+        pod.metadata.annotations.update(successor_annotations(job, predecessor))
+    for container in (*pod.spec.initContainers, *pod.spec.containers):
+        if all(variable.name != INDEX_VARIABLE for variable in container.env):
+            source = container.env.add(name=INDEX_VARIABLE).valueFrom
+            source.fieldRef.fieldPath = f"metadata.annotations['{INDEX}']"
+    return pod
+
+
+# -- status ------------------------------------------------------------------------------------------------------
+
+
+def _status(job: batch.Job, tally: Tally, verdict: Verdict | None, settled: bool, now: float) -> batch.JobStatus:
+    status: batch.JobStatus = meta.copy_of(job.status)
+    status.active, status.terminating = len(tally.active), len(tally.ending)
+    status.ready = sum(map(meta.pod_is_ready, tally.active))
+    record(job, tally, status)
+    if not job.spec.suspend and not status.HasField("startTime"):
+        status.startTime.seconds = int(now)
+    if verdict is not None:
+        _set_condition(status, verdict.type, "True", verdict.reason, verdict.message, now)
+        if settled and not tally.active and not tally.ending and not any(map(is_tracked, tally.pods)):
+            _set_condition(
+                status, "Failed" if verdict.failed else "Complete", "True", verdict.reason, verdict.message, now
+            )
+            if not verdict.failed:
+                status.completionTime.seconds = int(now)
+    elif settled and job.spec.suspend:
+        _set_condition(status, "Suspended", "True", "JobSuspended", "Job suspended", now)
+        status.ClearField("startTime")
+    elif settled and meta.condition_is(status.conditions, "Suspended"):
+        _set_condition(status, "Suspended", "False", "JobResumed", "Job resumed", now)
+    return status
+
+
+def _set_condition(status: batch.JobStatus, type_: str, value: str, reason: str, message: str, now: float) -> None:
+    if meta.set_condition(status.conditions, type_, value, reason, message):
+        condition = meta.find_condition(status.conditions, type_)
+        assert condition is not None
+        condition.lastProbeTime.seconds = condition.lastTransitionTime.seconds = int(now)

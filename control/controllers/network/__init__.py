@@ -1,0 +1,1 @@
+"""The controllers of endpoints, load balancers, ingresses and gateways."""

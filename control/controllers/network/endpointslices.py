@@ -1,0 +1,220 @@
+"""The EndpointSlice controller: lists the pods that back each service, at most a hundred per slice.
+
+A changed pod rewrites one slice, not the whole list. ``plan_slices`` is pure. It leaves endpoints in the slices they
+are in, so one pod's change costs one write (Kubernetes' EndpointSlice controller, KEP-752).
+"""
+
+import logging
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from control.api import meta
+from control.api.formats.selectors import from_labels
+from control.client import Client, errors
+from control.controllers.controller import Controller, Environment
+from control.controllers.indexers import list_selected
+from control.controllers.network.target_ports import Ports, ports_of, serves
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s import discovery_v1_pb2 as discovery
+
+log = logging.getLogger(__name__)
+
+SERVICE_NAME = "kubernetes.io/service-name"
+MANAGED_BY = "endpointslice.kubernetes.io/managed-by"
+MANAGER = "endpointslice-controller.k8s.io"
+HEADLESS = "service.kubernetes.io/headless"
+ZONE = "topology.kubernetes.io/zone"
+ENDPOINTS_MAX = 100
+TOPOLOGY_AWARE = ("PreferClose", "PreferSameZone", "PreferSameNode")
+"""Values of ``spec.trafficDistribution`` with which proxies prefer pods in their own zone. With the last one, they also
+prefer pods on their own node."""
+
+
+@dataclass
+class Plan:
+    """Slices to write and to delete."""
+
+    create: list[discovery.EndpointSlice] = field(default_factory=list)
+    update: list[discovery.EndpointSlice] = field(default_factory=list)
+    delete: list[discovery.EndpointSlice] = field(default_factory=list)
+
+
+def endpoint_of(service: core.Service, pod: core.Pod, zone: str = "") -> discovery.Endpoint:
+    """The endpoint of one pod. Terminating pods stay listed, because they may serve until they are gone."""
+    ready, terminating = meta.pod_is_ready(pod), meta.is_deleting(pod)
+    endpoint = discovery.Endpoint(addresses=[pod.status.podIP])
+    endpoint.conditions.serving = ready
+    endpoint.conditions.terminating = terminating
+    endpoint.conditions.ready = service.spec.publishNotReadyAddresses or (ready and not terminating)
+    if pod.spec.nodeName:
+        endpoint.nodeName = pod.spec.nodeName
+    if zone:
+        endpoint.zone = zone
+    if endpoint.conditions.ready and (distribution := service.spec.trafficDistribution) in TOPOLOGY_AWARE:
+        if zone:
+            endpoint.hints.forZones.add(name=zone)
+        if distribution == "PreferSameNode":
+            endpoint.hints.forNodes.add(name=pod.spec.nodeName)
+    if pod.spec.hostname and pod.spec.subdomain == service.metadata.name:
+        endpoint.hostname = pod.spec.hostname
+    endpoint.targetRef.kind, endpoint.targetRef.namespace = "Pod", pod.metadata.namespace
+    endpoint.targetRef.name, endpoint.targetRef.uid = pod.metadata.name, pod.metadata.uid
+    return endpoint
+
+
+def plan_slices(
+    service: core.Service, pods: Iterable[core.Pod], slices: Sequence[discovery.EndpointSlice], zones: dict[str, str]
+) -> Plan:
+    """Plan the writes after which the slices of ``service`` list its serving pods. ``zones``: node name to zone."""
+    desired: dict[tuple[str, Ports], dict[str, discovery.Endpoint]] = {}
+    for pod in sorted((pod for pod in pods if serves(pod)), key=lambda p: p.metadata.name):
+        family = "IPv6" if ":" in pod.status.podIP else "IPv4"
+        group = desired.setdefault((family, ports_of(service, pod)), {})
+        group[pod.metadata.uid] = endpoint_of(service, pod, zones.get(pod.spec.nodeName, ""))
+    if not desired:  # clients that look for the service's slices find an empty one
+        desired[_family(service), ()] = {}
+    plan = Plan()
+    existing: dict[tuple[str, Ports], list[discovery.EndpointSlice]] = {}
+    for item in sorted(slices, key=lambda s: s.metadata.name):
+        existing.setdefault((item.addressType, _ports_in(item)), []).append(item)
+    for group_key in sorted({*desired, *existing}):
+        _plan_group(service, group_key, desired.get(group_key), existing.get(group_key, []), plan)
+    return _reuse(plan)
+
+
+def _reuse(plan: Plan) -> Plan:
+    """Overwrite slices instead of creating some and deleting others, so that no client sees both or neither."""
+    for old in list(plan.delete):
+        new = next((candidate for candidate in plan.create if candidate.addressType == old.addressType), None)
+        if new is not None:
+            plan.create.remove(new)
+            plan.delete.remove(old)
+            changed = discovery.EndpointSlice()
+            changed.CopyFrom(new)
+            changed.metadata.CopyFrom(old.metadata)
+            changed.metadata.labels.clear()
+            changed.metadata.labels.update(new.metadata.labels)
+            plan.update.append(changed)
+    return plan
+
+
+def _family(service: core.Service) -> str:
+    return service.spec.ipFamilies[0] if service.spec.ipFamilies else "IPv4"
+
+
+def _plan_group(
+    service: core.Service,
+    group_key: tuple[str, Ports],
+    desired: dict[str, discovery.Endpoint] | None,
+    slices: list[discovery.EndpointSlice],
+    plan: Plan,
+) -> None:
+    """Keep each endpoint in its slice, remove old ones, and fill new ones into slices with space, then into new slices.
+
+    If ``desired`` is None, there should be no slice; if it is empty, one slice without endpoints.
+    """
+    unplaced = dict(desired or {})
+    contents: list[list[discovery.Endpoint]] = []
+    for item in slices:
+        uids = [endpoint.targetRef.uid for endpoint in item.endpoints]
+        contents.append([unplaced.pop(uid) for uid in uids if uid in unplaced])
+    fresh = list(unplaced.values())
+    for entries in contents:
+        capacity = ENDPOINTS_MAX - len(entries)
+        entries.extend(fresh[:capacity])
+        fresh = fresh[capacity:]
+    is_placeholder = desired is not None and not desired
+    if is_placeholder and not slices:
+        plan.create.append(_slice(service, group_key, [], None))
+    for item, entries in zip(slices, contents, strict=True):
+        if not entries and not (is_placeholder and item is slices[0]):
+            plan.delete.append(item)
+        else:
+            updated = _slice(service, group_key, entries, item)
+            if updated != item:
+                plan.update.append(updated)
+    for start in range(0, len(fresh), ENDPOINTS_MAX):
+        plan.create.append(_slice(service, group_key, fresh[start : start + ENDPOINTS_MAX], None))
+
+
+def _slice(
+    service: core.Service,
+    group_key: tuple[str, Ports],
+    endpoints: list[discovery.Endpoint],
+    current: discovery.EndpointSlice | None,
+) -> discovery.EndpointSlice:
+    family, ports = group_key
+    result = discovery.EndpointSlice()
+    if current is not None:
+        result.metadata.CopyFrom(current.metadata)
+        result.metadata.labels.clear()
+    else:
+        result.metadata.generateName = f"{service.metadata.name}-"
+        result.metadata.namespace = service.metadata.namespace
+        result.metadata.ownerReferences.append(meta.owner_reference(service))
+    result.metadata.labels.update({**service.metadata.labels, SERVICE_NAME: service.metadata.name, MANAGED_BY: MANAGER})
+    if service.spec.clusterIP == "None":
+        result.metadata.labels[HEADLESS] = ""
+    result.addressType = family
+    result.endpoints.extend(endpoints)
+    for name, protocol, number, app in ports:
+        port = result.ports.add(name=name, protocol=protocol, port=number)
+        if app:
+            port.appProtocol = app
+    return result
+
+
+def _ports_in(item: discovery.EndpointSlice) -> Ports:
+    return tuple(sorted((port.name, port.protocol, port.port, port.appProtocol) for port in item.ports))
+
+
+class EndpointSliceController(Controller):
+    """Manages the slices of every service with a selector; the garbage collector removes them with the service."""
+
+    name = "endpointslices"
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.services = env.informer(core.Service)
+        self.slices = env.informer(discovery.EndpointSlice)
+        self.nodes = env.informer(core.Node)
+        self.pods = env.informer(core.Pod)
+        self.slices.add_index("service", _service_key)
+        self.services.add_handler(self.enqueue_object)
+        self.slices.add_handler(self._slice_changed)
+        self.pods.add_handler(env.services_of_pods(self.queue.add))
+
+    def _slice_changed(self, old: discovery.EndpointSlice | None, new: discovery.EndpointSlice | None) -> None:
+        for key in {key for item in (old, new) if item is not None for key in _service_key(item)}:
+            self.queue.add(key)
+
+    async def sync(self, key: str) -> None:
+        """Bring the slices of service ``key`` up to date."""
+        service = self.services.get(key)
+        slices = self.slices.by_index("service", key)
+        if service is None or meta.is_deleting(service) or not service.spec.selector:
+            return
+        pods = list_selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
+        nodes = filter(None, map(self.nodes.get, {pod.spec.nodeName for pod in pods}))
+        zones = {node.metadata.name: node.metadata.labels.get(ZONE, "") for node in nodes}
+        await execute(self.client, plan_slices(service, pods, slices, zones))
+
+
+async def execute(client: Client, plan: Plan) -> None:
+    """Create, update and delete the slices in the plan. Raises ApiError."""
+    for item in plan.create:
+        await client.create(item)
+    for item in plan.update:
+        await client.update(item)
+    for item in plan.delete:
+        name, namespace, uid = item.metadata.name, item.metadata.namespace, item.metadata.uid
+        try:
+            await client.delete(discovery.EndpointSlice, name, namespace=namespace, uid=uid)
+        except errors.NotFound:
+            log.debug("endpoint slice already gone", extra={"slice": meta.key(item)})
+
+
+def _service_key(item: discovery.EndpointSlice) -> list[str]:
+    name = item.metadata.labels.get(SERVICE_NAME, "")
+    is_managed = item.metadata.labels.get(MANAGED_BY) == MANAGER
+    return [f"{item.metadata.namespace}/{name}"] if name and is_managed else []

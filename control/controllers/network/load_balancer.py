@@ -1,0 +1,127 @@
+"""The load balancer controller: assigns addresses from a range that every proxy serves. ``plan_address`` is pure."""
+
+import ipaddress
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from control.api import meta
+from control.controllers.controller import Controller, Environment
+from control.controllers.network.address_claims import AddressClaims
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
+
+
+@dataclass(frozen=True)
+class Assignment:
+    """The address that a service should have, or None. ``problem`` explains why it cannot be assigned one."""
+
+    address: str | None
+    problem: str = ""
+
+
+def plan_address(service: core.Service, taken: Iterable[str], network: Network) -> Assignment:
+    """Which address ``service`` gets. ``taken``: those of other services.
+
+    It gets the address that it requests (spec.loadBalancerIP). Otherwise it keeps its current address if that is still
+    in the range, or gets the first free one.
+    """
+    if service.spec.type != "LoadBalancer" or meta.is_deleting(service):
+        return Assignment(None)
+    used, requested = set(taken), service.spec.loadBalancerIP
+    held = [entry.ip for entry in service.status.loadBalancer.ingress]
+    if requested:
+        return _assign_requested(requested, used, network)
+    if held and held[0] not in used and _is_in_network(held[0], network):
+        return Assignment(held[0])
+    free = next((str(address) for address in network.hosts() if str(address) not in used), None)
+    return Assignment(free, "" if free else f"no address is left in {network}")
+
+
+def _assign_requested(requested: str, used: set[str], network: Network) -> Assignment:
+    if not _is_in_network(requested, network):
+        return Assignment(None, f"the requested address {requested} is not in {network}")
+    if requested in used:
+        return Assignment(None, f"the requested address {requested} belongs to another service")
+    return Assignment(requested)
+
+
+def _is_in_network(text: str, network: Network) -> bool:
+    try:
+        return ipaddress.ip_address(text) in network
+    except ValueError:
+        return False
+
+
+def _load_balancer_index(service: core.Service) -> list[str]:
+    """Index the services that need or have an address."""
+    return [""] if service.spec.type == "LoadBalancer" or service.status.loadBalancer.ingress else []
+
+
+class ServiceLBController(Controller):
+    """Assigns and releases addresses. It has one worker, so that two services never get the same address."""
+
+    name = "service"
+    workers = 1
+
+    def __init__(self, env: Environment, cidr: str) -> None:
+        super().__init__(env)
+        self.network = ipaddress.ip_network(cidr)
+        self.services = env.informer(core.Service)
+        self.services.add_index("balanced", _load_balancer_index)
+        self.services.add_handler(self._changed)
+        # Addresses that were assigned and that the watch may not show yet.
+        self._assigned: dict[str, str] = {}
+        self._claims = AddressClaims(self.client)
+
+    def _changed(self, old: core.Service | None, new: core.Service | None) -> None:
+        if new is None and old is not None:
+            self._assigned.pop(meta.key(old), None)
+            if _load_balancer_index(old):
+                self._retry_waiting()
+        self.enqueue_object(old, new)
+
+    def _retry_waiting(self) -> None:
+        for service in self.services.by_index("balanced", ""):
+            if service.spec.type == "LoadBalancer" and not service.status.loadBalancer.ingress:
+                self.queue.add(meta.key(service))
+
+    async def sync(self, key: str) -> None:
+        """Assign or release the address of service ``key``. A service with ``spec.loadBalancerClass`` is another
+        controller's."""
+        service = self.services.get(key)
+        if service is None or service.spec.loadBalancerClass or not _load_balancer_index(service):
+            return
+        taken = self._taken(key)
+        plan = plan_address(service, taken, self.network)
+        while plan.address and not await self._claims.take(service, plan.address):
+            taken.add(plan.address)
+            plan = plan_address(service, taken, self.network)
+        if plan.problem:
+            self.recorder.warning(service, "AllocationFailed", plan.problem)
+        held = [entry.ip for entry in service.status.loadBalancer.ingress]
+        if held != ([plan.address] if plan.address else []):
+            await self._write(service, plan.address)
+            for address in held:
+                if address != plan.address:
+                    await self._claims.release(service, address)
+
+    def _taken(self, key: str) -> set[str]:
+        others = {meta.key(other): other for other in self.services.by_index("balanced", "") if meta.key(other) != key}
+        seen = {entry.ip for other in others.values() for entry in other.status.loadBalancer.ingress}
+        return seen | {address for other, address in self._assigned.items() if other in others}
+
+    async def _write(self, service: core.Service, address: str | None) -> None:
+        updated = meta.copy_of(service)
+        del updated.status.loadBalancer.ingress[:]
+        if address is not None:
+            updated.status.loadBalancer.ingress.add(ip=address, ipMode="VIP")
+            self._assigned[meta.key(service)] = address
+        else:
+            self._assigned.pop(meta.key(service), None)
+        await self.client.update_status(updated)
+        if address is not None:
+            self.recorder.normal(service, "EnsuredLoadBalancer", f"Ensured load balancer at {address}")

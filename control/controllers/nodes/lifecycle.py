@@ -1,0 +1,250 @@
+"""The node lifecycle controller: marks nodes that stop reporting as Unknown, taints them and evicts their pods.
+
+A node reports through its Lease, or else through its status. What counts is when this controller last saw either
+change, so the clocks of other hosts do not matter. Times are Kubernetes' defaults: a node is silent after 40 s, and
+pods without a toleration of their own are evicted after 5 min. ``assess`` and ``evictions`` are pure.
+"""
+
+import logging
+import time
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from control.api import meta
+from control.api.cluster.nodes import LEASE_NAMESPACE, LEFT, admin_taints
+from control.api.formats import times
+from control.client import errors
+from control.controllers.controller import Controller, Environment
+from control.scheduler.taints import (
+    DISK_PRESSURE,
+    MEMORY_PRESSURE,
+    NOT_READY,
+    PID_PRESSURE,
+    UNREACHABLE,
+    tolerates,
+)
+from protos.k8s import coordination_v1_pb2 as coordination
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+GRACE_S = 40.0
+EVICTION_TIMEOUT_S = 300.0
+PRESSURES = {"MemoryPressure": MEMORY_PRESSURE, "DiskPressure": DISK_PRESSURE, "PIDPressure": PID_PRESSURE}
+"""The conditions that keep new pods away, each with its taint."""
+MANAGED_TAINTS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
+CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
+
+
+@dataclass(frozen=True)
+class Assessment:
+    """How a node should be marked, and when to check it again (seconds from now, None for never)."""
+
+    silent: bool
+    taints: tuple[tuple[str, str], ...] = ()
+    look_again_s: float | None = None
+    is_ready: bool = True
+
+
+def assess(node: core.Node, last_seen: float, now: float, grace_s: float = GRACE_S) -> Assessment:
+    """Assess ``node``, which last reported at ``last_seen``. The taints (key, effect) replace ``MANAGED_TAINTS``."""
+    silent = now - last_seen >= grace_s
+    ready = "Unknown" if silent else _ready(node)
+    key = {"False": NOT_READY, "Unknown": UNREACHABLE}.get(ready)
+    taints = [(key, "NoSchedule"), (key, "NoExecute")] if key else []
+    if not silent:
+        is_true = (type_ for type_ in PRESSURES if meta.condition_is(node.status.conditions, type_, "True"))
+        taints += [(PRESSURES[type_], "NoSchedule") for type_ in is_true]
+    return Assessment(silent, tuple(taints), None if silent else last_seen + grace_s - now, not key)
+
+
+def _ready(node: core.Node) -> str:
+    condition = meta.find_condition(node.status.conditions, "Ready")
+    return condition.status if condition is not None else "Unknown"
+
+
+def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Node | None:
+    """A copy of ``node`` whose taints among ``MANAGED_TAINTS`` are exactly ``desired``; None if they already are.
+
+    Other taints stay. Each NoExecute taint gets a timeAdded, from which the tolerationSeconds of pods are counted.
+    """
+    others = [taint for taint in node.spec.taints if taint.key not in MANAGED_TAINTS]
+    managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in MANAGED_TAINTS}
+    if set(managed) == set(desired) and not any(_lacks_time_added(taint) for taint in node.spec.taints):
+        return None
+    changed: core.Node = meta.copy_of(node)
+    del changed.spec.taints[:]
+    changed.spec.taints.extend(others)
+    for key, effect in desired:
+        changed.spec.taints.append(
+            managed.get((key, effect), core.Taint(key=key, effect=effect, timeAdded=times.now()))
+        )
+    for taint in filter(_lacks_time_added, changed.spec.taints):
+        taint.timeAdded.CopyFrom(times.now())
+    return changed
+
+
+def _lacks_time_added(taint: core.Taint) -> bool:
+    return taint.effect == "NoExecute" and not taint.HasField("timeAdded")
+
+
+def with_unknown(node: core.Node) -> core.Node | None:
+    """A copy of ``node`` with all conditions Unknown; None if they are already."""
+    changed: core.Node = meta.copy_of(node)
+    for type_ in CONDITIONS:
+        never = meta.find_condition(node.status.conditions, type_) is None
+        reason = "NodeStatusNeverUpdated" if never else "NodeStatusUnknown"
+        if never or not meta.condition_is(node.status.conditions, type_, "Unknown"):
+            message = "Kubelet never posted node status." if never else "Kubelet stopped posting node status."
+            meta.set_condition(changed.status.conditions, type_, "Unknown", reason, message)
+    return None if changed == node else changed
+
+
+@dataclass(frozen=True)
+class Evictions:
+    """Pods to delete now, and when the next one is due (seconds from now)."""
+
+    now: tuple[core.Pod, ...] = ()
+    look_again_s: float | None = None
+    reasons: dict[str, str] = field(default_factory=dict)
+
+
+def evictions(
+    taints: Sequence[core.Taint], pods: Iterable[core.Pod], now: float, timeout_s: float = EVICTION_TIMEOUT_S
+) -> Evictions:
+    """Plan the evictions from a node with ``taints``.
+
+    A pod that tolerates a NoExecute taint for a time stays that long from timeAdded. A pod that does not tolerate it is
+    evicted immediately, or after ``timeout_s`` for the taints of a silent or unready node.
+    """
+    active = [taint for taint in taints if taint.effect == "NoExecute"]
+    due: list[core.Pod] = []
+    waits: list[float] = []
+    for pod in pods:
+        if meta.is_deleting(pod) or meta.pod_is_finished(pod) or not active:
+            continue
+        deadlines = [d for taint in active if (d := _deadline(pod, taint, now, timeout_s)) is not None]
+        if deadlines and min(deadlines) <= now:
+            due.append(pod)
+        elif deadlines:
+            waits.append(min(deadlines) - now)
+    return Evictions(tuple(due), min(waits, default=None))
+
+
+def _deadline(pod: core.Pod, taint: core.Taint, now: float, timeout_s: float) -> float | None:
+    """When ``taint`` evicts ``pod``; None for never."""
+    matching = [toleration for toleration in pod.spec.tolerations if tolerates(toleration, taint)]
+    since = float(taint.timeAdded.seconds) if taint.HasField("timeAdded") else now
+    if not matching:
+        return since + timeout_s if taint.key in MANAGED_TAINTS else since
+    limits = [toleration.tolerationSeconds for toleration in matching if toleration.HasField("tolerationSeconds")]
+    return since + max(min(limits), 0) if limits else None
+
+
+class NodeController(Controller):
+    """Watches nodes and their leases; one key per node."""
+
+    name = "node"
+
+    def __init__(
+        self, env: Environment, grace_s: float = GRACE_S, eviction_timeout_s: float = EVICTION_TIMEOUT_S
+    ) -> None:
+        super().__init__(env)
+        self.grace_s, self.eviction_timeout_s = grace_s, eviction_timeout_s
+        self.nodes = env.informer(core.Node)
+        self.leases = env.informer(coordination.Lease)
+        self.pods = env.informer(core.Pod)
+        self.pods.add_index("node", lambda pod: [pod.spec.nodeName] if pod.spec.nodeName else [])
+        self._heartbeats: dict[str, tuple[tuple[int, ...], float]] = {}
+        self.nodes.add_handler(self._node_changed)
+        self.leases.add_handler(self._lease_changed)
+        self.pods.add_handler(self._pod_changed)
+
+    def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
+        if new is None and old is not None:
+            self._heartbeats.pop(old.metadata.name, None)
+        self.enqueue_object(old, new)
+
+    def _lease_changed(self, old: coordination.Lease | None, new: coordination.Lease | None) -> None:
+        if new is not None and new.metadata.namespace == LEASE_NAMESPACE:
+            self.queue.add(new.metadata.name)
+
+    def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
+        """Queue the node of a new pod if the node has a NoExecute taint."""
+        if new is not None and new.spec.nodeName and old is None:
+            node = self.nodes.get(new.spec.nodeName)
+            if node is not None and any(taint.effect == "NoExecute" for taint in node.spec.taints):
+                self.queue.add(new.spec.nodeName)
+
+    async def sync(self, key: str) -> None:
+        """Assess node ``key`` and act on the result."""
+        node = self.nodes.get(key)
+        if node is None:
+            return
+        if LEFT in node.metadata.annotations and not admin_taints(node):
+            with suppress(errors.NotFound):
+                await self.client.delete(core.Node, key, uid=node.metadata.uid)
+            return
+        now = self.env.now()
+        assessment = assess(node, now - self._silence_s(node), now, self.grace_s)
+        if assessment.silent:
+            node = await self._mark_unknown(node)
+        tainted = with_taints(node, assessment.taints)
+        if tainted is not None:
+            log.info("tainting node", extra={"node": key, "taints": [key for key, _ in assessment.taints]})
+            node = await self.client.update(tainted)
+        pods = self.pods.by_index("node", key)
+        if not assessment.is_ready:
+            await self._mark_pods(pods)
+        due = evictions(node.spec.taints, pods, now, self.eviction_timeout_s)
+        for pod in due.now:
+            await self._evict(pod, key)
+        waits = [wait for wait in (assessment.look_again_s, due.look_again_s) if wait is not None]
+        if waits:
+            self.queue.add_after(key, min(waits) + 0.01)
+
+    def _silence_s(self, node: core.Node) -> float:
+        """Seconds since the node's lease or heartbeat was seen to change. Jumps of the wall clock do not count."""
+        now = time.monotonic()
+        lease = self.leases.get(f"{LEASE_NAMESPACE}/{node.metadata.name}")
+        ready = meta.find_condition(node.status.conditions, "Ready")
+        heartbeat = (
+            lease.spec.renewTime.seconds if lease is not None else 0,
+            lease.spec.renewTime.nanos if lease is not None else 0,
+            ready.lastHeartbeatTime.seconds if ready is not None else 0,
+        )
+        known = self._heartbeats.get(node.metadata.name)
+        if known is None or known[0] != heartbeat:
+            self._heartbeats[node.metadata.name] = known = (heartbeat, now)
+        return now - known[1]
+
+    async def _mark_unknown(self, node: core.Node) -> core.Node:
+        changed = with_unknown(node)
+        if changed is None:
+            return node
+        self.recorder.normal(node, "NodeNotReady", f"Node {node.metadata.name} status is now: NodeNotReady")
+        log.warning("node stopped reporting", extra={"node": node.metadata.name})
+        return await self.client.update_status(changed)
+
+    async def _mark_pods(self, pods: Iterable[core.Pod]) -> None:
+        """Mark the pods of a node that is not ready as not ready, so that they are removed from endpoints."""
+        for pod in pods:
+            if not meta.pod_is_ready(pod):
+                continue
+            changed: core.Pod = meta.copy_of(pod)
+            meta.set_condition(changed.status.conditions, "Ready", "False", "NodeNotReady", "the node is not ready")
+            try:
+                await self.client.update_status(changed)
+            except errors.NotFound:
+                log.debug("pod already gone", extra={"pod": meta.key(pod)})
+
+    async def _evict(self, pod: core.Pod, node: str) -> None:
+        self.recorder.normal(pod, "TaintManagerEviction", f"Marking for deletion Pod {meta.key(pod)}")
+        log.info("evicting pod", extra={"pod": meta.key(pod), "node": node})
+        try:
+            await self.client.delete(
+                core.Pod, pod.metadata.name, namespace=pod.metadata.namespace, uid=pod.metadata.uid
+            )
+        except (errors.NotFound, errors.Conflict):
+            log.debug("pod already gone", extra={"pod": meta.key(pod)})

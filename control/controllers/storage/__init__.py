@@ -1,0 +1,1 @@
+"""The controllers of persistent volumes, their claims and their attachments."""

@@ -1,0 +1,61 @@
+"""The PersistentVolume controller: sets each volume's phase to Available, Bound, or Released when its claim is gone.
+
+A released volume is retained with its data, or deleted by its provisioner (persistentVolumeReclaimPolicy).
+"""
+
+import logging
+
+from control.api import meta
+from control.api.storage import claims
+from control.client import errors
+from control.controllers.controller import Controller, Environment
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+
+class VolumeController(Controller):
+    """Writes the phase of every PersistentVolume, and releases a deleted one when it is no longer bound to a claim."""
+
+    name = "volume"
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.volumes = env.informer(core.PersistentVolume)
+        self.claims = env.informer(core.PersistentVolumeClaim)
+        self.volumes.add_handler(self.enqueue_object)
+        self.claims.add_handler(self._claim_changed)
+
+    def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:
+        for claim in (old, new):
+            if claim is not None and claim.spec.volumeName:
+                self.queue.add(claim.spec.volumeName)
+
+    async def sync(self, key: str) -> None:
+        """Update the phase of volume ``key``."""
+        volume = self.volumes.get(key)
+        if volume is None:
+            return
+        phase = await self._phase(volume)
+        try:
+            if phase != volume.status.phase:
+                changed: core.PersistentVolume = meta.copy_of(volume)
+                changed.status.phase = phase
+                volume = await self.client.update_status(changed)
+            if meta.is_deleting(volume) and phase != "Bound":
+                await self.drop_finalizer(volume, claims.VOLUME_PROTECTION)
+        except errors.NotFound:
+            log.debug("volume was deleted meanwhile", extra={"volume": key})
+
+    async def _phase(self, volume: core.PersistentVolume) -> str:
+        reference = volume.spec.claimRef
+        if not reference.uid:
+            return "Available"
+        claim = self.claims.get(f"{reference.namespace}/{reference.name}")
+        if claim is None or claim.metadata.uid != reference.uid:
+            # Released is final and may lead to data loss, so read from the server: the cache may be stale.
+            try:
+                claim = await self.client.get(core.PersistentVolumeClaim, reference.name, reference.namespace)
+            except errors.NotFound:
+                return "Released"
+        return "Bound" if claim.metadata.uid == reference.uid else "Released"

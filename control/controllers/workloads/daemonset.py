@@ -1,0 +1,71 @@
+"""The DaemonSet controller: the control loop around ``daemonset_plan.py``."""
+
+import logging
+
+from control.api import meta
+from control.controllers.controller import Environment
+from control.controllers.workloads.daemonset_plan import Actions, Backoff, node_of, reconcile
+from control.controllers.workloads.revision_owner import RevisionedOwner
+from control.controllers.workloads.revisions import HASH_LABEL
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+
+class DaemonSetController(RevisionedOwner):
+    """Keeps a pod of every DaemonSet on each eligible node."""
+
+    name = "daemonset"
+    kind = apps.DaemonSet
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.backoff = Backoff()
+        self.nodes = env.informer(core.Node)
+        self.nodes.add_handler(self._node_changed)
+
+    def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
+        """Queue all DaemonSets when the labels or taints of a node change. Heartbeats change neither."""
+        if old is None or new is None or _scheduling_fields(old) != _scheduling_fields(new):
+            for owner in self.owners.list():
+                self.queue.add(meta.key(owner))
+
+    async def sync(self, key: str) -> None:
+        """See Controller.sync."""
+        owner = self.owners.get(key)
+        if owner is None or meta.is_deleting(owner):
+            return
+        history = await self.history(owner)
+        revision_hash, now = history.present.metadata.labels[HASH_LABEL], self.env.now()
+        pods = self.pods_for(owner)
+        actions = reconcile(
+            owner,
+            revision_hash,
+            self.nodes.list(),
+            pods,
+            self.settled(key),
+            now,
+            lambda node: self.backoff.wait_s(f"{owner.metadata.uid}/{node}", now),
+        )
+        try:
+            await self._apply(owner, actions)
+        finally:
+            await self.report(owner, actions.status)
+        used = {pod.metadata.labels.get(HASH_LABEL) for pod in actions.claim.mine}
+        await self.forget(owner, history, {f"{owner.metadata.name}-{mark}" for mark in used})
+        if actions.look_again_s is not None:
+            self.queue.add_after(key, actions.look_again_s)
+
+    async def _apply(self, owner: apps.DaemonSet, actions: Actions) -> None:
+        await self.claim(owner, actions.claim)
+        for pod in actions.failed:
+            self.backoff.replaced(f"{owner.metadata.uid}/{node_of(pod)}", self.env.now())
+            message = f"Found failed daemon pod {meta.key(pod)} on node {node_of(pod)}, will try to kill it"
+            self.recorder.warning(owner, "FailedDaemonPod", message)
+        await self.change(owner, actions.create, actions.delete)
+
+
+def _scheduling_fields(node: core.Node) -> tuple[dict[str, str], list[core.Taint]]:
+    """The labels and taints of a node, which decide whether a pod fits."""
+    return dict(node.metadata.labels), list(node.spec.taints)

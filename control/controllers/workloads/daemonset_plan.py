@@ -1,0 +1,250 @@
+"""The DaemonSet reconciler: one pod on each eligible node. Pure.
+
+``reconcile`` reads all nodes and the pods on them. It first creates missing pods and deletes pods that should not be
+there. Only when none of those remain does it replace pods of earlier templates: within maxUnavailable, or within
+maxSurge by starting the new pod next to the old one.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+from control.api import meta
+from control.controllers.workloads.ownership import Claim, claim, pod_from, scaled_value
+from control.controllers.workloads.revisions import HASH_LABEL, PodChecker
+from control.scheduler.affinity import required_fits
+from control.scheduler.taints import NOT_READY, UNREACHABLE, UNSCHEDULABLE, untolerated
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+
+TOLERATED = (
+    (NOT_READY, "NoExecute"),
+    (UNREACHABLE, "NoExecute"),
+    ("node.kubernetes.io/disk-pressure", "NoSchedule"),
+    ("node.kubernetes.io/memory-pressure", "NoSchedule"),
+    ("node.kubernetes.io/pid-pressure", "NoSchedule"),
+    (UNSCHEDULABLE, "NoSchedule"),
+)
+"""Taints that the pods of a DaemonSet always tolerate."""
+NO_NETWORK = ("node.kubernetes.io/network-unavailable", "NoSchedule")
+"""Also tolerated by pods that use the host network."""
+
+BURST = 250
+"""The maximum number of pods created, and of pods deleted, in one sync."""
+
+BACKOFF_S, BACKOFF_MAX_S = 1.0, 900.0
+
+
+@dataclass(frozen=True)
+class Actions:
+    """The actions for one DaemonSet. ``failed``: the pods in ``delete`` whose containers have terminated."""
+
+    claim: Claim
+    create: tuple[core.Pod, ...] = ()
+    delete: tuple[core.Pod, ...] = ()
+    failed: tuple[core.Pod, ...] = ()
+    status: apps.DaemonSetStatus = field(default_factory=apps.DaemonSetStatus)
+    look_again_s: float | None = None
+
+
+@dataclass
+class DaemonNode:
+    """One node. ``should_run``: it should have a pod. ``may_continue``: an existing pod may keep running.
+
+    ``pods``: its pods, oldest first, including those being deleted.
+    """
+
+    name: str
+    should_run: bool
+    may_continue: bool
+    pods: list[core.Pod] = field(default_factory=list)
+
+    @property
+    def live(self) -> list[core.Pod]:
+        """The pods that are not being deleted."""
+        return [pod for pod in self.pods if not meta.is_deleting(pod)]
+
+
+class Backoff:
+    """When a node's failed pod may be replaced: immediately, then after 1, 2, 4... seconds, at most 15 minutes.
+
+    The delay is reset on a node that has had no failure for twice the longest delay.
+    """
+
+    def __init__(self) -> None:
+        self._last: dict[str, tuple[float, float]] = {}
+
+    def wait_s(self, key: str, now: float) -> float:
+        """How long a failed pod must not be replaced yet, seconds."""
+        since, delay_s = self._last.get(key, (now, 0.0))
+        return max(0.0, since + delay_s - now)
+
+    def replaced(self, key: str, now: float) -> None:
+        """Record that a failed pod is being replaced: the delay for the next one doubles."""
+        self._last = {key: last for key, last in self._last.items() if now - last[0] < 2 * BACKOFF_MAX_S}
+        _, delay_s = self._last.get(key, (now, BACKOFF_S / 2))
+        self._last[key] = (now, min(2 * delay_s, BACKOFF_MAX_S))
+
+
+def reconcile(
+    owner: apps.DaemonSet,
+    mark: str,
+    nodes: Iterable[core.Node],
+    pods: Iterable[core.Pod],
+    settled: bool,
+    now: float,
+    held_s: Callable[[str], float] = lambda node: 0.0,
+) -> Actions:
+    """Plan the next actions for ``owner``.
+
+    Args:
+        mark: the revision hash label of pods created from its current template.
+        pods: the pods of its namespace.
+        settled: the cache shows every earlier creation and deletion. Until then, nothing is created or deleted.
+        held_s: how long the failed pod of a node must not be replaced yet, seconds.
+    """
+    claimed = claim(owner, pods)
+    measure = PodChecker(mark, owner.spec.minReadySeconds, now)
+    places = assess_nodes(owner, nodes, claimed.mine)
+    status, look_again_s = _status(owner, places, measure)
+    if not settled or meta.is_deleting(owner):
+        return Actions(claimed, status=status, look_again_s=look_again_s)
+    failed = [pod for place in places if place.may_continue for pod in place.live if meta.pod_is_finished(pod)]
+    held = {node_of(pod): held_s(node_of(pod)) for pod in failed}
+    due = [pod for pod in failed if held[node_of(pod)] <= 0]
+    create, delete = _sync_nodes(places, measure, _surge(owner, places) > 0)
+    if not create and not delete and not due and owner.spec.updateStrategy.type != "OnDelete":
+        create, delete = _rolling_update(owner, places, measure)
+    waits = [wait for wait in (look_again_s, *held.values()) if wait is not None and wait > 0]
+    new_pods = tuple(pod_for(owner, mark, name) for name in create[:BURST])
+    gone = tuple([*due, *delete][:BURST])
+    return Actions(claimed, new_pods, gone, tuple(due[:BURST]), status, min(waits, default=None))
+
+
+# -- nodes -------------------------------------------------------------------------------------------------------
+
+
+def assess_nodes(owner: apps.DaemonSet, nodes: Iterable[core.Node], mine: Iterable[core.Pod]) -> list[DaemonNode]:
+    """Every node with its pods, and also nodes that no longer exist but are named by a pod."""
+    example = core.Pod(spec=owner.spec.template.spec)
+    _add_tolerations(example.spec)
+    places = {node.metadata.name: _assess_node(example, node) for node in nodes}
+    for pod in sorted(mine, key=lambda p: (not p.spec.nodeName, p.metadata.creationTimestamp.seconds, p.metadata.name)):
+        name = node_of(pod)
+        if (
+            name not in places
+        ):  # the node is gone: cleanup/pod_gc.py deletes the pods that ran there, this controller the rest
+            places[name] = DaemonNode(name, should_run=False, may_continue=bool(pod.spec.nodeName))
+        places[name].pods.append(pod)
+    return list(places.values())
+
+
+def _assess_node(example: core.Pod, node: core.Node) -> DaemonNode:
+    name, requested = node.metadata.name, example.spec.nodeName
+    if requested not in ("", name) or not required_fits(example, node.metadata.labels, name):
+        return DaemonNode(name, should_run=False, may_continue=False)
+    refused = untolerated(node.spec.taints, example.spec.tolerations, ("NoSchedule", "NoExecute"))
+    return DaemonNode(name, should_run=not refused, may_continue=all(taint.effect != "NoExecute" for taint in refused))
+
+
+def node_of(pod: core.Pod) -> str:
+    """The node that the pod runs on, or is to run on."""
+    if pod.spec.nodeName:
+        return pod.spec.nodeName
+    affinity = pod.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
+    terms = (field for term in affinity.nodeSelectorTerms for field in term.matchFields)
+    return next((term.values[0] for term in terms if term.key == "metadata.name" and term.values), "")
+
+
+def pod_for(owner: apps.DaemonSet, mark: str, node: str) -> core.Pod:
+    """The pod for ``node``. The scheduler binds it there, and checks that it fits."""
+    pod = pod_from(owner, owner.spec.template)
+    pod.metadata.labels[HASH_LABEL] = mark
+    _add_tolerations(pod.spec)
+    required = pod.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
+    del required.nodeSelectorTerms[:]
+    required.nodeSelectorTerms.add().matchFields.add(key="metadata.name", operator="In", values=[node])
+    return pod
+
+
+def _add_tolerations(spec: core.PodSpec) -> None:
+    required = [*TOLERATED, *([NO_NETWORK] if spec.hostNetwork else [])]
+    others = [toleration for toleration in spec.tolerations if (toleration.key, toleration.effect) not in required]
+    del spec.tolerations[:]
+    spec.tolerations.extend(others)
+    for key, effect in required:
+        spec.tolerations.add(key=key, operator="Exists", effect=effect)
+
+
+# -- pods --------------------------------------------------------------------------------------------------------
+
+
+def _sync_nodes(places: Iterable[DaemonNode], measure: PodChecker, surging: bool) -> tuple[list[str], list[core.Pod]]:
+    """The names of nodes that lack a pod, and the pods to delete because they are misscheduled or duplicates."""
+    create: list[str] = []
+    delete: list[core.Pod] = []
+    for place in places:
+        if not place.may_continue:
+            delete += place.live
+            continue
+        if place.should_run and not (place.live if surging else place.pods):
+            create.append(place.name)
+        running = [pod for pod in place.live if not meta.pod_is_finished(pod)]
+        retained = _pods_to_keep(running, measure) if surging else running[:1]
+        delete += [pod for pod in running if pod not in retained]
+    return create, delete
+
+
+def _pods_to_keep(running: Sequence[core.Pod], measure: PodChecker) -> list[core.Pod]:
+    """The pods of one node that stay: a new one, and also an old one until the new one is available."""
+    new = next((pod for pod in running if measure.is_current(pod)), None)
+    old = next((pod for pod in running if not measure.is_current(pod)), None)
+    if new is not None and old is not None and (measure.is_available(new) or not meta.pod_is_ready(old)):
+        return [new]
+    return [pod for pod in (new, old) if pod is not None]
+
+
+def _surge(owner: apps.DaemonSet, places: Iterable[DaemonNode]) -> int:
+    """How many nodes may have a new pod beside the old one."""
+    desired = sum(place.should_run for place in places)
+    return scaled_value(owner.spec.updateStrategy.rollingUpdate.maxSurge, desired)
+
+
+def _rolling_update(
+    owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
+) -> tuple[list[str], list[core.Pod]]:
+    """Replace pods of earlier templates: unavailable ones immediately, the others as far as the limits allow."""
+    eligible = [place for place in places if place.should_run]
+    old = [place for place in eligible if place.live and not any(measure.is_current(pod) for pod in place.live)]
+    serving = [place for place in old if any(measure.is_available(pod) for pod in place.live)]
+    broken = [place for place in old if place not in serving]
+    surge = _surge(owner, places)
+    if surge:
+        in_progress = sum(len(place.live) > 1 for place in eligible)
+        return [place.name for place in [*broken, *serving[: max(0, surge - in_progress)]]], []
+    missing = sum(not any(measure.is_available(pod) for pod in place.live) for place in eligible)
+    max_unavailable = max(1, scaled_value(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(eligible)))
+    return [], [pod for place in [*broken, *serving[: max(0, max_unavailable - missing)]] for pod in place.live]
+
+
+# -- status ------------------------------------------------------------------------------------------------------
+
+
+def _status(
+    owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
+) -> tuple[apps.DaemonSetStatus, float | None]:
+    """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
+    desired = sum(place.should_run for place in places)
+    first = [place.pods[0] for place in places if place.should_run and place.pods]
+    waits = [wait for pod in first if (wait := measure.wait_s(pod)) is not None]
+    available = sum(wait <= 0 for wait in waits)
+    status = apps.DaemonSetStatus(
+        observedGeneration=owner.metadata.generation,
+        desiredNumberScheduled=desired,
+        currentNumberScheduled=len(first),
+        numberMisscheduled=sum(not place.should_run and bool(place.pods) for place in places),
+        numberReady=len(waits),
+        updatedNumberScheduled=sum(map(measure.is_current, first)),
+        numberAvailable=available,
+        numberUnavailable=desired - available,
+    )
+    return status, min((wait for wait in waits if wait > 0), default=None)

@@ -1,0 +1,329 @@
+"""The Deployment reconciler: replaces the pods of one template with pods of the next, a few at a time. Pure.
+
+A Deployment owns one ReplicaSet per template it has had. ``reconcile`` reads all of them and returns which to create,
+scale and delete. It plans one step, and is called again when that step has had its effect. The bounds are Kubernetes':
+never more than ``replicas + maxSurge`` pods, never fewer than ``replicas - maxUnavailable`` available ones.
+"""
+
+import hashlib
+import math
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from control.api import meta
+from control.api.formats.selectors import from_message, number
+from control.api.meta import copy_of
+from control.controllers.workloads.ownership import scaled_value
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.intstr_pb2 import IntOrString
+
+HASH_LABEL = "pod-template-hash"
+REVISION = "deployment.kubernetes.io/revision"
+DESIRED = "deployment.kubernetes.io/desired-replicas"
+NOT_INHERITED = (REVISION, DESIRED, "kubectl.kubernetes.io/last-applied-configuration")
+ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
+HASH_LENGTH = 10
+FAILURE = "ReplicaFailure"
+DEADLINE_S = 600
+HISTORY_LIMIT = 10
+DEFAULT_LIMIT = IntOrString(type=1, strVal="25%")
+
+
+@dataclass(frozen=True)
+class Actions:
+    """The next actions for one Deployment.
+
+    ``scale`` holds (ReplicaSet, desired replicas); ``revise`` is the newest ReplicaSet with the changes to write.
+    """
+
+    create: apps.ReplicaSet | None = None
+    scale: tuple[tuple[apps.ReplicaSet, int], ...] = ()
+    revise: apps.ReplicaSet | None = None
+    delete: tuple[apps.ReplicaSet, ...] = ()
+    revision: int = 0
+    status: apps.DeploymentStatus | None = None
+    look_again_s: float | None = None
+
+
+def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now: float) -> Actions:
+    """Plan the next step for ``deployment``. ``owned``: the ReplicaSets that it controls."""
+    sets = sorted((rs for rs in owned if not meta.is_deleting(rs)), key=lambda rs: (revision_of(rs), rs.metadata.name))
+    current = newest(deployment, sets)
+    old = [rs for rs in sets if rs is not current]
+    revision = _revision(current, old)
+    status, look_again_s = status_of(deployment, current, old, now)
+    if meta.is_deleting(deployment):
+        return Actions(status=status)
+    new_set = _new_replica_set(deployment, old, revision) if current is None and not deployment.spec.paused else None
+    scale = () if new_set is not None else tuple(_scale(deployment, current, old))
+    revise = _revise(deployment, current, revision) if current is not None else None
+    surplus = _surplus_history(deployment, old) if current is not None else ()
+    return Actions(new_set, scale, revise, tuple(surplus), revision, status, look_again_s)
+
+
+def orphans(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> list[apps.ReplicaSet]:
+    """The ReplicaSets without a controller that ``deployment`` selects and has to adopt."""
+    if meta.is_deleting(deployment):
+        return []
+    selector = from_message(deployment.spec.selector)
+    free = (rs for rs in sets if meta.controller_of(rs) is None and not meta.is_deleting(rs))
+    return [rs for rs in free if selector.matches(rs.metadata.labels)]
+
+
+# -- templates ---------------------------------------------------------------------------------------------------
+
+
+def template_hash(deployment: apps.Deployment) -> str:
+    """A short hash of the deployment's pod template and collision count, which gives another hash after a collision."""
+    data = deployment.spec.template.SerializeToString(deterministic=True)
+    return short_hash(data + str(deployment.status.collisionCount or "").encode())
+
+
+def short_hash(data: bytes) -> str:
+    """A hash of ``data``: ten characters, valid in names and labels."""
+    number = int.from_bytes(hashlib.sha256(data).digest()[:8], "big")
+    return "".join(ALPHABET[number // len(ALPHABET) ** i % len(ALPHABET)] for i in range(HASH_LENGTH))
+
+
+def newest(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> apps.ReplicaSet | None:
+    """The ReplicaSet of the deployment's current template; the oldest if there are several."""
+    return next((rs for rs in sets if meta.equal(_without_hash(rs.spec.template), deployment.spec.template)), None)
+
+
+def _without_hash(template: core.PodTemplateSpec) -> core.PodTemplateSpec:
+    plain: core.PodTemplateSpec = copy_of(template)
+    plain.metadata.labels.pop(HASH_LABEL, None)
+    return plain
+
+
+def revision_of(rs: apps.ReplicaSet) -> int:
+    """The revision number that the ReplicaSet has in the deployment's history, counted from 1; 0 if it has none."""
+    return number(rs.metadata.annotations.get(REVISION, "")) or 0
+
+
+def _revision(current: apps.ReplicaSet | None, old: Iterable[apps.ReplicaSet]) -> int:
+    """The current template's revision number: above all others, so that a rollback is a new revision."""
+    above = max((revision_of(rs) for rs in old), default=0)
+    return revision_of(current) if current is not None and revision_of(current) > above else above + 1
+
+
+def _new_replica_set(
+    deployment: apps.Deployment, old: Sequence[apps.ReplicaSet], revision: int
+) -> apps.ReplicaSet | None:
+    """The ReplicaSet of a new template. Recreate waits until the old pods are gone."""
+    if _recreates(deployment) and any(rs.spec.replicas or rs.status.replicas for rs in old):
+        return None
+    hash_value = template_hash(deployment)
+    rs = apps.ReplicaSet()
+    rs.metadata.name = f"{deployment.metadata.name}-{hash_value}"
+    rs.metadata.namespace = deployment.metadata.namespace
+    rs.metadata.labels.update({**deployment.spec.template.metadata.labels, HASH_LABEL: hash_value})
+    rs.metadata.annotations.update({**_annotations(deployment, revision), DESIRED: str(bounds(deployment)[0])})
+    rs.metadata.ownerReferences.append(meta.owner_reference(deployment))
+    rs.spec.selector.CopyFrom(deployment.spec.selector)
+    rs.spec.selector.matchLabels[HASH_LABEL] = hash_value
+    rs.spec.template.CopyFrom(deployment.spec.template)
+    rs.spec.template.metadata.labels[HASH_LABEL] = hash_value
+    rs.spec.minReadySeconds = deployment.spec.minReadySeconds
+    desired, surge, _ = bounds(deployment)
+    rs.spec.replicas = max(0, min(desired, desired + surge - sum(old_set.spec.replicas for old_set in old)))
+    return rs
+
+
+def _annotations(deployment: apps.Deployment, revision: int) -> dict[str, str]:
+    """The annotations of the current template's ReplicaSet: its revision, and the deployment's own annotations."""
+    inherited = {key: text for key, text in deployment.metadata.annotations.items() if key not in NOT_INHERITED}
+    return {**inherited, REVISION: str(revision)}
+
+
+def _revise(deployment: apps.Deployment, current: apps.ReplicaSet, revision: int) -> apps.ReplicaSet | None:
+    """``current`` with the changes that need no rollout; None if it has them."""
+    revised: apps.ReplicaSet = copy_of(current)
+    revised.metadata.annotations.update(_annotations(deployment, revision))
+    revised.spec.minReadySeconds = deployment.spec.minReadySeconds
+    return None if meta.equal(revised, current) else revised
+
+
+# -- scaling -----------------------------------------------------------------------------------------------------
+
+
+def _recreates(deployment: apps.Deployment) -> bool:
+    return deployment.spec.strategy.type == "Recreate"
+
+
+def bounds(deployment: apps.Deployment) -> tuple[int, int, int]:
+    """(replicas, maxSurge, maxUnavailable). The limits are never both 0, because a rollout could not proceed."""
+    desired = deployment.spec.replicas if deployment.spec.HasField("replicas") else 1
+    if _recreates(deployment):
+        return desired, 0, desired
+    rolling = deployment.spec.strategy.rollingUpdate
+    surge = scaled_value(rolling.maxSurge if rolling.HasField("maxSurge") else DEFAULT_LIMIT, desired)
+    max_unavailable = scaled_value(
+        rolling.maxUnavailable if rolling.HasField("maxUnavailable") else DEFAULT_LIMIT, desired, math.floor
+    )
+    if not surge and not max_unavailable:
+        max_unavailable = 1
+    return desired, surge, min(max_unavailable, desired)
+
+
+def _scale(
+    deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet]
+) -> Iterable[tuple[apps.ReplicaSet, int]]:
+    """Plan one step: scale up first, and down as far as the available pods allow."""
+    desired, surge, max_unavailable = bounds(deployment)
+    active = [rs for rs in (*old, current) if rs is not None and rs.spec.replicas]
+    if len(active) > 1 and not _recreates(deployment) and any(_was_resized(rs, desired) for rs in active):
+        yield from zip(active, _proportional_sizes(active, desired + surge if desired else 0), strict=True)
+        return
+    if current is None:
+        yield from ((rs, 0) for rs in old if rs.spec.replicas and _recreates(deployment) and not deployment.spec.paused)
+        return
+    if deployment.spec.paused:
+        yield from (
+            [(current, desired)] if not any(rs.spec.replicas for rs in old) and current.spec.replicas != desired else []
+        )
+        return
+    total = current.spec.replicas + sum(rs.spec.replicas for rs in old)
+    target = desired
+    if current.spec.replicas < desired:
+        target = min(desired, current.spec.replicas + max(0, desired + surge - total))
+    if target != current.spec.replicas:
+        yield current, target
+    yield from _scale_down_old(current, old, desired - max_unavailable, total)
+
+
+def _was_resized(rs: apps.ReplicaSet, desired: int) -> bool:
+    """Whether the deployment had another size when ``rs`` was last scaled."""
+    return rs.metadata.annotations.get(DESIRED, str(desired)) != str(desired)
+
+
+def _proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> Sequence[int]:
+    """Split ``size`` in proportion to current replicas: a stuck rollout does not get all of a growing deployment."""
+    total = sum(rs.spec.replicas for rs in active)
+    shares = [rs.spec.replicas * size // total for rs in active]
+    by_remainder = sorted(range(len(active)), key=lambda i: -(active[i].spec.replicas * size % total))
+    for i in by_remainder[: size - sum(shares)]:
+        shares[i] += 1
+    return shares
+
+
+def _scale_down_old(
+    current: apps.ReplicaSet, old: Sequence[apps.ReplicaSet], available_min: int, total: int
+) -> Iterable[tuple[apps.ReplicaSet, int]]:
+    """Scale down old ReplicaSets, oldest first: unavailable pods go first, available ones within ``available_min``."""
+    unavailable_new = current.spec.replicas - current.status.availableReplicas
+    budget = total - available_min - unavailable_new
+    spare = current.status.availableReplicas + sum(rs.status.availableReplicas for rs in old) - available_min
+    for rs in old:
+        if not rs.spec.replicas:
+            continue
+        broken = min(max(rs.spec.replicas - rs.status.availableReplicas, 0), max(budget, 0))
+        healthy = min(rs.spec.replicas - broken, max(spare, 0), max(budget - broken, 0))
+        budget, spare = budget - broken - healthy, spare - healthy
+        if broken or healthy:
+            yield rs, rs.spec.replicas - broken - healthy
+
+
+def _surplus_history(deployment: apps.Deployment, old: Sequence[apps.ReplicaSet]) -> Sequence[apps.ReplicaSet]:
+    limit = deployment.spec.revisionHistoryLimit if deployment.spec.HasField("revisionHistoryLimit") else HISTORY_LIMIT
+    idle = [rs for rs in old if not rs.spec.replicas and not rs.status.replicas]
+    return idle[: max(0, len(idle) - limit)]
+
+
+# -- status ------------------------------------------------------------------------------------------------------
+
+
+def status_of(
+    deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet], now: float
+) -> tuple[apps.DeploymentStatus, float | None]:
+    """The status, and in how many seconds the progress deadline passes (None: it cannot)."""
+    all_sets = [*old, *([current] if current is not None else [])]
+    desired, _, max_unavailable = bounds(deployment)
+    status = apps.DeploymentStatus(
+        observedGeneration=deployment.metadata.generation,
+        replicas=sum(rs.status.replicas for rs in all_sets),
+        updatedReplicas=current.status.replicas if current is not None else 0,
+        readyReplicas=sum(rs.status.readyReplicas for rs in all_sets),
+        availableReplicas=sum(rs.status.availableReplicas for rs in all_sets),
+    )
+    status.unavailableReplicas = max(0, desired - status.availableReplicas)
+    if deployment.status.HasField("collisionCount"):
+        status.collisionCount = deployment.status.collisionCount
+    status.conditions.extend(deployment.status.conditions)
+    enough = status.availableReplicas >= desired - max_unavailable
+    _set_condition(
+        status,
+        "Available",
+        enough,
+        "MinimumReplicasAvailable" if enough else "MinimumReplicasUnavailable",
+        f"Deployment {'has' if enough else 'does not have'} minimum availability.",
+        now,
+    )
+    _copy_failure(status, all_sets, now)
+    return status, _progress(deployment, status, current, desired, now)
+
+
+def _copy_failure(status: apps.DeploymentStatus, sets: Sequence[apps.ReplicaSet], now: float) -> None:
+    """Copy the ReplicaFailure condition of the newest ReplicaSet that has one, for example because of a quota."""
+    failures = [meta.find_condition(rs.status.conditions, FAILURE) for rs in sets]
+    failure = next((condition for condition in reversed(failures) if condition is not None), None)
+    if failure is not None:
+        _set_condition(status, FAILURE, True, failure.reason, failure.message, now)
+    else:
+        others = [condition for condition in status.conditions if condition.type != FAILURE]
+        del status.conditions[:]
+        status.conditions.extend(others)
+
+
+def is_complete(status: apps.DeploymentStatus, desired: int) -> bool:
+    """Whether every pod is of the current template and available."""
+    return status.updatedReplicas == status.replicas == status.availableReplicas == desired
+
+
+def _progress(
+    deployment: apps.Deployment,
+    status: apps.DeploymentStatus,
+    current: apps.ReplicaSet | None,
+    desired: int,
+    now: float,
+) -> float | None:
+    name = current.metadata.name if current is not None else deployment.metadata.name
+    if current is not None and is_complete(status, desired):
+        message = f'ReplicaSet "{name}" has successfully progressed.'
+        _set_condition(status, "Progressing", True, "NewReplicaSetAvailable", message, now)
+        return None
+    before = meta.find_condition(deployment.status.conditions, "Progressing")
+    if before is None or _has_progressed(deployment.status, status) or before.reason == "NewReplicaSetAvailable":
+        message = f'ReplicaSet "{name}" is progressing.'
+        _set_condition(status, "Progressing", True, "ReplicaSetUpdated", message, now, touch=True)
+        before = meta.find_condition(status.conditions, "Progressing")
+    limit = (
+        deployment.spec.progressDeadlineSeconds if deployment.spec.HasField("progressDeadlineSeconds") else DEADLINE_S
+    )
+    left = float(before.lastUpdateTime.seconds + limit - now) if before is not None else float(limit)
+    if deployment.spec.paused:
+        return None
+    if left <= 0:
+        message = f'ReplicaSet "{name}" has timed out progressing.'
+        _set_condition(status, "Progressing", False, "ProgressDeadlineExceeded", message, now)
+        return None
+    return left
+
+
+def _has_progressed(old: apps.DeploymentStatus, new: apps.DeploymentStatus) -> bool:
+    """Whether the rollout has progressed: more updated, ready or available pods, or fewer old ones."""
+    was = (old.updatedReplicas, old.readyReplicas, old.availableReplicas, old.updatedReplicas - old.replicas)
+    now = (new.updatedReplicas, new.readyReplicas, new.availableReplicas, new.updatedReplicas - new.replicas)
+    return any(after > before for before, after in zip(was, now, strict=True))
+
+
+def _set_condition(
+    status: apps.DeploymentStatus, type_: str, is_true: bool, reason: str, message: str, now: float, touch: bool = False
+) -> None:
+    """Set a condition. Its lastUpdateTime changes with the condition, or always if ``touch`` is set."""
+    changed = meta.set_condition(status.conditions, type_, "True" if is_true else "False", reason, message)
+    if changed or touch:
+        condition = meta.find_condition(status.conditions, type_)
+        if condition is not None:
+            condition.lastUpdateTime.seconds = int(now)

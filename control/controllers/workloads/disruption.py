@@ -1,0 +1,151 @@
+"""The disruption controller: computes how many pods each PodDisruptionBudget allows to evict. ``assess`` is pure."""
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from control.api import meta
+from control.api.formats.selectors import budget_selector
+from control.client import Informer, errors
+from control.controllers.controller import Controller, Environment
+from control.controllers.indexers import SelectorIndex, list_selected
+from control.controllers.workloads.ownership import scaled_value
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s import policy_v1_pb2 as policy
+
+log = logging.getLogger(__name__)
+
+DELETION_S = 120
+"""How long an evicted pod counts as gone although it has not been deleted, seconds."""
+
+
+UNMANAGED = "Pods without a controller are not counted: to cover them set spec.minAvailable to a number."
+
+
+@dataclass(frozen=True)
+class Scale:
+    """How many pods the controller with this ``uid`` should have."""
+
+    uid: str
+    replicas: int
+
+
+ScaleOf = Callable[[core.Pod], Scale | None]
+
+
+class NoScaleError(Exception):
+    """A pod's controller has no replica count, which a percentage needs."""
+
+
+def assess(
+    budget: policy.PodDisruptionBudget, pods: Sequence[core.Pod], scale_of: ScaleOf, now: float
+) -> tuple[policy.PodDisruptionBudgetStatus, float | None]:
+    """The status for the budget's ``pods``, and the seconds until an evicted pod that was not deleted counts again.
+
+    ``scale_of`` returns None for a pod without a controller, which is not counted as expected. Raises NoScaleError.
+    """
+    expected, desired = _expected_counts(budget.spec, pods, scale_of)
+    status = policy.PodDisruptionBudgetStatus(
+        observedGeneration=budget.metadata.generation, expectedPods=expected, desiredHealthy=desired
+    )
+    live = [pod for pod in pods if not meta.is_deleting(pod)]
+    for pod in live:
+        evicted = budget.status.disruptedPods.get(pod.metadata.name)
+        if evicted is not None and evicted.seconds + DELETION_S > now:
+            status.disruptedPods[pod.metadata.name].CopyFrom(evicted)
+    status.currentHealthy = sum(meta.pod_is_ready(p) for p in live if p.metadata.name not in status.disruptedPods)
+    status.disruptionsAllowed = max(0, status.currentHealthy - desired) if expected else 0
+    status.conditions.extend(budget.status.conditions)
+    allowed = status.disruptionsAllowed > 0
+    _set_condition(status, allowed, "SufficientPods" if allowed else "InsufficientPods")
+    return status, min((at.seconds + DELETION_S - now for at in status.disruptedPods.values()), default=None)
+
+
+def _expected_counts(
+    spec: policy.PodDisruptionBudgetSpec, pods: Sequence[core.Pod], scale_of: ScaleOf
+) -> tuple[int, int]:
+    """(expected pods, required healthy pods)."""
+    if _is_number(spec):
+        return len(pods), spec.minAvailable.intVal
+    scales = {scale.uid: scale.replicas for pod in pods if (scale := scale_of(pod)) is not None}
+    expected = sum(scales.values())
+    if spec.HasField("maxUnavailable"):
+        return expected, max(0, expected - scaled_value(spec.maxUnavailable, expected))
+    return expected, scaled_value(spec.minAvailable, expected)
+
+
+def _is_number(spec: policy.PodDisruptionBudgetSpec) -> bool:
+    """Whether the budget requires a fixed number of pods. Only then do pods without a controller count."""
+    return spec.HasField("minAvailable") and spec.minAvailable.type == 0
+
+
+def _set_condition(status: policy.PodDisruptionBudgetStatus, allowed: bool, reason: str, message: str = "") -> None:
+    meta.set_condition(status.conditions, "DisruptionAllowed", "True" if allowed else "False", reason, message)
+    for condition in status.conditions:
+        condition.observedGeneration = status.observedGeneration
+
+
+class DisruptionController(Controller):
+    """Writes the status of every PodDisruptionBudget."""
+
+    name = "disruption"
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.budgets = env.informer(policy.PodDisruptionBudget)
+        self.scaled: dict[str, Informer[Any]] = {
+            cls.DESCRIPTOR.name: env.informer(cls)
+            for cls in (core.ReplicationController, apps.ReplicaSet, apps.Deployment, apps.StatefulSet)
+        }
+        self._selecting = SelectorIndex(self.budgets, budget_selector)
+        self.budgets.add_handler(self.enqueue_object)
+        env.informer(core.Pod).add_handler(self._pod_changed)
+
+    def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
+        for key in sorted(self._selecting.keys(old, new)):
+            self.queue.add(key)
+
+    async def sync(self, key: str) -> None:
+        """Update the status of budget ``key``."""
+        budget = self.budgets.get(key)
+        if budget is None:
+            return
+        pods = list_selected(self.env.informer(core.Pod), budget.metadata.namespace, budget_selector(budget))
+        changed: policy.PodDisruptionBudget = meta.copy_of(budget)
+        try:
+            status, requeue_after_s = assess(budget, pods, self._scale_of, self.env.now())
+            changed.status.CopyFrom(status)
+        except NoScaleError as err:
+            requeue_after_s = None
+            changed.status.disruptionsAllowed = 0
+            _set_condition(changed.status, False, "SyncFailed", str(err))
+        if requeue_after_s is not None:
+            self.queue.add_after(key, requeue_after_s)
+        if changed.status != budget.status:
+            if not _is_number(budget.spec) and any(meta.controller_of(pod) is None for pod in pods):
+                self.recorder.warning(budget, "UnmanagedPods", UNMANAGED)
+            try:
+                await self.client.update_status(changed)
+            except errors.NotFound:
+                log.debug("disruption budget was deleted meanwhile", extra={"budget": key})
+
+    def _scale_of(self, pod: core.Pod) -> Scale | None:
+        """The scale of the pod's topmost controller: that of a Deployment, not of its ReplicaSet."""
+        scale: Scale | None = None
+        controlled: Any = pod
+        seen: set[str] = set()  # owner references may form a cycle
+        while (reference := meta.controller_of(controlled)) is not None and reference.uid not in seen:
+            seen.add(reference.uid)
+            informer = self.scaled.get(reference.kind)
+            owner = informer.get(f"{pod.metadata.namespace}/{reference.name}") if informer is not None else None
+            if owner is None:
+                break
+            replicas = owner.spec.replicas if owner.spec.HasField("replicas") else 1
+            scale, controlled = Scale(owner.metadata.uid, replicas), owner
+        if scale is None and reference is not None:
+            raise NoScaleError(
+                f"{reference.kind} {reference.name}, which controls {pod.metadata.name}, has no replicas"
+            )
+        return scale

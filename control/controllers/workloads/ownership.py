@@ -1,0 +1,92 @@
+"""Pod ownership rules: which pods belong to an owner, which of them count, and how to build new ones. Pure."""
+
+import math
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from control.api import meta
+from control.api.formats.selectors import Selector, from_labels, from_message
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import batch_v1_pb2 as batch
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.intstr_pb2 import IntOrString
+
+Owner = core.ReplicationController | apps.ReplicaSet | apps.DaemonSet | apps.StatefulSet | batch.Job
+
+
+def selector_of(owner: Owner) -> Selector:
+    """The selector of ``owner``, or its template's labels when a ReplicationController has none."""
+    if isinstance(owner, core.ReplicationController):
+        return from_labels(owner.spec.selector or owner.spec.template.metadata.labels)
+    return from_message(owner.spec.selector)
+
+
+class Claim(NamedTuple):
+    """The pods of one owner. ``adopt``: those of ``mine`` without a controller; ``release``: no longer selected."""
+
+    mine: list[core.Pod]
+    adopt: list[core.Pod]
+    release: list[core.Pod]
+
+
+def claim(owner: Owner, pods: Iterable[core.Pod]) -> Claim:
+    """Classify the pods of the owner's namespace. Pods of another controller are never touched."""
+    selector = selector_of(owner)
+    mine: list[core.Pod] = []
+    adopt: list[core.Pod] = []
+    release: list[core.Pod] = []
+    for pod in pods:
+        controller, matches = meta.controller_of(pod), selector.matches(pod.metadata.labels)
+        if controller is not None and controller.uid == owner.metadata.uid:
+            (mine if matches else release).append(pod)
+        elif controller is None and matches and is_active(pod) and not meta.is_deleting(owner):
+            adopt.append(pod)
+            mine.append(pod)
+    return Claim(mine, adopt, release)
+
+
+def is_active(pod: core.Pod) -> bool:
+    """Whether a pod counts: it has not finished and is not being deleted."""
+    return not meta.pod_is_finished(pod) and not meta.is_deleting(pod)
+
+
+def available_in(pod: core.Pod, min_ready_s: int, now: float) -> float | None:
+    """Seconds until ``pod`` has been ready for ``min_ready_s`` (0 or less: it has); None if it is not ready."""
+    since = ready_since(pod)
+    if since is None:
+        return None
+    return since + min_ready_s - now if min_ready_s else 0.0
+
+
+def ready_since(pod: core.Pod) -> float | None:
+    """When the pod became ready, or None if it is not."""
+    condition = meta.find_condition(pod.status.conditions, "Ready")
+    if condition is None or condition.status != "True":
+        return None
+    return float(condition.lastTransitionTime.seconds)
+
+
+def pod_from(owner: Owner, template: core.PodTemplateSpec) -> core.Pod:
+    """A new pod from ``template``, owned by ``owner``. The apiserver completes its name."""
+    pod = core.Pod(spec=template.spec)
+    pod.metadata.generateName = f"{owner.metadata.name}-"
+    pod.metadata.namespace = owner.metadata.namespace
+    pod.metadata.labels.update(template.metadata.labels)
+    pod.metadata.annotations.update(template.metadata.annotations)
+    pod.metadata.finalizers.extend(template.metadata.finalizers)
+    pod.metadata.ownerReferences.append(meta.owner_reference(owner))
+    return pod
+
+
+def slow_start_batches(number: int, first: int = 1) -> Iterable[int]:
+    """Split ``number`` into batches of 1, 2, 4... (slow start): if a quota rejects pods, only one request fails."""
+    size = first
+    while number > 0:
+        yield min(size, number)
+        number -= size
+        size *= 2
+
+
+def scaled_value(value: IntOrString, of: int, rounding: Callable[[float], int] = math.ceil) -> int:
+    """The value of a number, or of a percentage of ``of``."""
+    return rounding(int(value.strVal.rstrip("%") or 0) * of / 100) if value.type == 1 else value.intVal

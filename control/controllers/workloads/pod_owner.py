@@ -1,0 +1,139 @@
+"""The base of the controllers that own pods: pod events; adopting, releasing, creating and deleting pods.
+
+Requests whose effect has not been observed yet are tracked (``expectations.py``); ``settled`` returns whether the cache
+can be trusted.
+"""
+
+import asyncio
+import logging
+from collections.abc import Collection, Sequence
+from typing import Any
+
+from control.api import meta
+from control.client import errors
+from control.controllers.controller import Controller, Environment
+from control.controllers.indexers import SelectorIndex, list_claimable
+from control.controllers.workloads.expectations import TIMEOUT_S, Expectations
+from control.controllers.workloads.ownership import Claim, Owner, selector_of, slow_start_batches
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+
+class PodOwner(Controller):
+    """Base of the controllers whose objects own pods. Subclasses set ``kind`` and implement ``sync``."""
+
+    kind: type[Any]
+    finalizers: Sequence[str] = ()
+    """Finalizers that every adopted pod gets, until its owner has counted it."""
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.owners = env.informer(self.kind)
+        self.pods = env.informer(core.Pod)
+        self.expectations = Expectations()
+        self._selectors = SelectorIndex(self.owners, selector_of)
+        self.owners.add_handler(self._owner_changed)
+        self.pods.add_handler(self._pod_changed)
+
+    def settled(self, key: str) -> bool:
+        """Whether the cache shows everything that was requested. Until then, nothing may be created or deleted."""
+        met = self.expectations.met(key, self.env.now())
+        if not met:
+            self.queue.add_after(key, TIMEOUT_S)  # in case the event never comes
+        return met
+
+    def pods_for(self, owner: Owner) -> list[core.Pod]:
+        """The pods that ``owner`` controls, or may adopt."""
+        return list_claimable(self.pods, owner, selector_of(owner))
+
+    # -- API writes ----------------------------------------------------------------------------------------------
+
+    async def claim(self, owner: Owner, claim: Claim) -> None:
+        """Write the owner references of adopted and released pods. Raises ApiError."""
+        for pod in claim.adopt:
+            await self.adopt(owner, pod)
+        for pod in claim.release:
+            await self.write_owners(pod, [o for o in pod.metadata.ownerReferences if o.uid != owner.metadata.uid])
+
+    async def adopt(self, owner: Owner, obj: Any) -> None:
+        """Make ``owner`` the controller of an object that has none. Raises ApiError."""
+        await self.write_owners(obj, [*obj.metadata.ownerReferences, meta.owner_reference(owner)], self.finalizers)
+
+    async def change(self, owner: Owner, create: Sequence[core.Pod], delete: Collection[core.Pod]) -> None:
+        """Create and delete pods of ``owner``. Tries all of them, then raises the first ApiError."""
+        if not create and not delete:
+            return
+        key = meta.key(owner)
+        self.expectations.expect(key, len(create), [pod.metadata.uid for pod in delete], self.env.now())
+        self.queue.add_after(key, TIMEOUT_S)
+        deletions = (self._delete(key, owner, pod) for pod in delete)
+        results = await asyncio.gather(self._create(key, owner, create), *deletions, return_exceptions=True)
+        for err in results:
+            if isinstance(err, BaseException):
+                raise err
+
+    async def _create(self, key: str, owner: Owner, pods: Sequence[core.Pod]) -> None:
+        started = 0
+        for size in slow_start_batches(len(pods)):
+            batch = pods[started : started + size]
+            started += size
+            results = await asyncio.gather(*map(self.client.create, batch), return_exceptions=True)
+            failures = [err for err in results if isinstance(err, BaseException)]
+            for pod in results:
+                if not isinstance(pod, BaseException):
+                    self.recorder.normal(owner, "SuccessfulCreate", f"Created pod: {pod.metadata.name}")
+            if failures:
+                self.expectations.created(key, len(failures) + len(pods) - started)
+                self.recorder.warning(owner, "FailedCreate", f"Error creating: {failures[0]}")
+                raise failures[0]
+
+    async def _delete(self, key: str, owner: Owner, pod: core.Pod) -> None:
+        uid, name = pod.metadata.uid, pod.metadata.name
+        try:
+            await self.client.delete(core.Pod, name, namespace=pod.metadata.namespace, uid=uid)
+        except (errors.NotFound, errors.Conflict):
+            self.expectations.deleted(key, uid)
+        except errors.ApiError as err:
+            self.expectations.deleted(key, uid)
+            self.recorder.warning(owner, "FailedDelete", f"Error deleting: {err.message}")
+            raise
+        else:
+            self.recorder.normal(owner, "SuccessfulDelete", f"Deleted pod: {name}")
+
+    # -- event handlers ------------------------------------------------------------------------------------------
+
+    def _owner_changed(self, old: Owner | None, new: Owner | None) -> None:
+        if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
+            self.expectations.forget(meta.key(old))
+        self.enqueue_object(old, new)
+
+    def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
+        if old is not None and new is not None and old.metadata.uid != new.metadata.uid:
+            self._pod_changed(old, None)
+            old = None
+        pod = new if new is not None else old
+        assert pod is not None
+        gone = new is None or (meta.is_deleting(new) and (old is None or not meta.is_deleting(old)))
+        for key in {key for seen in (old, new) if seen is not None for key in self.owner_keys(seen)}:
+            if gone:
+                self.expectations.deleted(key, pod.metadata.uid)
+            elif old is None:
+                self.expectations.created(key)
+            self.queue.add(key)
+        if new is not None and meta.controller_of(new) is None and not meta.is_deleting(new):
+            self._orphan_changed(new)
+
+    def owner_keys(self, obj: Any) -> list[str]:
+        """The key of the owner that controls ``obj``, if this controller manages that owner."""
+        controller = meta.controller_of(obj)
+        if controller is None or controller.kind != self.kind.DESCRIPTOR.name:
+            return []
+        key = f"{obj.metadata.namespace}/{controller.name}"
+        owner = self.owners.get(key)
+        return [key] if owner is not None and owner.metadata.uid == controller.uid else []
+
+    def _orphan_changed(self, pod: core.Pod) -> None:
+        """Queue every owner that selects a pod without a controller, because one may adopt it."""
+        for key in sorted(self._selectors.keys(pod)):
+            self.queue.add(key)

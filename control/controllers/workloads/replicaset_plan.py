@@ -1,0 +1,110 @@
+"""The reconciler of ReplicationControllers and ReplicaSets: keeps a number of pods of one template. Pure.
+
+``reconcile`` reads an owner and the pods of its namespace. It returns which pods to adopt, release and delete, how many
+to create, and the numbers for the status. Surplus pods are deleted in Kubernetes' order (``deletion_rank``).
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from control.api import meta
+from control.api.formats.selectors import number
+from control.controllers.workloads.ownership import Claim, available_in, claim, is_active, ready_since
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+
+Replicated = core.ReplicationController | apps.ReplicaSet
+
+BURST = 500
+"""The maximum number of pods created or deleted in one sync."""
+
+DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
+
+
+@dataclass(frozen=True)
+class Actions:
+    """The actions for one owner. ``counts`` are for its status; ``look_again_s`` is when a pod becomes available."""
+
+    claim: Claim
+    create: int = 0
+    delete: tuple[core.Pod, ...] = ()
+    counts: "Counts | None" = None
+    look_again_s: float | None = None
+
+
+@dataclass(frozen=True)
+class Counts:
+    """The replica counts of a status."""
+
+    replicas: int = 0
+    fully_labelled: int = 0
+    ready: int = 0
+    available: int = 0
+
+
+def desired_replicas(owner: Replicated) -> int:
+    """spec.replicas, 1 if unset."""
+    return owner.spec.replicas if owner.spec.HasField("replicas") else 1
+
+
+def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
+    """Plan the next actions for ``owner``.
+
+    ``pods`` are those of its namespace. ``settled``: the cache shows every earlier creation and deletion. Until then,
+    nothing is created or deleted.
+    """
+    claimed = claim(owner, pods)
+    active = [pod for pod in claimed.mine if is_active(pod)]
+    create = 0
+    delete: tuple[core.Pod, ...] = ()
+    if settled and not meta.is_deleting(owner):
+        surplus = len(active) - desired_replicas(owner)
+        create = min(max(-surplus, 0), BURST)
+        delete = tuple(_pods_to_delete(active, min(surplus, BURST))) if surplus > 0 else ()
+    counts, look_again_s = count(owner, active, now)
+    return Actions(claimed, create, delete, counts, look_again_s)
+
+
+def count(owner: Replicated, active: Sequence[core.Pod], now: float) -> tuple[Counts, float | None]:
+    """The status numbers, and in how many seconds the next ready pod becomes available (None: none will)."""
+    template_labels = owner.spec.template.metadata.labels.items()
+    waits = [wait for pod in active if (wait := available_in(pod, owner.spec.minReadySeconds, now)) is not None]
+    counts = Counts(
+        replicas=len(active),
+        fully_labelled=sum(all(pod.metadata.labels.get(k) == v for k, v in template_labels) for pod in active),
+        ready=sum(meta.pod_is_ready(pod) for pod in active),
+        available=sum(wait <= 0 for wait in waits),
+    )
+    return counts, min((wait for wait in waits if wait > 0), default=None)
+
+
+def _pods_to_delete(active: Sequence[core.Pod], number: int) -> list[core.Pod]:
+    per_node = Counter(pod.spec.nodeName for pod in active)
+    return sorted(active, key=lambda pod: deletion_rank(pod, per_node[pod.spec.nodeName]))[:number]
+
+
+def deletion_rank(pod: core.Pod, on_same_node: int) -> tuple[object, ...]:
+    """Sort key for deletion: the pod that costs least to lose comes first. Kubernetes' order is:
+
+    without a node; not running; not ready; lower deletion cost by annotation; more pods on its node; ready for less
+    time; restarted more often; younger.
+    """
+    phases = {"Pending": 0, "": 0, "Unknown": 1, "Running": 2}
+    since = ready_since(pod)
+    restarts = max((status.restartCount for status in pod.status.containerStatuses), default=0)
+    return (
+        bool(pod.spec.nodeName),
+        phases.get(pod.status.phase, 2),
+        since is not None,
+        _cost(pod),
+        -on_same_node,
+        -(since or 0.0),
+        -restarts,
+        -pod.metadata.creationTimestamp.seconds,
+        pod.metadata.name,
+    )
+
+
+def _cost(pod: core.Pod) -> int:
+    return number(pod.metadata.annotations.get(DELETION_COST, "")) or 0

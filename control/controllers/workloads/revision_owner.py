@@ -1,0 +1,78 @@
+"""The base of the DaemonSet and StatefulSet controllers: it keeps a ControllerRevision for each template."""
+
+import logging
+from collections.abc import Collection
+
+from control.api import meta
+from control.client import errors
+from control.controllers.controller import Environment
+from control.controllers.indexers import list_claimable
+from control.controllers.workloads.ownership import selector_of
+from control.controllers.workloads.pod_owner import PodOwner
+from control.controllers.workloads.revisions import History, Revisioned, build_history, orphans, revisions_to_delete
+from protos.k8s import apps_v1_pb2 as apps
+
+log = logging.getLogger(__name__)
+
+
+class RevisionedOwner(PodOwner):
+    """Base of the controllers whose objects keep a ControllerRevision per template."""
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.revisions = env.informer(apps.ControllerRevision)
+        self.revisions.add_handler(self._revision_changed)
+
+    async def history(self, owner: Revisioned) -> History:
+        """The owner's revisions. Stores that of the current template if it is new. Raises ApiError."""
+        known = list_claimable(self.env.informer(apps.ControllerRevision), owner, selector_of(owner))
+        adopted = orphans(owner, known)
+        for revision in adopted:
+            await self.adopt(owner, revision)
+        history = build_history(
+            owner, [*adopted, *(candidate for candidate in known if meta.is_controlled_by(candidate, owner))]
+        )
+        return history if history.stored else History(await self._write(owner, history.present), True, history.past)
+
+    async def forget(self, owner: Revisioned, history: History, in_use: Collection[str]) -> None:
+        """Delete the revisions beyond the history limit. ``in_use``: the names of revisions that pods still use."""
+        for revision in revisions_to_delete(owner, history, in_use):
+            name, namespace = revision.metadata.name, revision.metadata.namespace
+            try:
+                await self.client.delete(apps.ControllerRevision, name, namespace, uid=revision.metadata.uid)
+            except (errors.NotFound, errors.Conflict):
+                log.debug("revision already gone", extra={"revision": meta.key(revision)})
+
+    async def report(self, owner: Revisioned, status: apps.DaemonSetStatus | apps.StatefulSetStatus) -> None:
+        """Write the status if it has changed. Raises ApiError."""
+        if status == owner.status:
+            return
+        changed: Revisioned = meta.copy_of(owner)
+        changed.ClearField("status")
+        changed.status.MergeFrom(status)  # type: ignore[arg-type]
+        try:
+            await self.client.update_status(changed)
+        except errors.NotFound:
+            log.debug("owner is gone", extra={"owner": meta.key(owner)})
+
+    async def _write(self, owner: Revisioned, revision: apps.ControllerRevision) -> apps.ControllerRevision:
+        """Store a revision.
+
+        Its name is a hash of its content. If the name exists, either the revision is the owner's and the cache was
+        stale, or it belongs to a deleted predecessor: then it will be adopted or collected, and a retry succeeds.
+        """
+        if revision.metadata.uid:
+            return await self.client.update(revision)
+        try:
+            return await self.client.create(revision)
+        except errors.AlreadyExists:
+            existing = await self.client.get(apps.ControllerRevision, revision.metadata.name, owner.metadata.namespace)
+            if not meta.is_controlled_by(existing, owner):
+                raise
+            return existing
+
+    def _revision_changed(self, old: apps.ControllerRevision | None, new: apps.ControllerRevision | None) -> None:
+        for revision in (old, new):
+            if revision is not None:
+                for key in self.owner_keys(revision):
+                    self.queue.add(key)

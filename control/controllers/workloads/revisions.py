@@ -1,0 +1,121 @@
+"""The template history of a DaemonSet or StatefulSet, with one ControllerRevision for each template. Pure.
+
+A revision's data is the patch that restores its template; ``kubectl rollout undo`` applies it unchanged.
+"""
+
+import json
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from control.api import meta
+from control.api.serialization.decode import from_json
+from control.api.serialization.encode import encode
+from control.controllers.workloads.deployment_plan import HISTORY_LIMIT, short_hash
+from control.controllers.workloads.ownership import available_in, is_active, selector_of
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+
+HASH_LABEL = "controller-revision-hash"
+"""The label of revisions and pods that identifies the template from which they were created."""
+
+CHANGE_CAUSE = "kubernetes.io/change-cause"
+"""Annotation with the text that ``kubectl rollout history`` shows for a revision."""
+
+Revisioned = apps.DaemonSet | apps.StatefulSet
+
+
+@dataclass(frozen=True)
+class History:
+    """The revisions of one owner.
+
+    ``present`` is the revision of the current template; if it is not ``stored``, it is new or has a new number.
+    ``past`` holds the others, oldest first.
+    """
+
+    present: apps.ControllerRevision
+    stored: bool = True
+    past: tuple[apps.ControllerRevision, ...] = ()
+
+    def find(self, name: str) -> apps.ControllerRevision:
+        """The revision with this name, or else the present one."""
+        return next((revision for revision in self.past if revision.metadata.name == name), self.present)
+
+
+@dataclass(frozen=True)
+class PodChecker:
+    """Checks pods for their template and availability. ``mark``: the label value of pods of the current template."""
+
+    mark: str
+    min_ready_s: int
+    now: float
+
+    def is_current(self, pod: core.Pod) -> bool:
+        """Whether the pod was created from the current template."""
+        return bool(pod.metadata.labels.get(HASH_LABEL) == self.mark)
+
+    def wait_s(self, pod: core.Pod) -> float | None:
+        """Seconds until the pod is available. See ``available_in``."""
+        return available_in(pod, self.min_ready_s, self.now)
+
+    def is_available(self, pod: core.Pod | None) -> bool:
+        """Whether there is a pod that has been ready for long enough, has not finished and is not being deleted."""
+        wait_s = self.wait_s(pod) if pod is not None and is_active(pod) else None
+        return wait_s is not None and wait_s <= 0
+
+
+def build_history(owner: Revisioned, revisions: Iterable[apps.ControllerRevision]) -> History:
+    """Sort the owner's revisions. The current template gets the highest number, even if it had an earlier one."""
+    known = sorted(revisions, key=lambda revision: (revision.revision, revision.metadata.name))
+    desired = _patch(owner.spec.template)
+    same = next((revision for revision in reversed(known) if json.loads(revision.data.raw) == desired), None)
+    past = tuple(revision for revision in known if revision is not same)
+    number = max((revision.revision for revision in past), default=0) + 1
+    if same is None:
+        return History(_new_revision(owner, desired, number), False, past)
+    if same.revision >= number:
+        return History(same, True, past)
+    renumbered: apps.ControllerRevision = meta.copy_of(same)
+    renumbered.revision = number
+    return History(renumbered, False, past)
+
+
+def orphans(owner: Revisioned, revisions: Iterable[apps.ControllerRevision]) -> list[apps.ControllerRevision]:
+    """Revisions that an earlier owner has left behind together with its pods (``--cascade=orphan``)."""
+    selector = selector_of(owner)
+    return [r for r in revisions if meta.controller_of(r) is None and selector.matches(r.metadata.labels)]
+
+
+def revisions_to_delete(
+    owner: Revisioned, history: History, in_use: Collection[str]
+) -> Sequence[apps.ControllerRevision]:
+    """Past revisions beyond the history limit, oldest first. Those named in ``in_use`` are never among them."""
+    limit = owner.spec.revisionHistoryLimit if owner.spec.HasField("revisionHistoryLimit") else HISTORY_LIMIT
+    idle = [revision for revision in history.past if revision.metadata.name not in in_use]
+    return idle[: max(0, len(idle) - limit)]
+
+
+def template_of(revision: apps.ControllerRevision) -> core.PodTemplateSpec:
+    """The template in ``revision``. Raises ValueError when there is none."""
+    template = json.loads(revision.data.raw).get("spec", {}).get("template", {})
+    template.pop("$patch", None)
+    restored: core.PodTemplateSpec = from_json(template, core.PodTemplateSpec)
+    return restored
+
+
+def _patch(template: core.PodTemplateSpec) -> dict[str, Any]:
+    return {"spec": {"template": {**encode(template), "$patch": "replace"}}}
+
+
+def _new_revision(owner: Revisioned, patch: dict[str, Any], number: int) -> apps.ControllerRevision:
+    data = json.dumps(patch, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
+    revision_hash = short_hash(owner.DESCRIPTOR.name.encode() + data)
+    revision = apps.ControllerRevision(revision=number)
+    revision.data.raw = data
+    revision.metadata.name = f"{owner.metadata.name}-{revision_hash}"
+    revision.metadata.namespace = owner.metadata.namespace
+    revision.metadata.labels.update({**owner.spec.template.metadata.labels, HASH_LABEL: revision_hash})
+    if CHANGE_CAUSE in owner.metadata.annotations:
+        revision.metadata.annotations[CHANGE_CAUSE] = owner.metadata.annotations[CHANGE_CAUSE]
+    revision.metadata.ownerReferences.append(meta.owner_reference(owner))
+    return revision

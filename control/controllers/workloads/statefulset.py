@@ -1,0 +1,76 @@
+"""The StatefulSet controller: the control loop around ``statefulset_plan.py``."""
+
+import logging
+
+from control.api import meta
+from control.client import errors
+from control.controllers.controller import Environment
+from control.controllers.indexers import list_by_stem
+from control.controllers.workloads.revision_owner import RevisionedOwner
+from control.controllers.workloads.revisions import HASH_LABEL
+from control.controllers.workloads.statefulset_plan import Actions, reconcile
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+
+class StatefulSetController(RevisionedOwner):
+    """Manages the numbered pods of every StatefulSet, and their claims."""
+
+    name = "statefulset"
+    kind = apps.StatefulSet
+
+    def __init__(self, env: Environment) -> None:
+        super().__init__(env)
+        self.claims = env.informer(core.PersistentVolumeClaim)
+        self.claims.add_handler(self._name_freed)
+        self.pods.add_handler(self._name_freed)
+
+    def _name_freed(self, old: core.Pod | core.PersistentVolumeClaim | None, new: object | None) -> None:
+        """Queue the sets that may have waited for the name of a deleted pod or claim, regardless of its owner."""
+        if old is None or new is not None:
+            return
+        words = old.metadata.name.split("-")[:-1]  # a pod is SET-ORDINAL, a claim TEMPLATE-SET-ORDINAL
+        for key in (f"{old.metadata.namespace}/{'-'.join(words[at:])}" for at in range(len(words))):
+            if self.owners.get(key) is not None:
+                self.queue.add(key)
+
+    async def sync(self, key: str) -> None:
+        """See Controller.sync."""
+        owner = self.owners.get(key)
+        if owner is None or meta.is_deleting(owner):
+            return
+        history = await self.history(owner)
+        namespace, name = owner.metadata.namespace, owner.metadata.name
+        stems = (f"{template.metadata.name}-{name}" for template in owner.spec.volumeClaimTemplates)
+        claims = [claim for stem in stems for claim in list_by_stem(self.claims, namespace, stem)]
+        pods = list_by_stem(self.pods, namespace, name)
+        actions = reconcile(owner, history, pods, claims, self.settled(key), self.env.now())
+        try:
+            await self._apply(owner, actions)
+        finally:
+            await self.report(owner, actions.status)
+        used = {pod.metadata.labels.get(HASH_LABEL, "") for pod in actions.claim.mine}
+        await self.forget(owner, history, {*used, actions.status.currentRevision})
+        if actions.look_again_s is not None:
+            self.queue.add_after(key, actions.look_again_s)
+
+    async def _apply(self, owner: apps.StatefulSet, actions: Actions) -> None:
+        await self.claim(owner, actions.claim)
+        for claim in actions.store:
+            await self._store(owner, claim)
+        for claim, owners in actions.entrust:
+            await self.write_owners(claim, owners)
+        await self.change(owner, actions.create, actions.delete)
+
+    async def _store(self, owner: apps.StatefulSet, claim: core.PersistentVolumeClaim) -> None:
+        try:
+            await self.client.create(claim)
+        except errors.AlreadyExists:
+            log.debug("claim already exists, the cache is stale", extra={"claim": meta.key(claim)})
+        except errors.ApiError as err:
+            self.recorder.warning(owner, "FailedCreate", f"Error creating claim {claim.metadata.name}: {err.message}")
+            raise
+        else:
+            self.recorder.normal(owner, "SuccessfulCreate", f"Created claim: {claim.metadata.name}")

@@ -1,0 +1,85 @@
+"""The stable identity of a StatefulSet's pod: its name, its DNS name and its volume claims. Pure."""
+
+from collections.abc import Iterable
+
+from control.api import meta
+from control.api.formats.selectors import number
+from control.controllers.workloads.ownership import pod_from
+from control.controllers.workloads.revisions import HASH_LABEL
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.meta_v1_pb2 import OwnerReference
+
+NAME_LABEL = "statefulset.kubernetes.io/pod-name"
+INDEX_LABEL = "apps.kubernetes.io/pod-index"
+
+
+def name_of(owner: apps.StatefulSet, ordinal: int) -> str:
+    """The name of a pod, which is also its hostname."""
+    return f"{owner.metadata.name}-{ordinal}"
+
+
+def ordinal_of(owner: apps.StatefulSet, pod: core.Pod) -> int | None:
+    """The ordinal in the pod's name; None if that is not the name of a pod of ``owner``."""
+    ordinal = number(pod.metadata.name.removeprefix(f"{owner.metadata.name}-"))
+    return ordinal if ordinal is not None and pod.metadata.name == name_of(owner, ordinal) and ordinal >= 0 else None
+
+
+def pod_for(owner: apps.StatefulSet, ordinal: int, template: core.PodTemplateSpec, revision: str) -> core.Pod:
+    """The pod ``ordinal``, built from ``template``. ``revision`` is the name of the template's ControllerRevision."""
+    pod, name = pod_from(owner, template), name_of(owner, ordinal)
+    pod.metadata.ClearField("generateName")
+    pod.metadata.name = pod.spec.hostname = name
+    pod.spec.subdomain = owner.spec.serviceName
+    pod.metadata.labels.update({NAME_LABEL: name, INDEX_LABEL: str(ordinal), HASH_LABEL: revision})
+    claimed = {claim.metadata.name for claim in owner.spec.volumeClaimTemplates}
+    others = [volume for volume in pod.spec.volumes if volume.name not in claimed]
+    del pod.spec.volumes[:]
+    for claim in owner.spec.volumeClaimTemplates:
+        volume = pod.spec.volumes.add(name=claim.metadata.name)
+        volume.volumeSource.persistentVolumeClaim.claimName = claim_name(owner, claim, ordinal)
+    pod.spec.volumes.extend(others)
+    return pod
+
+
+# -- claims ------------------------------------------------------------------------------------------------------
+
+
+def claim_name(owner: apps.StatefulSet, template: core.PersistentVolumeClaim, ordinal: int) -> str:
+    """The name of a pod's claim. It contains the ordinal, so that a replacement pod uses the same claim."""
+    return f"{template.metadata.name}-{name_of(owner, ordinal)}"
+
+
+def claims_for(owner: apps.StatefulSet, ordinal: int) -> list[core.PersistentVolumeClaim]:
+    """The claims to create for a pod."""
+    return [_claim(owner, template, ordinal) for template in owner.spec.volumeClaimTemplates]
+
+
+def _claim(owner: apps.StatefulSet, template: core.PersistentVolumeClaim, ordinal: int) -> core.PersistentVolumeClaim:
+    claim = core.PersistentVolumeClaim(spec=template.spec)
+    claim.metadata.name, claim.metadata.namespace = claim_name(owner, template, ordinal), owner.metadata.namespace
+    claim.metadata.labels.update({**template.metadata.labels, **owner.spec.selector.matchLabels})
+    claim.metadata.annotations.update(template.metadata.annotations)
+    claim.metadata.ownerReferences.extend(_retention_owners(owner, None))
+    return claim
+
+
+def owners_of(
+    owner: apps.StatefulSet, claim: core.PersistentVolumeClaim, pod: core.Pod, leaving: bool
+) -> list[OwnerReference]:
+    """A claim's owner references under the retention policy. ``leaving``: ``pod`` is removed by a scale-down."""
+    managed = (owner.metadata.uid, pod.metadata.uid)
+    others = [reference for reference in claim.metadata.ownerReferences if reference.uid not in managed]
+    return [*others, *_retention_owners(owner, pod if leaving else None)]
+
+
+def _retention_owners(owner: apps.StatefulSet, leaving: core.Pod | None) -> Iterable[OwnerReference]:
+    policy = owner.spec.persistentVolumeClaimRetentionPolicy
+    if leaving is not None and policy.whenScaled == "Delete":
+        return [meta.owner_reference(leaving, controller=False)]
+    return [meta.owner_reference(owner, controller=False)] if policy.whenDeleted == "Delete" else []
+
+
+def is_condemned(claim: core.PersistentVolumeClaim) -> bool:
+    """Whether a claim is being deleted, or will be deleted with its pod after a scale-down."""
+    return meta.is_deleting(claim) or any(owner.kind == "Pod" for owner in claim.metadata.ownerReferences)

@@ -1,0 +1,202 @@
+"""The StatefulSet reconciler: numbered pods, created and deleted in order. Pure.
+
+``reconcile`` plans one step, and is called again when that step has had its effect. Pods are created from the lowest
+ordinal up and deleted from the highest down. OrderedReady waits at each step until the previous pod is available or
+gone; Parallel does not wait, except when it replaces pods of an earlier template.
+"""
+
+import math
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from control.api import meta
+from control.controllers.workloads.ownership import Claim, claim, scaled_value
+from control.controllers.workloads.revisions import HASH_LABEL, History, PodChecker, template_of
+from control.controllers.workloads.statefulset_identity import (
+    claims_for,
+    is_condemned,
+    name_of,
+    ordinal_of,
+    owners_of,
+    pod_for,
+)
+from protos.k8s import apps_v1_pb2 as apps
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.intstr_pb2 import IntOrString
+from protos.k8s.meta_v1_pb2 import OwnerReference
+
+
+@dataclass(frozen=True)
+class Actions:
+    """The actions for one StatefulSet: create claims (``store``), change their owners (``entrust``), then the pods."""
+
+    claim: Claim
+    store: tuple[core.PersistentVolumeClaim, ...] = ()
+    entrust: tuple[tuple[core.PersistentVolumeClaim, list[OwnerReference]], ...] = ()
+    create: tuple[core.Pod, ...] = ()
+    delete: tuple[core.Pod, ...] = ()
+    status: apps.StatefulSetStatus = field(default_factory=apps.StatefulSetStatus)
+    look_again_s: float | None = None
+
+
+def reconcile(
+    owner: apps.StatefulSet,
+    history: History,
+    pods: Sequence[core.Pod],
+    claims: Iterable[core.PersistentVolumeClaim],
+    settled: bool,
+    now: float,
+) -> Actions:
+    """Plan the next step for ``owner``.
+
+    ``pods`` and ``claims`` are those of its namespace. ``settled``: the cache shows every earlier creation and
+    deletion. Until then, nothing is created or deleted.
+    """
+    numbered = [pod for pod in pods if ordinal_of(owner, pod) is not None]
+    claimed = claim(owner, numbered)
+    members = Members(owner, history, claimed.mine, now)
+    status, look_again_s = members.status()
+    if not settled:
+        return Actions(claimed, status=status, look_again_s=look_again_s)
+    stored = {volume_claim.metadata.name: volume_claim for volume_claim in claims}
+    missing, delete = members.next_step()
+    # A name is free when its last pod is gone, whatever owned that pod, and so are the claims deleted with the pod.
+    taken = {pod.metadata.name for pod in numbered if meta.is_deleting(pod)}
+    create = [
+        ordinal
+        for ordinal in missing
+        if name_of(owner, ordinal) not in taken
+        and not any(
+            is_condemned(stored[c.metadata.name]) for c in claims_for(owner, ordinal) if c.metadata.name in stored
+        )
+    ]
+    waiting = [ordinal for ordinal, pod in members.pods.items() if pod.status.phase == "Pending"]
+    store = [c for o in (*create, *waiting) for c in claims_for(owner, o) if c.metadata.name not in stored]
+    return Actions(
+        claimed,
+        tuple(store),
+        tuple(_claim_owner_updates(members, stored)),
+        tuple(members.make(ordinal) for ordinal in create),
+        tuple(delete),
+        status,
+        look_again_s,
+    )
+
+
+def _claim_owner_updates(
+    members: "Members", stored: dict[str, core.PersistentVolumeClaim]
+) -> Iterable[tuple[core.PersistentVolumeClaim, list[OwnerReference]]]:
+    """Claims whose owner references have to change, by the retention policy."""
+    for ordinal, pod in members.pods.items():
+        for desired in claims_for(members.owner, ordinal):
+            existing = stored.get(desired.metadata.name)
+            if existing is not None and not meta.is_deleting(existing):
+                owners = owners_of(members.owner, existing, pod, leaving=ordinal not in members.desired)
+                if list(existing.metadata.ownerReferences) != owners:
+                    yield existing, owners
+
+
+class Members:
+    """The pods of one StatefulSet by ordinal, and the rules for creating and deleting them."""
+
+    def __init__(self, owner: apps.StatefulSet, history: History, mine: Iterable[core.Pod], now: float) -> None:
+        self.owner, self.history = owner, history
+        self.measure = PodChecker(history.present.metadata.name, owner.spec.minReadySeconds, now)
+        self.pods = dict(sorted((ordinal_of(owner, pod) or 0, pod) for pod in mine))
+        start = owner.spec.ordinals.start
+        self.desired = range(start, start + (owner.spec.replicas if owner.spec.HasField("replicas") else 1))
+        self.previous = history.find(owner.status.currentRevision)
+        rolling = owner.spec.updateStrategy.rollingUpdate
+        self.rolls = owner.spec.updateStrategy.type != "OnDelete"
+        self.update_from = start + rolling.partition if self.rolls else 0
+
+    def next_step(self) -> tuple[list[int], list[core.Pod]]:
+        """Ordinals to create pods for, and pods to delete now."""
+        ordered = self.owner.spec.podManagementPolicy != "Parallel"
+        create: list[int] = []
+        delete: list[core.Pod] = []
+        for ordinal in self.desired:
+            pod = self.pods.get(ordinal)
+            if self.measure.is_available(pod):
+                continue
+            if pod is None:
+                create.append(ordinal)
+            elif not meta.is_deleting(pod) and (meta.pod_is_finished(pod) or self._is_stuck(ordinal, pod)):
+                delete.append(pod)
+            if ordered:
+                return create, delete
+        # With OrderedReady, an unready pod waits for lower unready ones, which may be copying data that only it has.
+        first_unhealthy = next(
+            (o for o, pod in self.pods.items() if meta.is_deleting(pod) or not meta.pod_is_ready(pod)), None
+        )
+        for ordinal in reversed([ordinal for ordinal in self.pods if ordinal not in self.desired]):
+            pod = self.pods[ordinal]
+            waits = meta.is_deleting(pod) or (ordered and not meta.pod_is_ready(pod) and ordinal != first_unhealthy)
+            delete += [] if waits else [pod]
+            if ordered:
+                return create, delete
+        return create, [*delete, *self._renew(delete)]
+
+    def make(self, ordinal: int) -> core.Pod:
+        """A pod for ``ordinal``, of the current template if the rollout has reached it, else of the previous one.
+
+        The rollout has reached it if it is not below the partition and no higher pod runs an earlier template.
+        """
+        later = (pod for other, pod in self.pods.items() if other > ordinal and not meta.is_deleting(pod))
+        early = self.rolls and (ordinal < self.update_from or not all(map(self.measure.is_current, later)))
+        revision = self.previous if early else self.history.present
+        template = self.owner.spec.template if revision is self.history.present else template_of(revision)
+        return pod_for(self.owner, ordinal, template, revision.metadata.name)
+
+    def _is_outdated(self, ordinal: int, pod: core.Pod) -> bool:
+        return self.rolls and ordinal >= self.update_from and not self.measure.is_current(pod)
+
+    def _is_stuck(self, ordinal: int, pod: core.Pod) -> bool:
+        """Whether an outdated pod is not expected to ever become ready.
+
+        That is the case if it is not running, or if its template was abandoned before it became ready.
+        """
+        abandoned = pod.metadata.labels.get(HASH_LABEL) != self.previous.metadata.name
+        idle = pod.status.phase == "Pending" or any(c.state.HasField("waiting") for c in pod.status.containerStatuses)
+        return self._is_outdated(ordinal, pod) and not meta.pod_is_ready(pod) and (abandoned or idle)
+
+    def _renew(self, condemned: Sequence[core.Pod]) -> Iterable[core.Pod]:
+        """Outdated pods to replace, within maxUnavailable: unavailable ones first, then the highest ordinals."""
+        rolling = self.owner.spec.updateStrategy.rollingUpdate
+        missing_max = rolling.maxUnavailable if rolling.HasField("maxUnavailable") else IntOrString(intVal=1)
+        max_unavailable = max(1, scaled_value(missing_max, len(self.desired), math.floor))
+        missing = {ordinal for ordinal in self.desired if not self.measure.is_available(self.pods.get(ordinal))}
+        outdated = [
+            ordinal
+            for ordinal, pod in reversed(self.pods.items())
+            if ordinal in self.desired
+            and self._is_outdated(ordinal, pod)
+            and not meta.is_deleting(pod)
+            and pod not in condemned
+        ]
+        in_progress = len(missing.difference(outdated))
+        for ordinal in sorted(outdated, key=lambda ordinal: ordinal not in missing):
+            if (in_progress if ordinal in missing else len(missing)) >= max_unavailable:
+                return
+            missing.add(ordinal)
+            in_progress += 1
+            yield self.pods[ordinal]
+
+    def status(self) -> tuple[apps.StatefulSetStatus, float | None]:
+        """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
+        staying = [pod for pod in self.pods.values() if not meta.is_deleting(pod)]
+        waits = [wait for pod in staying if (wait := self.measure.wait_s(pod)) is not None]
+        previous = [pod for pod in staying if pod.metadata.labels.get(HASH_LABEL) == self.previous.metadata.name]
+        status = apps.StatefulSetStatus(
+            observedGeneration=self.owner.metadata.generation,
+            replicas=len(self.pods),
+            readyReplicas=len(waits),
+            availableReplicas=sum(wait <= 0 for wait in waits),
+            currentReplicas=len(previous),
+            updatedReplicas=sum(map(self.measure.is_current, staying)),
+            currentRevision=self.previous.metadata.name,
+            updateRevision=self.history.present.metadata.name,
+        )
+        if status.replicas == status.readyReplicas == status.updatedReplicas == len(self.desired):
+            status.currentRevision, status.currentReplicas = status.updateRevision, status.updatedReplicas
+        return status, min((wait for wait in waits if wait > 0), default=None)

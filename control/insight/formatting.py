@@ -1,0 +1,102 @@
+"""Helpers that build explanations: responses, reasons, and formatted names and amounts. Pure."""
+
+from collections.abc import Iterable, Sequence
+from shlex import quote
+from typing import Any
+
+from control.api.formats import times
+from control.api.kinds import by_class, type_name
+from control.api.pods.resources import text_of
+from protos.knarr import insight_pb2 as pb
+
+Step = tuple[str, str]
+"""A command to try next, and its purpose. Uppercase words are placeholders for the user to replace."""
+Finding = tuple[str, list[Step]]
+"""A cause, as the end of a sentence, and the steps that fix it."""
+
+NAME = r"[a-z0-9][-a-z0-9.]*"
+"""The pattern of an object's name."""
+
+
+def kind_name(obj: Any) -> str:
+    """The kind of a built-in or custom object, such as ``Pod``."""
+    return (type_name(obj) or ("", ""))[1]
+
+
+def builtin_kind(obj: Any) -> str:
+    """The kind of a built-in object; "" for custom ones, whose kinds may have the same names."""
+    kind = by_class(obj)
+    return kind.native if kind is not None else ""
+
+
+def reference(obj: Any) -> pb.ObjectRef:
+    """A reference to an object."""
+    version, kind = type_name(obj) or ("", "")
+    return pb.ObjectRef(api_version=version, kind=kind, namespace=obj.metadata.namespace, name=obj.metadata.name)
+
+
+def object_arg(obj: Any) -> str:
+    """An object as a command argument: ``pod/web-1``. Quoted, because some kinds allow shell characters in names."""
+    return quote(f"{kind_name(obj).lower()}/{obj.metadata.name}")
+
+
+def namespace_flag(obj: Any) -> str:
+    """The flag that a command needs for the object's namespace."""
+    namespace = obj.metadata.namespace
+    return f" -n {namespace}" if namespace not in ("", "default") else ""
+
+
+def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: Any | None = None) -> pb.Reason:
+    """Build a reason with nested reasons. ``about`` is the object that it refers to."""
+    nested = [reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons]
+    return pb.Reason(text=text, because=nested, object=reference(about) if about is not None else None)
+
+
+def build_response(
+    obj: Any,
+    summary: str,
+    reasons: Iterable[str | pb.Reason] = (),
+    steps: Iterable[Step] = (),
+    is_problem: bool = True,
+    cause: Any | None = None,
+) -> pb.WhyResponse:
+    """Build an explanation. ``cause`` is the object whose own explanation continues this one."""
+    return pb.WhyResponse(
+        object=reference(obj),
+        summary=summary,
+        reasons=[reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons],
+        next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
+        is_problem=is_problem,
+        cause=reference(cause) if cause is not None else None,
+    )
+
+
+def join_names(names: Sequence[str], most: int = 4) -> str:
+    """``a, b and 3 more``."""
+    if len(names) <= most:
+        return ", ".join(names[:-1]) + (" and " if len(names) > 1 else "") + names[-1] if names else "none"
+    return f"{', '.join(names[:most])} and {len(names) - most} more"
+
+
+def count(number: int, noun: str, plural: str = "") -> str:
+    """``1 pod``, ``2 pods``."""
+    return f"{number} {noun if number == 1 else plural or noun + 's'}"
+
+
+def ago(instant: Any, now: float) -> str:
+    """``5m ago``."""
+    return f"{times.human_duration(times.seconds_since(instant, now))} ago"
+
+
+def sentence(text: str) -> str:
+    """Normalize the whitespace of another component's message, and end it with a period."""
+    text = " ".join(text.split())
+    return text if text.endswith((".", "!", "?")) else f"{text}."
+
+
+def amount(name: str, value: int) -> str:
+    """Format an amount of a resource, rounded for readability: ``23.5Gi``."""
+    if name != "cpu" and value >= 1 << 20:
+        unit, size = ("Gi", 1 << 30) if value >= 1 << 30 else ("Mi", 1 << 20)
+        return f"{value / size:.1f}".removesuffix(".0") + unit
+    return text_of(name, value)

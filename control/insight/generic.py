@@ -1,0 +1,156 @@
+"""Explains claims, nodes and namespaces, and has a generic explanation for all other kinds. Pure."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from control.api import meta
+from control.api.storage import claims
+from control.controllers.storage.claims import plan
+from control.insight import remedies
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import (
+    ago,
+    because,
+    build_response,
+    count,
+    join_names,
+    kind_name,
+    namespace_flag,
+    object_arg,
+    sentence,
+)
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import insight_pb2 as pb
+
+LEASES = "kube-node-lease"
+GOOD = ("True", "")
+BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
+"""Suffixes of the condition types that report a problem when they are True."""
+
+
+def why_claim(claim: core.PersistentVolumeClaim, world: ClusterView) -> pb.WhyResponse:
+    """Explain a claim with the plan of its controller."""
+    name = f"Claim {claim.metadata.name}"
+    if claims.is_bound(claim) and claim.status.phase == "Bound":
+        return build_response(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
+    volumes = list(world.list("persistentvolumes"))
+    storage_class = world.get("storageclasses", claim.spec.storageClassName)
+    actions = plan(claim, volumes, storage_class, _reachability_check(claim, world))
+    if actions.volume is not None:
+        text = f"{name} is about to be bound to volume {actions.volume.metadata.name}."
+        return build_response(claim, text, is_problem=False)
+    mismatches = [
+        because(f"Volume {v.metadata.name} does not match: {claims.mismatch_reason(v, claim)}.") for v in volumes
+    ]
+    if actions.reason == "WaitForFirstConsumer":
+        users = [p for p in world.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
+        if not users:
+            text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first consumer."
+            return build_response(claim, text, is_problem=False)
+        return build_response(claim, f"{name} is waiting for {object_arg(users[0])} to be scheduled.", cause=users[0])
+    steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
+    class_name, cause = claim.spec.storageClassName, sentence(actions.message)
+    if actions.reason == "ProvisioningFailed" and storage_class is None:
+        cause = f"its storage class {class_name} does not exist." if world.lacks("storageclasses", class_name) else ""
+    return build_response(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
+
+
+def _reachability_check(
+    claim: core.PersistentVolumeClaim, world: ClusterView
+) -> Callable[[core.PersistentVolume], bool]:
+    name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
+    node = world.get("nodes", name) if name else None
+    labels = dict(node.metadata.labels) if node is not None else {}
+    return lambda volume: not name or claims.is_reachable(volume, labels, name)
+
+
+def why_node(node: core.Node, world: ClusterView) -> pb.WhyResponse:
+    """Explain the conditions of a node."""
+    name = f"Node {node.metadata.name}"
+    ready = meta.find_condition(node.status.conditions, "Ready")
+    lease = world.get("leases", f"{LEASES}/{node.metadata.name}")
+    last_report = [f"Its kubelet last reported {ago(lease.spec.renewTime, world.now)}."] if lease is not None else []
+    pressures = [c for c in node.status.conditions if c.type.endswith("Pressure") and c.status == "True"]
+    reasons = [because(f"{c.type}: {sentence(c.message or c.reason)}") for c in pressures]
+    if ready is None or ready.status == "Unknown":
+        text = f"{name} is not ready: its kubelet has stopped reporting."
+        note = (
+            "A node is considered unreachable after 40 seconds. Its pods are replaced on other nodes after 5 minutes."
+        )
+        steps = [("ctl status", "check whether the kubelet on this host is running, or why it exited")]
+        return build_response(node, text, [*last_report, note, *reasons], steps)
+    if ready.status == "False":
+        steps = [
+            ("ctl status", "check the components on this host"),
+            ("ctl doctor", "check the host for problems"),
+        ]
+        return build_response(
+            node, f"{name} is not ready: {sentence(ready.message or ready.reason)}", [*last_report, *reasons], steps
+        )
+    if node.spec.unschedulable:
+        text = f"{name} is ready, but unschedulable (cordoned)."
+        return build_response(
+            node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "make it schedulable again")]
+        )
+    if pressures:
+        resource_names = join_names([condition.type.removesuffix("Pressure").lower() for condition in pressures])
+        steps = [("ctl top pods -A", "find the pods with the highest usage"), ("ctl top nodes", "show node usage")]
+        return build_response(
+            node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps
+        )
+    return build_response(node, f"{name} is ready.", last_report, is_problem=False)
+
+
+def why_namespace(namespace: core.Namespace, world: ClusterView, kinds: Iterable[str]) -> pb.WhyResponse:
+    """Explain why a namespace is still terminating. ``kinds`` are the plurals of all namespaced kinds."""
+    name = f"Namespace {namespace.metadata.name}"
+    if not meta.is_deleting(namespace):
+        return build_response(namespace, f"{name} is active.", is_problem=False)
+    reasons, steps = [], {}
+    for plural in kinds:
+        remaining = list(world.list(plural, namespace.metadata.name))
+        if not remaining or plural.startswith("events"):
+            continue
+        finalizers = Counter(finalizer for obj in remaining for finalizer in obj.metadata.finalizers)
+        details = [
+            f"{count(number, 'object')} with the finalizer {finalizer}: the controller that set it must remove it."
+            for finalizer, number in finalizers.items()
+        ]
+        reasons.append(
+            because(f"{plural}: {join_names([obj.metadata.name for obj in remaining])}", details, about=remaining[0])
+        )
+        steps[f"ctl why {object_arg(remaining[0])} -n {namespace.metadata.name}"] = (
+            "find out why this object still exists"
+        )
+    reasons += [
+        because(sentence(condition.message))
+        for condition in namespace.status.conditions
+        if condition.type == "NamespaceDeletionContentFailure" and condition.status == "True"
+    ]
+    text = f"{name} is being deleted, and is waiting for {'its remaining objects' if reasons else 'its finalizers'}."
+    return build_response(namespace, text, reasons, list(steps.items())[:3])
+
+
+def why_generic(obj: Any, world: ClusterView) -> pb.WhyResponse:
+    """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
+    name = f"{kind_name(obj)} {obj.metadata.name}"
+    if meta.is_deleting(obj):
+        finalizers = join_names(list(obj.metadata.finalizers))
+        notes = ["The controller that set a finalizer removes it after cleaning up."]
+        if not obj.metadata.finalizers:
+            return build_response(obj, f"{name} is being deleted.")
+        show = f"ctl get {object_arg(obj)}{namespace_flag(obj)} -o yaml", "show its finalizers"
+        text = f"{name} is being deleted, and is waiting for the finalizer {finalizers}."
+        return build_response(obj, text, notes, [show, remedies.without_finalizers(obj)])
+    conditions = getattr(getattr(obj, "status", None), "conditions", ())
+    problems = [
+        because(f"{condition.type}: {sentence(condition.message or condition.reason or condition.status)}")
+        for condition in conditions
+        if hasattr(condition, "status") and (condition.status == "True") == condition.type.endswith(BAD_IF_TRUE)
+    ]
+    warnings = [event for event in world.events(obj) if event.type == "Warning"][-3:]
+    problems += [because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings]
+    if problems:
+        return build_response(obj, f"{name} reports a problem.", problems)
+    return build_response(obj, f"{name} reports no problems.", is_problem=False)

@@ -1,0 +1,298 @@
+"""Explains why a pod is unschedulable, or why it is on its node, by running the scheduler's own functions. Pure."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+from control.api import meta
+from control.api.codec import to_json
+from control.api.pods import resources
+from control.api.storage import claims
+from control.insight import remedies
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Step, amount, because, count, join_names, namespace_flag, object_arg, sentence
+from control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
+from control.scheduler.decision import Decision, decide, inter_pod_constraints
+from control.scheduler.filters import FILTERS, affinity
+from control.scheduler.preemption import plan_preemption
+from control.scheduler.scores import SCORES
+from control.scheduler.storage import NO_STORAGE, storage_of
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import insight_pb2 as pb
+
+if TYPE_CHECKING:
+    from control.scheduler.devices.claims import PodClaims
+
+SCORE_DESCRIPTIONS = {
+    "least-allocated": "free CPU and memory",
+    "balanced": "balanced use of CPU and memory",
+    "spread": "few pods of the same workload",
+    "preferred-affinity": "the pod's preferred node affinity",
+    "preferred-neighbours": "the pod's preferred pod affinity and spread",
+    "preferred-taints": "few PreferNoSchedule taints",
+}
+CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
+"""The prefix of the taints that are derived from node conditions. If a user removes one, it is added again."""
+
+
+class Placement:
+    """The scheduler's decision for a pod in a given cluster state, and the inputs of that decision."""
+
+    def __init__(self, pod: core.Pod, world: ClusterView) -> None:
+        self.world = world
+        self.pod = pod
+        if pod.spec.nodeName:  # evaluate the pod as it was before it was scheduled
+            self.pod = meta.copy_of(pod)
+            self.pod.spec.ClearField("nodeName")
+        self.infos = {info.name: info for info in self._nodes()}
+        self.record = self._record()
+        nodes = list(self.infos.values())
+        self.decision: Decision = decide(self.pod, self.record, nodes, enough=len(nodes) or 1)
+
+    def _nodes(self) -> Iterable[NodeInfo]:
+        cache, own = Cache(), meta.key(self.pod)
+        for node in self.world.list("nodes"):
+            cache.set_node(node)
+        for other in self.world.list("pods"):
+            if meta.key(other) != own:
+                cache.set_pod(other)
+        return cache.nodes()
+
+    def _record(self) -> PodRecord:
+        def labels_of(namespace: str) -> dict[str, str]:
+            obj = self.world.get("namespaces", namespace)
+            return dict(obj.metadata.labels) if obj is not None else {}
+
+        def claim_of(name: str) -> core.PersistentVolumeClaim | None:
+            return self.world.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
+
+        neighbours = inter_pod_constraints(
+            self.pod, list(self.infos.values()), lambda key: self.world.get("pods", key), labels_of
+        )
+        storage, names = NO_STORAGE, claims.used_by(self.pod)
+        if names:
+            volumes = {volume.metadata.name: volume for volume in self.world.list("persistentvolumes")}
+            storage = storage_of(
+                names,
+                claim_of,
+                volumes,
+                lambda name: self.world.get("storageclasses", name),
+                lambda claim: claim.metadata.annotations.get(claims.SELECTED_NODE, ""),
+                lambda name: self.world.get("csidrivers", name),
+                lambda: self.world.list("csistoragecapacities"),
+            )
+        claimed = self._device_claims() if self.pod.spec.resourceClaims else None
+        return replace(record_of(self.pod), storage=storage, neighbours=neighbours, claimed=claimed)
+
+    def _device_claims(self) -> "PodClaims":
+        from control.scheduler.devices.claims import pod_claims_of, taken_by
+        from control.scheduler.devices.inventory import inventory_of
+
+        key = f"{self.pod.metadata.namespace}/"
+        return pod_claims_of(
+            self.pod,
+            lambda name: self.world.get("resourceclaims", key + name),
+            inventory_of(self.world.list("resourceslices")),
+            lambda name: self.world.get("deviceclasses", name),
+            taken_by(claim.status.allocation for claim in self.world.list("resourceclaims")),
+        )
+
+    # -- as data -------------------------------------------------------------------------------------------------
+
+    def verdicts(self, chosen: str) -> list[pb.NodeVerdict]:
+        """The result for each node. ``chosen`` is the pod's node."""
+        return [
+            pb.NodeVerdict(
+                node=verdict.node,
+                fits=verdict.fits,
+                refused_by=verdict.refused_by,
+                reasons=verdict.reasons,
+                scores=[
+                    pb.Score(name=name, points=points, weight=SCORES[name][1])
+                    for name, points in verdict.scores.items()
+                ],
+                total=verdict.total,
+                is_chosen=verdict.node == chosen,
+            )
+            for verdict in self.decision.verdicts
+        ]
+
+    # -- as text -------------------------------------------------------------------------------------------------
+
+    def refusals(self) -> list[pb.Reason]:
+        """Why each node was rejected. Nodes with the same reason are grouped."""
+        nodes_by_reason: dict[str, list[str]] = defaultdict(list)
+        for verdict in self.decision.verdicts:
+            if not verdict.fits:
+                nodes_by_reason[
+                    self._describe_rejection(verdict.refused_by, verdict.reasons, self.infos[verdict.node])
+                ].append(verdict.node)
+        return [
+            because(f"{'Node' if len(names) == 1 else 'Each of the nodes'} {join_names(names)} {text}")
+            for text, names in sorted(nodes_by_reason.items(), key=lambda item: -len(item[1]))
+        ]
+
+    def _describe_rejection(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> str:
+        """The reasons of a filter, with the numbers behind them."""
+        if filter_ == "fit":
+            return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
+        if filter_ == "unschedulable":
+            return "is unschedulable (cordoned)."
+        if filter_ == "taints":
+            taint = _taint(reasons[0])
+            if taint.startswith(CONDITION_TAINT_PREFIX):
+                return f"accepts no new pods while its state is {taint.removeprefix(CONDITION_TAINT_PREFIX)}."
+            return f"has the taint {taint}, which the pod does not tolerate."
+        if filter_ == "affinity" and (selector := dict(self.pod.spec.nodeSelector)):
+            lacks = [f"{key}={value}" for key, value in selector.items() if info.labels.get(key) != value]
+            if lacks:
+                return f"lacks the label {join_names(lacks)}, which the pod's nodeSelector requires."
+        if not reasons[0].startswith("node(s) "):
+            return sentence(f"was rejected: {reasons[0]}")
+        return sentence(reasons[0].removeprefix("node(s) ").replace("were ", "is ").replace("didn't", "does not"))
+
+    def _describe_shortage(self, reason: str, info: NodeInfo) -> str:
+        name = reason.removeprefix("Insufficient ")
+        if name == reason:
+            return f"already has {count(len(info.pods), 'pod')}, which is its limit."
+        allocatable, used = info.allocatable.get(name, 0), info.requested.get(name, 0)
+        requested, free = amount(name, self.record.requests[name]), amount(name, max(allocatable - used, 0))
+        return (
+            f"has insufficient {name}: the pod requests {requested}, and {free} of {amount(name, allocatable)} is free."
+        )
+
+    def obstacle(self) -> tuple[str, list[Step], Any | None]:
+        """What keeps the pod off the closest matching node: a sentence, the next steps, and the object that is
+        the cause."""
+        order = [check.__name__ for check in FILTERS]
+
+        def nearness(verdict: Any) -> tuple[bool, int]:
+            matches_affinity = not affinity(self.pod, self.record, self.infos[verdict.node])
+            return matches_affinity, order.index(verdict.refused_by)
+
+        verdict = max(self.decision.verdicts, key=nearness)
+        info = self.infos[verdict.node]
+        filter_, reasons = verdict.refused_by, verdict.reasons
+        if mismatch := affinity(self.pod, self.record, info):  # no node matches the pod's selector and affinity
+            filter_, reasons = "affinity", tuple(mismatch)
+        if filter_ == "ready" or (filter_ == "taints" and _taint(reasons[0]).startswith(CONDITION_TAINT_PREFIX)):
+            return "", [], self.world.get("nodes", info.name)
+        if filter_ == "volumes" and (claim := self._claim_obstacle()):
+            return claim
+        return (
+            f"Node {info.name} {self._describe_rejection(filter_, reasons, info)}",
+            [*self._steps(filter_, reasons, info)],
+            None,
+        )
+
+    def _claim_obstacle(self) -> tuple[str, list[Step], Any | None] | None:
+        for name in claims.used_by(self.pod):
+            key = f"{self.pod.metadata.namespace}/{name}"
+            claim = self.world.get("persistentvolumeclaims", key)
+            if self.world.lacks("persistentvolumeclaims", key):
+                spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}"
+                text = f"{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}"
+                step = (
+                    f"echo {quote(text)} | ctl create{namespace_flag(self.pod)} -f -",
+                    "create it, with a new, empty volume",
+                )
+                return f"Its claim {name} does not exist.", [step], None
+            if claim is not None and not claims.is_bound(claim) and "unbound" in self.record.storage.missing:
+                return "", [], claim
+        return None
+
+    def _steps(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
+        pod, world = self.pod, self.world
+        lacks = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
+        if filter_ == "unschedulable":
+            yield f"ctl uncordon {info.name}", "make the node schedulable"
+        elif filter_ == "taints":
+            key = _taint(reasons[0]).partition("=")[0]
+            existing = to_json(pod)["spec"].get("tolerations", [])  # a patch replaces this list
+            tolerations = [
+                *(toleration for toleration in existing if "tolerationSeconds" not in toleration),
+                {"key": key, "operator": "Exists"},
+            ]
+            yield remedies.patch(pod, world, {"tolerations": tolerations}, "tolerate the taint")
+            yield f"ctl taint node {info.name} {key}-", "or remove the taint for all pods"
+        elif filter_ == "affinity":
+            if lacks and not any(label.partition("=")[0] in info.labels for label in lacks):
+                yield f"ctl label node {info.name} {' '.join(lacks)}", "add the label, if it applies to the node"
+            yield "ctl get nodes --show-labels", "compare the labels with the pod's requirements"
+        elif filter_ == "fit":
+            yield from self._reduce_requests(reasons, info)
+            yield f"ctl describe node/{info.name}", "show what its pods have reserved; only requests count"
+        elif filter_ in ("ports", "neighbours"):
+            top = remedies.top_owner(pod, world)
+            pods = world.list("pods", pod.metadata.namespace)
+            placed = sum(bool(other.spec.nodeName) and remedies.top_owner(other, world) is top for other in pods)
+            if placed and hasattr(top.spec, "replicas") and placed < top.spec.replicas:
+                yield (
+                    f"ctl scale {object_arg(top)}{namespace_flag(top)} --replicas={placed}",
+                    "scale down to the pods that fit",
+                )
+        yield remedies.manifest(pod, world, "show its requirements")
+
+    def _reduce_requests(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
+        """The step that lowers the largest container's requests to a quarter of what is free."""
+        free = {name: info.allocatable.get(name, 0) - info.requested.get(name, 0) for name in ("cpu", "memory")}
+        reduced = {
+            name: (free[name] // 4 >> bits) << bits
+            for name, bits in (("cpu", 0), ("memory", 20))
+            if f"Insufficient {name}" in reasons
+        }
+        if reduced.keys() & self.pod.spec.resources.requests.keys():
+            yield remedies.manifest(self.pod, self.world, "lower the pod's resources.requests, if it needs less")
+        elif reduced and min(reduced.values()) > 0:
+            first = next(iter(reduced))
+            largest = max(self.pod.spec.containers, key=lambda c: resources.amounts(c.resources.requests).get(first, 0))
+            requests = ",".join(f"{name}={resources.text_of(name, value)}" for name, value in reduced.items())
+            arguments = f"-c {largest.name} --requests={requests}"
+            yield remedies.change(self.pod, self.world, "set resources", arguments, "request less, if it needs less")
+
+    def preemption(self) -> str:
+        """Describe which pods this pod could preempt; "" if preemption does not help."""
+        if self.pod.spec.preemptionPolicy == "Never" or not self.pod.spec.priority:
+            return ""
+        plan = plan_preemption(self.pod, self.record, self.infos.values())
+        if plan is None:
+            return ""
+        victims = join_names([victim.key for victim in plan.victims])
+        return f"Its priority is higher than that of {victims} on node {plan.node}, which it can preempt."
+
+    def choice(self, node: str) -> list[pb.Reason]:
+        """Why the pod was scheduled to ``node``: the score of each feasible node."""
+        fitting = sorted((v for v in self.decision.verdicts if v.fits), key=lambda v: (v.node != node, -v.total))
+        rejected = len(self.decision.verdicts) - len(fitting)
+        if not fitting or fitting[0].node != node:
+            return [because(f"The cluster state at that time does not explain it: {self.decision.message}")]
+        if len(fitting) == 1:
+            only = "It is the only node." if not rejected else "No other node was feasible."
+            return [because(only, self.refusals())]
+        if len({verdict.total for verdict in fitting}) == 1:
+            text = f"All {count(len(fitting), 'node')} that fit had the same score, and it had the fewest pods."
+            return [because(text), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
+        best, reasons = fitting[0], []
+        for verdict in fitting[:5]:
+            points = [
+                f"{points} of 100 for {SCORE_DESCRIPTIONS.get(name, name)}"
+                + (f", times {weight}" if weight > 1 else "")
+                for name, points in verdict.scores.items()
+                if (weight := SCORES[name][1]) and any(v.scores[name] != points for v in fitting)
+            ]
+            reasons.append(because(f"Node {verdict.node} has {verdict.total} points.", points))
+        if best.total == max(verdict.total for verdict in fitting):
+            equal = sum(verdict.total == best.total for verdict in fitting) > 1
+            text = f"It has the highest score of {count(len(fitting), 'node')} that fit" + (
+                ", and the fewest pods among those with that score." if equal else "."
+            )
+        else:
+            text = "Other nodes now have a higher score: several pods were scheduled at the same time."
+        return [because(text, reasons), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
+
+
+def _taint(reason: str) -> str:
+    """The taint in a reason of the scheduler, as ``key=value``."""
+    return reason.partition("{")[2].rstrip("}").replace(": ", "=").rstrip("=")

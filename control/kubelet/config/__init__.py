@@ -1,0 +1,1 @@
+"""The kubelet's settings, from the KubeletConfiguration file and from flags."""

@@ -1,0 +1,86 @@
+"""Fetches images that were built or loaded on other nodes, and are therefore in no registry.
+
+Pulled images are not shared, because a pod may need credentials for their registry.
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+
+import grpc
+
+from control.api import meta
+from control.api.cluster.nodes import runs_knarr_kubelet
+from control.client import Client, errors
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.rpc.serving import TLS, open_channel
+from protos.cri import runtime_pb2 as cri
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import images_pb2
+from protos.knarr.node_pb2 import ImageRequest
+from protos.knarr.node_pb2_grpc import NodeStub
+
+log = logging.getLogger(__name__)
+
+
+RESPONSE_TIMEOUT_S = 5.0
+"""How long a node may take to respond whether it has an image, seconds."""
+
+
+class NotShared(Exception):
+    """This node does not have the image, or pulled it from a registry."""
+
+
+async def export_image(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
+    """An archive with an image of this node. Raises NotShared, RuntimeFailed."""
+    response = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
+    if not response.HasField("image") or response.image.repo_digests:
+        raise NotShared(f'image "{name}" was not built or loaded on this node')
+    async for chunk in runtime.save(images_pb2.SaveRequest(images=[name])):
+        yield chunk.data
+
+
+class PeerImages:
+    """Fetches images for the node ``own`` from the other nodes of the cluster."""
+
+    def __init__(self, client: Client, runtime: Runtime, own: str, tls: TLS | None) -> None:
+        self._client, self._runtime, self._own, self._tls = client, runtime, own, tls
+
+    async def fetch(self, name: str) -> str:
+        """Copy an image from the first node that has it, and return the node's name; empty if none has."""
+        try:
+            nodes = (await self._client.list(core.Node)).items
+        except errors.ApiError:
+            return ""
+        for node in filter(runs_knarr_kubelet, nodes):
+            is_other = node.metadata.name != self._own and meta.condition_is(node.status.conditions, "Ready")
+            if is_other and await self._copy(node, name):
+                return str(node.metadata.name)
+        return ""
+
+    async def _copy(self, node: core.Node, name: str) -> bool:
+        port = node.status.daemonEndpoints.kubeletEndpoint.Port
+        address = next((entry.address for entry in node.status.addresses if entry.type == "InternalIP"), "")
+        async with open_channel(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", self._tls) as channel:
+            archive = NodeStub(channel).Image(ImageRequest(reference=name))
+            try:
+                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
+                    first = await archive.read()
+
+                async def chunks() -> AsyncIterator[images_pb2.Chunk]:
+                    chunk = first
+                    while chunk is not grpc.aio.EOF:
+                        yield images_pb2.Chunk(data=chunk.data)
+                        chunk = await archive.read()
+
+                await self._runtime.load(chunks())
+                return True
+            except grpc.aio.AioRpcError as err:
+                if err.code() not in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED):
+                    fields = {"image": name, "node": node.metadata.name, "cause": err.details()}
+                    log.info("cannot fetch an image from another node", extra=fields)
+            except TimeoutError:
+                log.info("another node is not responding", extra={"image": name, "node": node.metadata.name})
+            except RuntimeCallError as err:
+                log.warning("cannot load another node's image", extra={"image": name, "cause": str(err)})
+        return False

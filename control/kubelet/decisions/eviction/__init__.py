@@ -1,0 +1,1 @@
+"""Node-pressure eviction: when to evict, and which pod first."""

@@ -1,0 +1,161 @@
+"""Ranks pods for eviction, and builds the eviction messages. Pure.
+
+The order and the messages are the Kubernetes kubelet's. Pods that use more than they requested are evicted first, then
+those with lower priority, then those with the largest usage above their request. The messages are part of the API:
+people and programs search for them.
+"""
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from control.api.formats import quantity
+from control.api.pods import resources
+from control.api.pods.staticpods import is_static
+from control.kubelet.config.thresholds import MEMORY, SIGNALS, Threshold
+from control.kubelet.decisions.eviction.pressure import Levels, required_available
+from control.kubelet.decisions.eviction.usage import PodUsage
+from control.kubelet.decisions.qos import qos_class
+from control.scheduler.taints import MEMORY_PRESSURE, tolerated
+from protos.k8s import core_v1_pb2 as core
+
+EVICTED = "Evicted"
+SYSTEM_CRITICAL = 2_000_000_000
+"""Pods with at least this priority (system-cluster-critical) are never evicted or rejected."""
+STORAGE = "ephemeral-storage"
+
+
+@dataclass(frozen=True)
+class Disks:
+    """``has_image_disk``: images and writable layers are on another file system than the kubelet's files."""
+
+    has_image_disk: bool = False
+
+
+def is_critical(pod: core.Pod) -> bool:
+    """True if the pod is protected from eviction, by its priority or as a static pod."""
+    return pod.spec.priority >= SYSTEM_CRITICAL or is_static(pod)
+
+
+def rank(
+    pods: Iterable[core.Pod], usage: Mapping[str, PodUsage], threshold: Threshold, disks: Disks = Disks()
+) -> list[core.Pod]:
+    """``pods`` without critical ones, in the order in which ``threshold`` evicts them. ``usage`` is by uid."""
+
+    def key(pod: core.Pod) -> tuple[bool, bool, int, int]:
+        known = usage.get(pod.metadata.uid)
+        if known is None:  # pods without measured usage go first
+            return (False, False, pod.spec.priority, 0)
+        used, requested = _use(pod, known, threshold, disks)
+        exceeds = used > requested and threshold.signal != "pid.available"
+        return (True, not exceeds, pod.spec.priority, requested - used)
+
+    return sorted((pod for pod in pods if not is_critical(pod)), key=key)
+
+
+def _use(pod: core.Pod, usage: PodUsage, threshold: Threshold, disks: Disks) -> tuple[int, int]:
+    """(used, requested) of the scarce resource."""
+    resource = SIGNALS[threshold.signal].resource
+    if resource == "memory":
+        return usage.memory_bytes, resources.pod_requests(pod).get("memory", 0)
+    if resource == "pids":
+        return usage.processes, 0
+    usage = _without_memory(pod, usage)
+    if not disks.has_image_disk:
+        space = usage.layers + usage.kept
+    else:
+        space = usage.layers if threshold.signal.startswith("imagefs") else usage.kept
+    if resource == "inodes":
+        return space.inodes, 0
+    return space.bytes, resources.pod_requests(pod).get(STORAGE, 0)
+
+
+def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold, levels: Levels) -> str:
+    """Why ``pod`` is evicted: the scarce resource, and the containers that use more of it than they requested."""
+    signal = SIGNALS[threshold.signal]
+    text = f"The node was low on resource: {signal.resource}. "
+    if (level := levels.get(threshold.signal)) is not None:
+        required, available = required_available(threshold, level), level.available
+        text += (
+            f"Threshold quantity: {_text(required, signal.notation)}, available: {_text(available, signal.notation)}. "
+        )
+    if usage is not None and signal.resource == "memory" and "memory" in pod.spec.resources.requests:
+        request = quantity.canonical(pod.spec.resources.requests["memory"].string)
+        text += (
+            f"Pod {pod.metadata.name} was using {_text(usage.memory_bytes)}, request is {request}, "
+            "has larger consumption of memory. "
+        )
+    for spec in (*pod.spec.containers, *pod.spec.initContainers):
+        own = usage.containers.get(spec.name) if usage is not None else None
+        if own is None or signal.resource not in ("memory", STORAGE):
+            continue
+        used = own.memory_bytes if signal.resource == "memory" else (own.layer + own.logs).bytes
+        requested = quantity.resource_value(spec.resources.requests, signal.resource)
+        if used > requested:
+            request_text = quantity.canonical(spec.resources.requests[signal.resource].string) if requested else "0"
+            text += (
+                f"Container {spec.name} was using {_text(used)}, request is {request_text}, "
+                f"has larger consumption of {signal.resource}. "
+            )
+    return text
+
+
+def exceeded_limit(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> str:
+    """How ``pod`` exceeds its own limits of local storage, for which it is evicted; empty if it does not."""
+    for volume in pod.spec.volumes:
+        limit = volume.volumeSource.emptyDir.sizeLimit.string
+        used = usage.volumes.get(volume.name)
+        if limit and used is not None and 0 < quantity.parse(limit) < used.bytes:
+            return f'Usage of EmptyDir volume "{volume.name}" exceeds the limit "{quantity.canonical(limit)}". '
+    total = resources.pod_limits(pod).get(STORAGE)
+    if total is not None and (usage.layers + _without_memory(pod, usage).kept).bytes > total:
+        return f"Pod ephemeral local storage usage exceeds the total limit of containers {_limit_text(pod, total)}. "
+    for spec in pod.spec.containers:
+        own = usage.containers.get(spec.name)
+        if own is None or not (limit := spec.resources.limits[STORAGE].string if _has_limit(spec) else ""):
+            continue
+        used_bytes = own.logs.bytes + (0 if disks.has_image_disk else own.layer.bytes)
+        if 0 < quantity.parse(limit) < used_bytes:
+            limit_text = quantity.canonical(limit)
+            return f'Container {spec.name} exceeded its local ephemeral storage limit "{limit_text}". '
+    return ""
+
+
+def _without_memory(pod: core.Pod, usage: PodUsage) -> PodUsage:
+    """``usage`` without emptyDirs with medium Memory, which do not count as local storage."""
+    in_memory = {volume.name for volume in pod.spec.volumes if volume.volumeSource.emptyDir.medium == "Memory"}
+    return replace(usage, volumes={name: space for name, space in usage.volumes.items() if name not in in_memory})
+
+
+def limits_storage(pod: core.Pod) -> bool:
+    """True if ``pod`` has a limit that :func:`exceeded_limit` checks, so that its usage must be measured."""
+    return any(volume.volumeSource.emptyDir.sizeLimit.string for volume in pod.spec.volumes) or any(
+        _has_limit(spec) for spec in (*pod.spec.containers, *pod.spec.initContainers)
+    )
+
+
+def _has_limit(spec: core.Container) -> bool:
+    return STORAGE in spec.resources.limits
+
+
+def _limit_text(pod: core.Pod, total: int) -> str:
+    """``total`` in the notation (binary or decimal) of the limits that were added."""
+    texts = [spec.resources.limits[STORAGE].string for spec in pod.spec.containers if _has_limit(spec)]
+    return _text(total, "binary" if not texts or texts[0].endswith("i") else "decimal")
+
+
+def pressure_rejection(pod: core.Pod, conditions: frozenset[str]) -> str:
+    """Why a node with these pressure conditions rejects ``pod``; empty if it accepts it.
+
+    Under memory pressure alone it rejects only BestEffort pods that do not tolerate the memory-pressure taint.
+    """
+    if not conditions or is_critical(pod):
+        return ""
+    if conditions == {MEMORY}:
+        taint = core.Taint(key=MEMORY_PRESSURE, effect="NoSchedule")
+        if qos_class(pod) != "BestEffort" or tolerated(taint, pod.spec.tolerations):
+            return ""
+    return f"The node had condition: [{' '.join(sorted(conditions))}]. "
+
+
+def _text(value: int, notation: str = "binary") -> str:
+    return quantity.format_value(value, notation)

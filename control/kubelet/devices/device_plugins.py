@@ -1,0 +1,215 @@
+"""The device plugin manager. A plugin registers a resource such as ``nvidia.com/gpu``, and lists and allocates devices.
+
+Crash-only: a record in the pod's directory lists the devices of its containers. On startup the kubelet removes the
+plugins' sockets, which makes them register again. Source: Kubernetes' page "Device Plugins".
+"""
+
+import asyncio
+import logging
+import os
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import grpc
+
+from control.api.pods.resources import amounts
+from control.kubelet.decisions.env import ConfigError
+from control.kubelet.decisions.restart import is_sidecar
+from control.kubelet.storage.records import read_record, write_record
+from knarr.linux.paths import Held
+from knarr.rpc.serving import new_server, open_channel, running
+from protos.cri import runtime_pb2 as cri
+from protos.deviceplugin import deviceplugin_pb2 as pb
+from protos.deviceplugin.deviceplugin_pb2_grpc import (
+    DevicePluginStub,
+    RegistrationServicer,
+    add_RegistrationServicer_to_server,
+)
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+VERSION = "v1beta1"
+RECORD = "devices.json"
+"""In a pod's directory: by resource and container, the device ``ids`` and the plugin's response (key ``answer``)."""
+CALL_S = 30.0
+NO_PINGS = (("grpc.keepalive_time_ms", 2**31 - 1),)
+"""Plugins close the connection of a client that pings, and the kernel reports a dead connection anyway."""
+
+
+@dataclass
+class Plugin:
+    """A connected plugin."""
+
+    stub: DevicePluginStub
+    options: pb.DevicePluginOptions
+    count: int = 0
+    healthy: list[str] = field(default_factory=list)
+
+
+class DevicePlugins(RegistrationServicer):
+    """``socket_dir`` holds the sockets, ``pods`` the directories of pods. Call ``run`` to let plugins register."""
+
+    def __init__(self, socket_dir: Path, pods: Path) -> None:
+        self._socket_dir, self._pods = socket_dir, pods
+        self.plugins: dict[str, Plugin] = {}
+        """The connected plugins, by resource."""
+        self._names = socket_dir.with_suffix(".json")
+        self._resources: set[str] = set(read_record(self._names))
+        """The resources that ever had a plugin. Without its plugin such a resource has no devices."""
+        self._registered: asyncio.Queue[pb.RegisterRequest] = asyncio.Queue(100)  # when it is full, plugins wait
+        self._lock = asyncio.Lock()  # two containers must not be allocated devices at the same time
+
+    def counts(self) -> dict[str, tuple[int, int]]:
+        """(all, healthy) devices by resource."""
+        connected = {name: (plugin.count, len(plugin.healthy)) for name, plugin in self.plugins.items()}
+        return dict.fromkeys(self._resources, (0, 0)) | connected
+
+    # -- registration --------------------------------------------------------------------------------------------
+
+    async def run(self, changed: Callable[[], None]) -> None:
+        """Watch the plugins that register, until cancelled. ``changed`` is called when ``counts`` may differ."""
+        self._socket_dir.mkdir(parents=True, exist_ok=True)
+        for path in self._socket_dir.iterdir():
+            if path.is_socket():
+                path.unlink(missing_ok=True)
+        server = new_server()
+        add_RegistrationServicer_to_server(self, server)
+        watchers: dict[str, asyncio.Task[None]] = {}
+        with Held(os.open(self._socket_dir, os.O_PATH | os.O_CLOEXEC)) as directory:
+            base_url = f"unix:///proc/self/fd/{directory}"  # the real path may be too long for a socket's address
+            async with running(server, [f"{base_url}/kubelet.sock"]), asyncio.TaskGroup() as tasks:
+                while True:
+                    request = await self._registered.get()
+                    if (earlier := watchers.get(request.resource_name)) is not None:
+                        earlier.cancel()
+                        await asyncio.wait([earlier])
+                    follow = self._watch_plugin(request.resource_name, f"{base_url}/{request.endpoint}", changed)
+                    watchers[request.resource_name] = tasks.create_task(follow, name="device-plugin")
+
+    async def Register(self, request: pb.RegisterRequest, context: grpc.aio.ServicerContext) -> pb.Empty:
+        """Accept a plugin. It replaces an earlier one of the same resource."""
+        if problem := registration_error(request):
+            log.warning("rejecting a device plugin", extra={"cause": problem})
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, problem)
+        await self._registered.put(request)
+        return pb.Empty()
+
+    async def _watch_plugin(self, resource: str, address: str, changed: Callable[[], None]) -> None:
+        """Keep the list of a plugin's devices current, until the plugin disconnects."""
+        try:
+            self._resources.add(resource)
+            write_record(self._names, sorted(self._resources))
+            async with open_channel(address, options=NO_PINGS) as channel:
+                stub = DevicePluginStub(channel)
+                plugin = Plugin(
+                    stub, await stub.GetDevicePluginOptions(pb.Empty(), timeout=CALL_S, wait_for_ready=True)
+                )
+                log.info("device plugin registered", extra={"resource": resource})
+                async for response in stub.ListAndWatch(pb.Empty()):
+                    health = {device.ID: device.health for device in response.devices}
+                    plugin.count, plugin.healthy = len(health), [name for name in health if health[name] == "Healthy"]
+                    self.plugins[resource] = plugin
+                    changed()
+        except (grpc.aio.AioRpcError, OSError) as err:
+            cause = str(err) if isinstance(err, OSError) else err.details()
+            log.warning("device plugin is gone", extra={"resource": resource, "cause": cause})
+        finally:
+            self.plugins.pop(resource, None)
+            changed()
+
+    # -- containers ----------------------------------------------------------------------------------------------
+
+    async def of(self, pod: core.Pod, spec: core.Container) -> cri.ContainerConfig:
+        """Allocate a container's devices and return what they add to its config. Raises ConfigError, OSError."""
+        added = cri.ContainerConfig()
+        for resource, count in amounts(spec.resources.limits).items():
+            if count > 0 and resource in self._resources:
+                try:
+                    async with self._lock:
+                        _add(added, await self._allocate(pod, spec.name, resource, count))
+                except grpc.aio.AioRpcError as err:
+                    raise ConfigError(f"device plugin of {resource}: {err.details()}") from err
+        return added
+
+    async def _allocate(self, pod: core.Pod, container: str, resource: str, count: int) -> pb.ContainerAllocateResponse:
+        """A container that restarts keeps its devices, unless one of them is no longer healthy."""
+        if (plugin := self.plugins.get(resource)) is None:
+            raise ConfigError(f"the device plugin of {resource} is not running on this node")
+        record = self._pods / pod.metadata.uid / RECORD
+        content = read_record(record)
+        held = content.setdefault(resource, {})
+        if container not in held or not {*held[container]["ids"]} <= {*plugin.healthy}:
+            others = (read_record(path).get(resource, {}) for path in self._pods.glob(f"*/{RECORD}") if path != record)
+            reused, free = available(pod, container, plugin.healthy, held, others)
+            if len(reused) + len(free) < count:
+                raise ConfigError(f"{resource}: {count} requested, but {len(reused) + len(free)} free and healthy")
+            ids = await _choose(plugin, reused, free, count)
+            request = pb.AllocateRequest(container_requests=[pb.ContainerAllocateRequest(devices_ids=ids)])
+            if not (responses := (await plugin.stub.Allocate(request, timeout=CALL_S)).container_responses):
+                raise ConfigError(f"device plugin of {resource}: it returned no response for the container")
+            held[container] = {"ids": ids, "answer": responses[0].SerializeToString().hex()}
+            write_record(record, content)
+        if plugin.options.pre_start_required:
+            starting = pb.PreStartContainerRequest(devices_ids=held[container]["ids"])
+            await plugin.stub.PreStartContainer(starting, timeout=CALL_S)
+        return pb.ContainerAllocateResponse.FromString(bytes.fromhex(held[container]["answer"]))
+
+    async def release(self, uid: str) -> None:
+        """Free the devices of a pod without containers. Raises OSError."""
+        (self._pods / uid / RECORD).unlink(missing_ok=True)
+
+
+def registration_error(request: pb.RegisterRequest) -> str:
+    """The reason why a plugin cannot register, or "". Pure."""
+    from control.api.validation.resources import is_extended  # lazy: most nodes have no plugin, and validation is large
+
+    if request.version != VERSION:
+        return f'the plugin uses API version "{request.version}", but this kubelet supports {VERSION}'
+    if not is_extended(request.resource_name):
+        return f'"{request.resource_name}" is not an extended resource name, such as example.com/gpu'
+    if "/" in request.endpoint or not request.endpoint:
+        return f'the endpoint "{request.endpoint}" must be the name of a socket in the directory of kubelet.sock'
+    return ""
+
+
+def available(
+    pod: core.Pod, container: str, healthy: Collection[str], own: Mapping[str, Any], others: Iterable[Mapping[str, Any]]
+) -> tuple[list[str], list[str]]:
+    """The devices that a container can get: (those reusable from its pod's init containers, the free ones). Pure.
+
+    ``own`` and ``others``: the allocations of this pod's containers and of the other pods, as in their records.
+    """
+    finished = {container, *(spec.name for spec in pod.spec.initContainers if not is_sidecar(spec))}
+    users = [*(own[name] for name in own.keys() - finished), *(held for other in others for held in other.values())]
+    taken = {device for held in users for device in held["ids"]}
+    reusable = {device for name in own.keys() & finished for device in own[name]["ids"]}
+    usable = [device for device in healthy if device not in taken]
+    return [device for device in usable if device in reusable], [device for device in usable if device not in reusable]
+
+
+async def _choose(plugin: Plugin, reused: list[str], free: list[str], count: int) -> list[str]:
+    """Choose ``count`` devices: the ``reused`` ones first, then those that the plugin prefers. Raises AioRpcError."""
+    preferred: list[str] = []
+    if plugin.options.get_preferred_allocation_available and len(reused) < count:
+        request = pb.PreferredAllocationRequest()
+        request.container_requests.add(
+            available_deviceIDs=reused + free, must_include_deviceIDs=reused, allocation_size=count
+        )
+        responses = (await plugin.stub.GetPreferredAllocation(request, timeout=CALL_S)).container_responses
+        preferred = [device for response in responses for device in response.deviceIDs if device in free]
+    return [*dict.fromkeys(reused + preferred + free)][:count]
+
+
+def _add(config: cri.ContainerConfig, response: pb.ContainerAllocateResponse) -> None:
+    for name, value in sorted(response.envs.items()):
+        config.envs.add(key=name, value=value.encode())
+    for mount in response.mounts:
+        config.mounts.add(container_path=mount.container_path, host_path=mount.host_path, readonly=mount.read_only)
+    for node in response.devices:
+        config.devices.add(container_path=node.container_path, host_path=node.host_path, permissions=node.permissions)
+    for device in response.cdi_devices:
+        config.CDI_devices.add(name=device.name)
+    config.annotations.update(response.annotations)

@@ -1,0 +1,117 @@
+"""The image garbage collector: removes unused images when their disk fills up. ``image_gc_policy.py`` selects them."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+
+from control.kubelet.config.settings import ImagePolicy
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from control.kubelet.housekeeping.image_gc_policy import (
+    Record,
+    StoredImage,
+    candidates,
+    outdated,
+    shortage_message,
+    target_free_bytes,
+    update_records,
+)
+from control.kubelet.housekeeping.signals import SignalReader
+from protos.cri import runtime_pb2 as cri
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 300.0
+"""Interval between two collections, seconds."""
+
+Warn = Callable[[str, str], None]
+"""Records a warning event about the node: (reason, message)."""
+
+
+class ImageCollector:
+    """Collects the images of one runtime."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        gauge: SignalReader,
+        policy: ImagePolicy,
+        warn: Warn,
+        now: Callable[[], float] = time.time,
+    ) -> None:
+        self._runtime, self._gauge, self._policy, self._warn, self._now = runtime, gauge, policy, warn, now
+        self._records: dict[str, Record] = {}
+        self._started_at = now()
+        self._lock = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Collect until cancelled."""
+        while True:
+            try:
+                await self.collect()
+            except RuntimeCallError as err:
+                log.info("cannot collect images", extra={"cause": str(err)})
+            await asyncio.sleep(INTERVAL_S)
+
+    async def collect(self) -> None:
+        """Remove images that were unused for too long, then more if the disk is too full. Raises RuntimeCallError."""
+        async with self._lock:
+            await self._gauge.find_images()
+            unused = await self._candidates()
+            for image in outdated(self._records, unused, self._policy, self._now(), self._started_at):
+                await self._remove(image, "it was unused for too long")
+                unused.remove(image)
+            level = self._gauge.images
+            if level is None or not (target := target_free_bytes(self._policy, level)):
+                return
+            freed = await self._free(unused, target)
+            after = self._gauge.images
+            if after is not None and after.available < target:
+                self._warn("FreeDiskSpaceFailed", shortage_message(level, freed))
+
+    async def remove_unused(self) -> None:
+        """Remove every image that may be removed, because disk space is low. Raises RuntimeCallError."""
+        async with self._lock:
+            for image in await self._candidates():
+                await self._remove(image, "disk space is low")
+
+    async def _candidates(self) -> list[StoredImage]:
+        """The images that may be removed. Every container counts as a user, whether or not it runs or is in a pod."""
+        images, containers = await asyncio.gather(
+            self._runtime.call("ListImages", cri.ListImagesRequest()),
+            self._runtime.call("ListContainers", cri.ListContainersRequest()),
+        )
+        stored = [
+            StoredImage(image.id, image.size, image.pinned, (*image.repo_tags, *image.repo_digests))
+            for image in images.images
+        ]
+        used = {
+            ref
+            for container in containers.containers
+            for ref in (container.image_id, container.image_ref, container.image.image)
+        }
+        used = {image.id for image in stored if used & {image.id, *image.names}}
+        now = self._now()
+        self._records = update_records(self._records, stored, used, now)
+        return candidates(self._records, stored, used, self._policy, now)
+
+    async def _free(self, removable: list[StoredImage], target: int) -> int:
+        """Remove images one by one until ``target`` bytes are free; returns how many bytes were freed."""
+        before = level.available if (level := self._gauge.images) is not None else 0
+        for image in removable:
+            if (level := self._gauge.images) is None or level.available >= target:
+                break
+            await self._remove(image, "the disk is too full")
+        return max((level.available if (level := self._gauge.images) is not None else 0) - before, 0)
+
+    async def _remove(self, image: StoredImage, reason: str) -> None:
+        """Remove one image. If the runtime refuses, log that: other images and evictions must not wait for this one."""
+        fields = {"image": next(iter(image.names), image.id), "size_bytes": image.size_bytes, "reason": reason}
+        log.info("removing image", extra=fields)
+        request = cri.RemoveImageRequest(image=cri.ImageSpec(image=image.id))
+        try:
+            await self._runtime.call("RemoveImage", request)
+        except RuntimeCallError as err:
+            if err.unavailable:
+                raise
+            log.warning("cannot remove image", extra={**fields, "cause": str(err)})

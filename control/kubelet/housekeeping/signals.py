@@ -1,0 +1,70 @@
+"""Reads the eviction signals: the node's free memory, disk space, inodes and process ids, with a few system calls."""
+
+import logging
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from control.kubelet.decisions.eviction.pressure import Level
+from control.kubelet.node.machine import read_memory, read_processes
+from protos.cri import runtime_pb2 as cri
+
+log = logging.getLogger(__name__)
+
+
+class SignalReader:
+    """Reads the levels. ``root`` is a directory on nodefs. The directory on imagefs comes from the runtime."""
+
+    def __init__(self, runtime: Runtime, root: Path) -> None:
+        self._runtime, self._root = runtime, root
+        self._images: Path | None = None
+
+    async def find_images(self) -> None:
+        """Query the runtime for its image directory, unless it is known. Until then imagefs has no levels."""
+        if self._images is not None:
+            return
+        try:
+            response = await self._runtime.call("ImageFsInfo", cri.ImageFsInfoRequest())
+        except RuntimeCallError as err:
+            log.info("cannot get the image directory from the runtime", extra={"cause": str(err)})
+            return
+        paths = [
+            Path(filesystem.fs_id.mountpoint)
+            for filesystem in response.image_filesystems
+            if filesystem.fs_id.mountpoint
+        ]
+        self._images = next((path for path in paths if path.exists()), None)
+
+    @property
+    def has_image_disk(self) -> bool:
+        """True if images are on another disk than the kubelet's files."""
+        return self._images is not None and self._images.stat().st_dev != self._root.stat().st_dev
+
+    @property
+    def images(self) -> Level | None:
+        """The free and total space of the images' disk; None if it is not known."""
+        return dict(_disk("", self._images)).get(".available") if self._images is not None else None
+
+    def read(self) -> dict[str, Level]:
+        """The levels now, by signal."""
+        levels = dict(_disk("nodefs", self._root))
+        if self._images is not None:
+            levels |= _disk("imagefs", self._images)
+        if (memory := read_memory())[1]:
+            levels["memory.available"] = Level(*memory)
+        if (processes := read_processes())[1]:
+            levels["pid.available"] = Level(*processes)
+        return levels
+
+
+def _disk(name: str, path: Path) -> Iterator[tuple[str, Level]]:
+    """The levels of one disk. File systems without an inode count (btrfs) have no ``inodesFree``."""
+    try:
+        disk = os.statvfs(path)
+    except OSError:
+        return
+    if disk.f_blocks:
+        yield f"{name}.available", Level(disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize)
+    if disk.f_files:
+        yield f"{name}.inodesFree", Level(disk.f_favail, disk.f_files)

@@ -1,0 +1,60 @@
+"""Reports the attached volumes that this node may have mounted (``volumesInUse``), so that none is detached."""
+
+import asyncio
+import json
+import logging
+from pathlib import Path
+
+from control.api.storage.attachments import name_on_node
+from control.client import Client, errors
+from protos.k8s import core_v1_pb2 as core
+
+log = logging.getLogger(__name__)
+
+RETRY_S = 1.0
+
+
+class VolumesInUseReporter:
+    """Writes the volumes that have a record below ``pods`` to the status of node ``node``."""
+
+    def __init__(self, client: Client, node: str, pods: Path, records: str) -> None:
+        """``records``: the pattern of the records' paths below ``pods``."""
+        self._client, self._node, self._pods, self._records = client, node, pods, records
+        self._reported: list[str] | None = None
+        self._writing = asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._changed.set()
+
+    def changed(self) -> None:
+        """Write the status soon: a volume was unmounted."""
+        self._changed.set()
+
+    async def tell(self) -> None:
+        """Write the status now. Raises ApiError."""
+        async with self._writing:
+            if self._reported is None:
+                self._reported = [*(await self._client.get(core.Node, self._node)).status.volumesInUse]
+            known = (json.loads(path.read_text()) for path in self._pods.glob(self._records))
+            names = sorted(
+                {
+                    name_on_node(record["driverName"], record["volumeHandle"])
+                    for record in known
+                    if record.get("attached")
+                }
+            )
+            if names != self._reported:
+                body = {"status": {"volumesInUse": names}}
+                await self._client.patch(core.Node, self._node, body, subresource="status")
+                self._reported = names
+
+    async def run(self) -> None:
+        """Write every change until cancelled."""
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            try:
+                await self.tell()
+            except errors.ApiError as err:
+                log.info("cannot report volumes in use, will retry", extra={"node": self._node, "cause": err.message})
+                self._changed.set()
+                await asyncio.sleep(RETRY_S)

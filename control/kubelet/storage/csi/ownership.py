@@ -1,0 +1,64 @@
+"""Applies a pod's ``fsGroup`` to the files of a volume, if the driver's policy requires it.
+
+Source: Kubernetes' documentation, "Configure a Security Context for a Pod", and ``fsGroupPolicy`` of CSIDriver.
+"""
+
+import os
+import stat
+from pathlib import Path
+
+from control.kubelet.storage.csi.requests import VolumeSpec
+from knarr.linux.rights import RIGHTS
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.storage_v1_pb2 import CSIDriver
+
+FILE_MODE, DIR_MODE = 0o660, stat.S_ISGID | 0o770
+"""The group's minimum permissions. New files in a directory inherit the group."""
+
+
+def group_of(pod: core.Pod) -> int | None:
+    """The group that owns the pod's volumes. Pure."""
+    context = pod.spec.securityContext
+    return context.fsGroup if context.HasField("fsGroup") else None
+
+
+def applies_fs_group(driver: CSIDriver, volume: VolumeSpec) -> bool:
+    """Whether the kubelet changes the group of the volume's files. Pure.
+
+    By default it does if the volume has a file system of its own that only one node uses.
+    """
+    policy = driver.spec.fsGroupPolicy or "ReadWriteOnceWithFSType"
+    if volume.read_only or policy == "None":
+        return False
+    is_single_node = volume.is_ephemeral or "ReadWriteOnce" in volume.modes or "ReadWriteOncePod" in volume.modes
+    return policy == "File" or (bool(volume.fs_type) and is_single_node)
+
+
+def set_volume_ownership(top: Path, group: int, only_if_needed: bool = False) -> None:
+    """Recursively change the group of ``top``. Raises OSError.
+
+    ``only_if_needed``: do nothing if ``top`` itself already has the group, because a large volume takes a long time
+    (``fsGroupChangePolicy: OnRootMismatch``).
+    """
+    info = top.stat()
+    if only_if_needed and info.st_gid == group and info.st_mode & DIR_MODE == DIR_MODE:
+        return
+    # The top directory comes last, because its group marks the change as complete.
+    for _, _, files, dir_fd in os.fwalk(top, topdown=False):
+        for name in files:
+            _set_file_ownership(name, dir_fd, group)
+        os.fchown(dir_fd, *RIGHTS.owner(-1, group))
+        os.fchmod(dir_fd, stat.S_IMODE(os.fstat(dir_fd).st_mode) | DIR_MODE)
+
+
+def _set_file_ownership(name: str, dir_fd: int, group: int) -> None:
+    """Change the group of one file in an open directory. The file is opened first, because a pod that already uses the
+    volume could replace it with a link to a file of the host."""
+    file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)
+    try:
+        mode = os.fstat(file).st_mode
+        if not stat.S_ISLNK(mode):  # the ownership of a link does not matter
+            os.chown(f"/proc/self/fd/{file}", *RIGHTS.owner(-1, group))
+            Path(f"/proc/self/fd/{file}").chmod(stat.S_IMODE(mode) | FILE_MODE)
+    finally:
+        os.close(file)

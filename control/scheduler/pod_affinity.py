@@ -1,0 +1,191 @@
+"""Constraints on a pod that depend on where other pods run: affinity, anti-affinity and topology spread. Pure.
+
+All three refer to *domains*: the nodes that have the same value of a label. So each term becomes either a rule, which
+allows only nodes whose label has one of some values (or none of them), or points for values of the label.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from control.api import meta
+from control.api.formats.selectors import Requirement, Selector, SelectorError, from_message
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.meta_v1_pb2 import LabelSelector
+
+Labels = Mapping[str, str]
+LabelsOf = Callable[[str], Labels]
+"""The labels of a namespace."""
+
+
+class Host(NamedTuple):
+    """A node as seen by the pod that is being scheduled."""
+
+    labels: Labels
+    is_selected: bool = True
+    """Whether it matches the pod's node selector and required node affinity."""
+    is_tolerated: bool = True
+    """Whether the pod tolerates its NoSchedule and NoExecute taints."""
+
+
+class Placed(NamedTuple):
+    """A pod that has a node."""
+
+    pod: core.Pod
+    node: Host
+
+
+class Rule(NamedTuple):
+    """Allows only nodes whose label ``key`` has one of ``values``, or none of them if ``among`` is False."""
+
+    key: str
+    values: frozenset[str]
+    among: bool
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Neighbours:
+    """The constraints on a node's labels. ``points`` has the points for each (label, value)."""
+
+    rules: tuple[Rule, ...] = ()
+    points: Mapping[tuple[str, str], int] = field(default_factory=dict)
+
+    def refusal(self, labels: Labels) -> str:
+        """Why the pod cannot run on this node, in Kubernetes' wording; "" if it can."""
+        return next((rule.reason for rule in self.rules if (labels.get(rule.key) in rule.values) != rule.among), "")
+
+    def score(self, labels: Labels) -> int:
+        """The node's points. They are negative near pods that this pod prefers to avoid."""
+        return sum(worth for (key, value), worth in self.points.items() if labels.get(key) == value)
+
+
+NO_NEIGHBOURS = Neighbours()
+
+
+def repels(pod: core.Pod) -> bool:
+    """Whether the pod has required anti-affinity, and so repels other pods."""
+    return bool(pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution)
+
+
+def depends_on_others(pod: core.Pod) -> bool:
+    """Whether the pod's own constraints depend on where other pods run."""
+    affinity = pod.spec.affinity
+    return bool(affinity.HasField("podAffinity") or repels(pod) or pod.spec.topologySpreadConstraints) or bool(
+        affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution
+    )
+
+
+def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbours:
+    """The constraints on ``pod`` from the ``placed`` pods. ``nodes``: all nodes of the cluster."""
+    rules = [*_affinity_rules(pod, placed, nodes, labels_of), *_anti_affinity_rules(pod, placed, labels_of)]
+    points: Counter[tuple[str, str]] = Counter()
+    affinity = pod.spec.affinity
+    for sign, terms in (
+        (1, affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution),
+        (-1, affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution),
+    ):
+        for weighted in terms:
+            term = weighted.podAffinityTerm
+            for other in placed:
+                if _selects(term, pod, other.pod, labels_of):
+                    points[term.topologyKey, other.node.labels.get(term.topologyKey, "")] += sign * weighted.weight
+    for constraint in pod.spec.topologySpreadConstraints:
+        key, counts = constraint.topologyKey, _count_by_domain(constraint, pod, placed, nodes)
+        if constraint.whenUnsatisfiable == "ScheduleAnyway":
+            points.subtract({(key, value): count for value, count in counts.items()})
+        else:
+            rules.append(_spread_rule(constraint, pod, counts))
+    return Neighbours(tuple(rules), points)
+
+
+def _affinity_rules(
+    pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf
+) -> Iterable[Rule]:
+    """The rules for required affinity. The first pod of a group, which matches its own terms, may go anywhere."""
+    terms = pod.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution
+    hosts = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
+    if not hosts and all(_selects(term, pod, pod, labels_of) for term in terms):
+        hosts = [*nodes]
+    for term in terms:
+        yield Rule(term.topologyKey, _values(term.topologyKey, hosts), True, "node(s) didn't match pod affinity rules")
+
+
+def _anti_affinity_rules(pod: core.Pod, placed: Sequence[Placed], labels_of: LabelsOf) -> Iterable[Rule]:
+    """The rules for required anti-affinity, which works both ways: that of the pod and that of the placed pods."""
+    for term in pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
+        hosts = [other.node for other in placed if _selects(term, pod, other.pod, labels_of)]
+        reason = "node(s) didn't match pod anti-affinity rules"
+        yield Rule(term.topologyKey, _values(term.topologyKey, hosts), False, reason)
+    for other in placed:
+        for term in other.pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
+            if _selects(term, other.pod, pod, labels_of):
+                reason = "node(s) didn't satisfy existing pods anti-affinity rules"
+                yield Rule(term.topologyKey, _values(term.topologyKey, [other.node]), False, reason)
+
+
+def _values(key: str, nodes: Iterable[Host]) -> frozenset[str]:
+    return frozenset(node.labels[key] for node in nodes if key in node.labels)
+
+
+def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, labels_of: LabelsOf) -> bool:
+    """Whether ``term``, which is part of the spec of ``owner``, selects ``other``."""
+    namespace, anywhere = other.metadata.namespace, term.HasField("namespaceSelector")
+    named = namespace in (term.namespaces or ([] if anywhere else [owner.metadata.namespace]))
+    if not named and not (anywhere and _matches(term.namespaceSelector, labels_of(namespace))):
+        return False
+    alike = _label_key_requirements(owner, term.matchLabelKeys, "In") + _label_key_requirements(
+        owner, term.mismatchLabelKeys, "NotIn"
+    )
+    return term.HasField("labelSelector") and _matches(term.labelSelector, other.metadata.labels, alike)
+
+
+def _label_key_requirements(pod: core.Pod, keys: Iterable[str], operator: str) -> tuple[Requirement, ...]:
+    """Conditions on other pods: their labels ``keys`` must have the values of ``pod``, or with NotIn other values."""
+    labels = pod.metadata.labels
+    return tuple(Requirement(key, operator, frozenset([labels[key]])) for key in keys if key in labels)
+
+
+def _matches(selector: LabelSelector, labels: Labels, extra: tuple[Requirement, ...] = ()) -> bool:
+    try:
+        return Selector(from_message(selector).requirements + extra).matches(labels)
+    except SelectorError:  # stored by a server that did not validate it
+        return False
+
+
+def _count_by_domain(
+    constraint: core.TopologySpreadConstraint, pod: core.Pod, placed: Iterable[Placed], nodes: Iterable[Host]
+) -> dict[str, int]:
+    """The number of matching pods in each domain. Only eligible nodes form domains, and only their pods count."""
+    action = constraint.whenUnsatisfiable
+    keys = [other.topologyKey for other in pod.spec.topologySpreadConstraints if other.whenUnsatisfiable == action]
+
+    def is_eligible(node: Host) -> bool:
+        return (
+            all(key in node.labels for key in keys)
+            and (node.is_selected or constraint.nodeAffinityPolicy == "Ignore")
+            and (node.is_tolerated or constraint.nodeTaintsPolicy != "Honor")
+        )
+
+    counts = dict.fromkeys(_values(constraint.topologyKey, filter(is_eligible, nodes)), 0)
+    if not constraint.labelSelector.ListFields() and not _label_key_requirements(pod, constraint.matchLabelKeys, "In"):
+        return counts  # as in Kubernetes, an empty selector counts no pods
+    for other, node in placed:
+        same = other.metadata.namespace == pod.metadata.namespace and not meta.is_deleting(other)
+        if same and is_eligible(node) and _counts(constraint, pod, other):
+            counts[node.labels[constraint.topologyKey]] += 1
+    return counts
+
+
+def _counts(constraint: core.TopologySpreadConstraint, owner: core.Pod, other: core.Pod) -> bool:
+    alike = _label_key_requirements(owner, constraint.matchLabelKeys, "In")
+    return constraint.HasField("labelSelector") and _matches(constraint.labelSelector, other.metadata.labels, alike)
+
+
+def _spread_rule(constraint: core.TopologySpreadConstraint, pod: core.Pod, counts: Mapping[str, int]) -> Rule:
+    """Allow only domains that would have at most maxSkew pods more than the emptiest one, with the pod included."""
+    least = min(counts.values(), default=0) if len(counts) >= constraint.minDomains else 0
+    limit = least + constraint.maxSkew - _counts(constraint, pod, pod)
+    fitting = frozenset(value for value, count in counts.items() if count <= limit)
+    return Rule(constraint.topologyKey, fitting, True, "node(s) didn't match pod topology spread constraints")

@@ -1,0 +1,348 @@
+"""Execute the actions of a stage. Each action results in a layer, new or from the cache.
+
+:mod:`.files` plans the files that an instruction adds, and the runner runs commands.
+"""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Protocol
+
+from cri_runtime.build.cache import BuildCache, Record
+from cri_runtime.build.cache_miss import BELOW, FILE, TEXT, explain_miss
+from cri_runtime.build.diff import layer_of
+from cri_runtime.build.errors import BuildError, StepFailed
+from cri_runtime.build.files import Files
+from cri_runtime.build.fingerprint import fingerprint, fingerprint_of
+from cri_runtime.build.items import Items, write_layer
+from cri_runtime.build.mounts import MountSource, RunMount
+from cri_runtime.build.request import BuildRequest, BuildServices
+from cri_runtime.build.runner import RunError, RunResult
+from cri_runtime.build.ssh_agent import forward_agent
+from cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
+from cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
+from cri_runtime.images.layers.tree import Stack, Tree, split
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import Platform, chain_ids
+from cri_runtime.linux.binfmt import can_run
+from knarr.linux import resolver
+from knarr.linux.trees import remove_tree
+
+_NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m cri_runtime"
+_FOREIGN_ARCHITECTURE = (
+    "this node ({}) cannot run programs for {}: move RUN to a stage FROM --platform=$BUILDPLATFORM and COPY its "
+    "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"
+)
+_LAST_LINES = 10
+_LAYER = "files"
+"""Part of the cache keys. Change it whenever a new version would write another layer for the same items."""
+_FILES_NOTED_MAX = 2000
+
+
+class Step(Protocol):
+    """The instruction that is being executed."""
+
+    @property
+    def text(self) -> str:
+        """The instruction."""
+
+    @property
+    def place(self) -> str:
+        """Identifies the step's position in the Dockerfile. It is the same in the next build."""
+
+    def say(self, status: str, text: str, **more: object) -> None:
+        """Report a status of this step."""
+
+
+class ActionExecutor:
+    """Executes the actions of one stage. ``source(name, line)`` returns the chain ids of a stage or image."""
+
+    def __init__(
+        self,
+        tools: BuildServices,
+        request: BuildRequest,
+        context: Tree,
+        now: str,
+        epoch: int | None,
+        source: Callable[[str, int], Awaitable[Sequence[Digest]]],
+    ) -> None:
+        self._tools = tools
+        self._store = tools.store
+        self._request = request
+        self._context = context
+        self._now = now
+        self._epoch = epoch
+        self._source_chain = source
+        now_ns = time.time_ns() if epoch is None else epoch * 10**9
+        self._files = Files(tools, context, now_ns, self._open_source)
+
+    async def perform(self, step: Step, action: Action, diff_ids: Sequence[Digest]) -> Record:
+        """Execute an action on top of the layers ``diff_ids``. The record has a layer if the action changed files.
+
+        Raises BuildError, other ImageErrors, OSError.
+        """
+        match action:
+            case RunCommand():
+                return await self._run(step, action, diff_ids)
+            case MakeDirectory():
+                return await self._make_directory(step, action, diff_ids)
+            case CopyFiles():
+                return await self._copy(step, action, diff_ids)
+
+    # --- directories and files
+
+    async def _make_directory(self, step: Step, action: MakeDirectory, diff_ids: Sequence[Digest]) -> Record:
+        with ExitStack() as opened:
+            stage = self._open(opened, chain_ids(diff_ids))
+            items = self._files.directory(action, stage)
+            return Record(self._now) if items is None else await self._layer_of(step, items, diff_ids)
+
+    async def _copy(self, step: Step, action: CopyFiles, diff_ids: Sequence[Digest]) -> Record:
+        with ExitStack() as opened:
+            stage = self._open(opened, chain_ids(diff_ids))
+            return await self._layer_of(
+                step, await self._files.plan_copy(opened, action, stage), diff_ids, action.linked
+            )
+
+    async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
+        """The files of a stage or image."""
+        return self._open(opened, await self._source_chain(name, line))
+
+    async def _layer_of(self, step: Step, items: Items, diff_ids: Sequence[Digest], linked: bool = False) -> Record:
+        """Write a layer with these items, or take it from the cache. A ``linked`` layer can be used on any stage."""
+        if (epoch := self._epoch) is not None:
+            items = items.changed(lambda i: replace(i, mtime_ns=min(i.mtime_ns, epoch * 10**9)))
+        chain = chain_ids(diff_ids)
+        files_digest, file_digests = await asyncio.to_thread(fingerprint, items, _FILES_NOTED_MAX)
+        key = self._key(_LAYER, () if linked else chain, files_digest)
+        files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
+        record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
+        if record is None:
+            record = self._to_record(await asyncio.to_thread(self._write, items), diff_ids)
+            await asyncio.to_thread(self._tools.cache.put, key, record)
+        return record
+
+    def _write(self, items: Items) -> WrittenLayer:
+        with LayerWriter(self._store.blobs) as writer:
+            return write_layer(items, writer)
+
+    # --- commands
+
+    async def _run(self, step: Step, action: RunCommand, diff_ids: Sequence[Digest]) -> Record:
+        chain = chain_ids(diff_ids)
+        network = self._network(action)
+        async with AsyncExitStack() as used:
+            mounts, marks, variables = await self._mounts(used, action)
+            inputs = {
+                "command": repr(action.argv) + action.script,
+                "directory": action.working_dir,
+                "user": action.user,
+                **{f"variable {name}": value for name, value in action.environment.items()},
+                **{f"mount {m.target or m.env}": mark for m, mark in zip(action.mounts, marks, strict=True)},
+                **({} if network == "default" else {"network": network}),
+            }
+            key = self._key("run", chain, sorted(inputs.items()))
+            record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **inputs})
+            if record is None:
+                environment = {**action.proxies, **action.environment, **variables}
+                hosts, shm_bytes = tuple(self._request.hosts), self._request.shm_bytes
+                action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
+                record = await self._run_uncached(step, action, chain, diff_ids, mounts)
+                await asyncio.to_thread(self._tools.cache.put, key, record)
+            return record
+
+    def _network(self, action: RunCommand) -> str:
+        network = action.network if action.network != "default" else self._request.network
+        if network == "host" and self._request.network != "host":
+            raise StepFailed(action.line, "--network=host is only for builds with --network host")
+        return network
+
+    async def _mounts(
+        self, used: AsyncExitStack, action: RunCommand
+    ) -> tuple[list[MountSource], list[str], Mapping[str, str]]:
+        """Prepare the mounts of a command.
+
+        Returns the mounts for the runner, a text per mount for the cache to compare, and variables for the command.
+        """
+        bounds, marks, variables = [], [], {}
+        for mount in action.mounts:
+            if mount.kind == "secret":
+                secret = self._secret(mount, action.line)
+                marks.append(f"secret {mount.id}")  # never the content, which must not get into the cache
+                if secret is not None and mount.env:
+                    variables[mount.env] = secret.decode("utf-8", "surrogateescape")
+                if secret is not None and mount.target:
+                    owner = (mount.uid, mount.gid)
+                    bounds.append(
+                        MountSource(mount.target, readonly=True, content=secret, mode=mount.mode, owner=owner)
+                    )
+                continue
+            if mount.kind == "ssh":
+                marks.append(f"ssh {mount.id}")
+                for bound in await self._agent(used, mount, action.line):
+                    bounds.append(bound)
+                    variables.setdefault("SSH_AUTH_SOCK", mount.target)
+                continue
+            if mount.kind == "bind":
+                bound, mark = await self._bind(mount, action.line)
+            elif mount.kind == "cache" and mount.from_:
+                bound, mark = await self._seeded_cache(used, mount, action.line)
+            elif mount.kind == "cache":
+                directory = await used.enter_async_context(self._tools.cache_mounts.use(mount))
+                bound, mark = MountSource(mount.target, directory, readonly=mount.readonly), f"cache {mount.id}"
+            else:
+                bound, mark = MountSource(mount.target, tmpfs_bytes=mount.size_bytes), f"tmpfs {mount.size_bytes}"
+            bounds.append(bound)
+            marks.append(mark)
+        return bounds, marks, variables
+
+    async def _seeded_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[MountSource, str]:
+        """The mount of a cache that is seeded from a stage or image. Changes by commands are stored separately.
+
+        Only one command at a time can use it, since the kernel writes to a directory through only one overlay.
+        """
+        bound, mark = await self._bind(mount, line)
+        cache = replace(mount, id=f"{mount.id or mount.target}\0{mark}", sharing="locked")
+        directory = await used.enter_async_context(self._tools.cache_mounts.use(cache))
+        return replace(bound, kept=directory), f"cache {mount.id} {mark}"
+
+    async def _agent(self, used: AsyncExitStack, mount: RunMount, line: int) -> list[MountSource]:
+        """The mount of a socket to the user's ssh agent; empty if there is no agent and the mount permits that."""
+        agent = self._request.agents.get(mount.id)
+        if agent is None:
+            if mount.required:
+                raise StepFailed(line, f'the ssh agent "{mount.id}" is required: pass it with --ssh {mount.id}')
+            return []
+        directory = self._scratch(used)
+        socket = await used.enter_async_context(forward_agent(agent, directory, mount.mode, (mount.uid, mount.gid)))
+        return [MountSource(mount.target, socket)]
+
+    def _scratch(self, opened: ExitStack | AsyncExitStack) -> Path:
+        """Create an empty directory, which is removed when ``opened`` closes."""
+        directory = self._store.blobs.scratch()
+        directory.mkdir(mode=0o700)
+        opened.callback(remove_tree, directory)
+        return directory
+
+    def _secret(self, mount: RunMount, line: int) -> bytes | None:
+        if mount.required and mount.id not in self._request.secrets:
+            raise StepFailed(line, f'the secret "{mount.id}" is required: pass it with --secret id={mount.id},src=FILE')
+        return self._request.secrets.get(mount.id)
+
+    async def _bind(self, mount: RunMount, line: int) -> tuple[MountSource, str]:
+        """Prepare the mount of a path in the context, a stage or an image.
+
+        For the cache, paths in the context are identified by their content, others by the chain id of the source.
+        """
+        with ExitStack() as opened:
+            chain: Sequence[Digest] = ()
+            if mount.from_:
+                chain = await self._source_chain(mount.from_, line)
+                stack, layers = self._open(opened, chain), tuple(self._paths(chain))
+            else:
+                stack, layers = Stack([self._context]), (self._context.path,)
+            place = stack.resolve(split(mount.source), follow_last=True)
+            if stack.lookup(place) is None and place:
+                raise StepFailed(line, f'--mount: "{mount.source}" is not in {mount.from_ or "the build context"}')
+            mark = f"{''.join(chain[-1:])} {mount.source}"
+            if not mount.from_:
+                mark = await asyncio.to_thread(fingerprint_of, stack, place)
+            return MountSource(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark
+
+    async def _run_uncached(
+        self,
+        step: Step,
+        action: RunCommand,
+        chain: Sequence[Digest],
+        diff_ids: Sequence[Digest],
+        mounts: Sequence[MountSource],
+    ) -> Record:
+        """Run a command, and return the record of its changes. It has no layer if the command changed nothing."""
+        if self._tools.runner is None:
+            raise StepFailed(action.line, _NO_RUN)
+        lower = self._paths(chain)
+        if not lower:
+            raise StepFailed(action.line, "RUN in an empty image: there is nothing to run; COPY a program first")
+        if action.architecture and not can_run(action.architecture):
+            raise StepFailed(action.line, _FOREIGN_ARCHITECTURE.format(Platform.host(), action.architecture))
+        last: list[str] = []
+
+        def output(line: str, is_stderr: bool) -> None:
+            last[:] = [*last[-_LAST_LINES + 1 :], line]
+            step.say("output", line, is_stderr=is_stderr)
+
+        if action.network == "default" and (missing := resolver.read_for_pods().missing):
+            step.say("warning", missing)
+        try:
+            async with self._tools.runner.run(action, lower, output, mounts) as result:
+                if result.exit_code:
+                    step.say("exited", "", command=action.argv, exit_code=result.exit_code)
+                    failure = StepFailed(action.line, _exit_text(action, result.exit_code, last))
+                    await self._offer_debug_shell(step, result, failure)
+                    raise failure
+                targets = [mount.target for mount in mounts]
+                layer = await asyncio.to_thread(layer_of, self._store.blobs, result.upper, lower, targets, self._epoch)
+        except RunError as err:
+            raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
+        return Record(self._now) if layer is None else self._to_record(layer, diff_ids)
+
+    async def _offer_debug_shell(self, step: Step, result: RunResult, failure: StepFailed) -> None:
+        """Offer a shell in the container of a failed command, if the request asks for one."""
+        if self._request.on_error is None or result.shell is None:
+            return
+        step.say("failed", str(failure))
+        try:
+            await self._request.on_error(result.shell)
+        except RunError as err:
+            step.say("warning", f"cannot open a shell: {err}")
+
+    # --- shared
+
+    def _key(self, kind: str, chain: Sequence[Digest], inputs: object) -> str:
+        epoch = [] if self._epoch is None else [self._epoch]  # it changes the times in the layer
+        return BuildCache.key(kind, chain[-1:], inputs, *epoch)
+
+    def _to_record(self, layer: WrittenLayer, diff_ids: Sequence[Digest]) -> Record:
+        return Record(self._now, layer.descriptor, layer.diff_id, chain_ids([*diff_ids, layer.diff_id])[-1])
+
+    def _lookup_cache(self, step: Step, key: str, parts: Mapping[str, str]) -> Record | None:
+        """The cache's record, if the cache may be used and the layer is in the store. Report a miss with its reason."""
+        before = self._tools.cache.note(step.place, _hash_inputs(parts))
+        record = self._tools.cache.get(key) if self._request.use_cache else None
+        if record is None or (record.layer is not None and record.layer.digest not in self._store.blobs):
+            step.say("missed", explain_miss(before, _hash_inputs(parts), self._request.use_cache))
+            return None
+        self._tools.cache.touch(key)
+        step.say("cached", "")
+        return record
+
+    def _paths(self, chain: Sequence[Digest]) -> list[Path]:
+        """The directories of the layers, topmost first."""
+        return [self._store.snapshots.path(chain_id) for chain_id in reversed(chain)]
+
+    def _open(self, opened: ExitStack, chain: Sequence[Digest]) -> Stack:
+        return Stack([opened.enter_context(Tree(path)) for path in self._paths(chain)])
+
+
+def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:
+    """Replace the values of inputs by their digests before storing them: they may be secret or long."""
+    return {
+        key: value if key == TEXT else Digest.of(value.encode("utf-8", "surrogateescape"))
+        for key, value in parts.items()
+    }
+
+
+def _format_command(action: RunCommand) -> str:
+    """The command as shown to users: the text for the shell, or the words."""
+    return f'"{action.argv[-1] if action.shell else " ".join(action.argv)}"'
+
+
+def _exit_text(action: RunCommand, code: int, last: Sequence[str]) -> str:
+    output = "".join(f"\n    {line}" for line in last)
+    return f"{_format_command(action)} exited with code {code}{'; last output:' if output else ''}{output}"
+
+
+__all__ = ["ActionExecutor", "BuildError", "Step"]

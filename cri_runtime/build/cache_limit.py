@@ -1,0 +1,81 @@
+"""Keeps the build cache within its size limit, by removing the least recently used records and cache mounts.
+
+A layer that belongs to an image takes no space of its own, so its record neither counts nor is removed.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from cri_runtime.build.cache import BuildCache, CacheMounts
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.storage.store import ImageStore
+
+log = logging.getLogger(__name__)
+
+DEFAULT_BYTES = 10 << 30
+_RECORD_BYTES = 4096
+"""The disk space of a record's file."""
+
+
+@dataclass(frozen=True, order=True)
+class Entry:
+    """A record or a cache mount. Entries sort by their last use, in seconds since the epoch."""
+
+    used_s: float
+    name: str
+    size_bytes: int
+
+
+def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
+    """The names of the least recently used entries to evict so that the rest fits into ``bytes_max``. Pure.
+
+    An entry that alone exceeds the limit is removed without displacing the older ones.
+    """
+    total, names = 0, set()
+    for entry in sorted(entries, reverse=True):
+        if entry.size_bytes <= bytes_max:
+            total += entry.size_bytes
+        if max(total, entry.size_bytes) > bytes_max:
+            names.add(entry.name)
+    return names
+
+
+class CacheLimit:
+    """Applies ``bytes_max``, which is 0 for no limit, to the build cache of one store."""
+
+    def __init__(self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, bytes_max: int) -> None:
+        self._store, self._cache, self._mounts, self.bytes_max = store, cache, mounts, bytes_max
+        self._lock = asyncio.Lock()
+        self._checked: tuple[int, int] | None = None
+
+    async def after_build(self) -> None:
+        """As :meth:`enforce`, unless the cache has not grown since the last call."""
+        if (growth := (self._cache.additions, self._mounts.uses)) != self._checked:
+            self._checked = growth
+            await self.enforce()
+
+    async def enforce(self) -> int:
+        """Evict what exceeds the limit, and return the bytes freed. Errors are logged, not raised."""
+        if not self.bytes_max:
+            return 0
+        async with self._lock:
+            shared = {layer.chain_id for image in self._store.images() for layer in image.layers}
+            try:
+                if not (names := select_evictions(await asyncio.to_thread(self._entries, shared), self.bytes_max)):
+                    return 0
+                await asyncio.to_thread(self._cache.clear, names)
+                return await asyncio.to_thread(self._mounts.clear, names) + await self._store.sweep()
+            except OSError as err:
+                log.warning("cannot limit the build cache", extra={"cause": str(err)})
+                return 0
+
+    def _entries(self, shared: set[Digest]) -> list[Entry]:
+        entries = [Entry(used_s, name, size) for name, size, used_s in self._mounts.sizes()]
+        for key, record, used_s in self._cache.records():
+            if record.chain_id not in shared:
+                snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None
+                size = (snapshot.size_bytes if snapshot else 0) + (record.layer.size if record.layer else 0)
+                entries.append(Entry(used_s, key, size + _RECORD_BYTES))
+        return entries

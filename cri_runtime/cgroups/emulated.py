@@ -1,0 +1,158 @@
+"""Emulates cgroups for a user who has none: measures processes in /proc, and polls their memory usage.
+
+Each cgroup is a plain directory. CPU, process and device limits have no effect. Source: proc(5).
+"""
+
+import asyncio
+import os
+import shutil
+import signal
+import time
+from pathlib import Path
+
+from cri_runtime.cgroups.base import Join, Usage
+from cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
+from cri_runtime.cgroups.limits import Limits
+from cri_runtime.linux.container_pids import pids_by_container, signal_all
+
+WATCH_S = 1.0
+"""How often memory is compared with the limits. A container can exceed its limit for that long."""
+TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
+
+
+class EmulatedCgroups:
+    """See :class:`cri_runtime.cgroups.base.Cgroups`; ``top`` is a directory in memory."""
+
+    version = "none"
+
+    def __init__(self, top: Path) -> None:
+        self._top = top
+        self._limited = {file.parent for file in top.rglob("memory.max")}
+        self._seen: dict[str, list[int]] = {}
+        self._seen_at = 0.0
+        self._cpu_ns: dict[str, int] = {}
+        """The highest CPU time seen for each container. The sum over its processes drops when an exec exits."""
+
+    async def watch(self) -> None:
+        """Kill containers that use more memory than their limit, as the kernel would. Runs until cancelled."""
+        while True:
+            await asyncio.sleep(WATCH_S)
+            for directory in self._limited:
+                self._enforce(directory)
+
+    def _enforce(self, directory: Path) -> None:
+        """Above the limit, kill the container; if the limit is a pod's, the container that uses the most."""
+        limit = read_int(directory / "memory.max") or 0
+        cgroups = [directory, *(directory / name for name in subdirectory_names(directory))]
+        pids = {cgroup: self._recent(cgroup.name) for cgroup in cgroups}
+        # The resident size is cheap to read, but counts a shared page for each process.
+        if limit < sum(_memory(own, "status", "Rss") for own in pids.values()):
+            used = {cgroup: _memory(own, "smaps_rollup", "Pss_") for cgroup, own in pids.items()}
+            if limit < sum(used.values()):
+                victim = max(used, key=used.__getitem__)
+                (victim / "memory.events").write_text("oom_kill 1\n")
+                signal_all(victim.name, signal.SIGKILL)
+
+    def missing_ancestors(self, path: str) -> list[str]:
+        """See the protocol."""
+        return [above for above in ancestors(path) if not self._dir(above).exists()]
+
+    def create(self, path: str, limits: Limits) -> Join:
+        """See the protocol."""
+        self._dir(path).mkdir(parents=True, exist_ok=True)
+        self._seen_at = 0.0
+        self.apply(path, limits)
+        return self.join(path)
+
+    def apply(self, path: str, limits: Limits) -> None:
+        """See the protocol."""
+        directory = self._dir(path)
+        if limits.memory_bytes > 0:
+            (directory / "memory.max").write_text(str(limits.memory_bytes))
+            self._limited.add(directory)
+        elif limits.memory_bytes < 0:
+            (directory / "memory.max").unlink(missing_ok=True)
+            self._limited.discard(directory)
+
+    def join(self, path: str) -> Join:
+        """See the protocol."""
+        return Join((), "", str(self._dir(path) / "memory.events"))
+
+    def kill(self, path: str) -> None:
+        """See the protocol."""
+        signal_all(self._dir(path).name, signal.SIGKILL)
+
+    def freeze(self, path: str, frozen: bool) -> None:
+        """See the protocol."""
+        (self._dir(path) / "cgroup.freeze").write_text(str(int(frozen)))
+        signal_all(self._dir(path).name, signal.SIGSTOP if frozen else signal.SIGCONT)
+
+    def is_frozen(self, path: str) -> bool:
+        """See the protocol."""
+        return read(self._dir(path) / "cgroup.freeze") == "1"
+
+    def pids(self, path: str) -> list[int]:
+        """See the protocol."""
+        return list(pids_by_container().get(self._dir(path).name, ()))
+
+    def remove(self, path: str) -> bool:
+        """See the protocol."""
+        directory = self._dir(path)
+        if directory.exists():
+            if self.pids(path) or not all(self.remove(f"{path}/{name}") for name in self.children(path)):
+                return False
+            shutil.rmtree(directory)
+        self._limited.discard(directory)
+        self._cpu_ns.pop(directory.name, None)
+        return True
+
+    def children(self, path: str) -> list[str]:
+        """See the protocol."""
+        return subdirectory_names(self._dir(path))
+
+    def mounts(self) -> list[tuple[str, str, str]]:
+        """See the protocol."""
+        return []
+
+    def usage(self, path: str) -> Usage | None:
+        """See the protocol."""
+        directory = self._dir(path)
+        if not directory.exists():
+            return None
+        name, pids = directory.name, self._recent(directory.name)
+        self._cpu_ns[name] = max(self._cpu_ns.get(name, 0), sum(map(_ticks, pids)) * TICK_NS)
+        used = _memory(pids, "smaps_rollup", "Pss_")
+        limit = read_int(directory / "memory.max")
+        return Usage(self._cpu_ns[name], used, used, used, memory_limit_bytes=limit, pids=len(pids))
+
+    def counters(self, path: str) -> dict[str, int]:
+        """See the protocol."""
+        return {}
+
+    def _dir(self, path: str) -> Path:
+        return self._top / path.strip("/")
+
+    def _recent(self, container: str) -> list[int]:
+        """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
+        if time.monotonic() > self._seen_at + WATCH_S / 2:
+            self._seen, self._seen_at = pids_by_container(), time.monotonic()
+        return self._seen.get(container, [])
+
+
+def _memory(pids: list[int], file: str, prefix: str) -> int:
+    """The bytes of memory of these processes that no file on disk backs, read from ``/proc/PID/FILE``."""
+    names = (f"{prefix}Anon:", f"{prefix}Shmem:")
+    lines = (line for pid in pids for line in _text(pid, file).splitlines())
+    return sum(int(line.split()[1]) << 10 for line in lines if line.startswith(names))
+
+
+def _ticks(pid: int) -> int:
+    """The CPU time of a process and of the children that it has reaped: fields 14 to 17 of its stat."""
+    return sum(map(int, _text(pid, "stat").rpartition(")")[2].split()[11:15]))
+
+
+def _text(pid: int, file: str) -> str:
+    try:
+        return Path(f"/proc/{pid}/{file}").read_bytes().decode("ascii", "ignore")  # a process's name may be any bytes
+    except OSError:
+        return ""

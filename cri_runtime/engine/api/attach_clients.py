@@ -1,0 +1,102 @@
+"""Client connections for attach and exec: a hijacked connection or a WebSocket."""
+
+import asyncio
+import fcntl
+import select
+import struct
+import termios
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from aiohttp import web
+
+from cri_runtime.engine.api.httputils import MULTIPLEXED, RAW, hijack, version_of
+from knarr.subprocesses import wait_readable
+
+CHUNK_BYTES = 32 << 10
+
+
+def frame(stream: int, data: bytes, tty: bool) -> bytes:
+    """Pure: encode output as Docker does. Without a TTY, a header holds the stream number and the length."""
+    return data if tty else struct.pack(">BxxxI", stream, len(data)) + data
+
+
+def content_type(request: web.Request, tty: bool) -> str:
+    """The media type of output in :func:`frame`."""
+    return RAW if tty or version_of(request) < (1, 42) else MULTIPLEXED
+
+
+class HijackedClient:
+    """A hijacked connection. EOF on its input does not close it, because clients half-close early."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tty: bool) -> None:
+        self._reader, self._writer, self._tty = reader, writer, tty
+        self._socket = writer.get_extra_info("socket")
+        self._is_head_read = False
+
+    async def read(self) -> bytes:
+        """See :class:`Client`."""
+        return await self._reader.read(CHUNK_BYTES)
+
+    async def write(self, stream: int, data: bytes) -> None:
+        """See :class:`Client`."""
+        if not self._is_head_read:
+            await self._wait_until_headers_read()
+        if self._writer.is_closing():
+            raise ConnectionResetError("the client has disconnected")
+        self._writer.write(frame(stream, data, self._tty))
+        await self._writer.drain()
+
+    async def _wait_until_headers_read(self) -> None:
+        """Wait until the client has read the response headers. docker-py loses output that arrives in the same read.
+
+        The kernel counts the bytes of a Unix socket until the peer has read them, and briefly reports one extra byte.
+        """
+        with select.epoll() as poll:
+            poll.register(self._fd(), select.EPOLLOUT | select.EPOLLET)
+            while struct.unpack("i", fcntl.ioctl(self._fd(), termios.TIOCOUTQ, bytes(4)))[0] > 1:
+                await wait_readable(poll.fileno())
+                poll.poll(0)
+        self._is_head_read = True
+
+    async def gone(self) -> None:
+        """See :class:`Client`."""
+        with select.epoll() as poll, suppress(ConnectionError):
+            poll.register(self._fd(), 0)  # a hang-up is always reported
+            await wait_readable(poll.fileno())
+
+    def _fd(self) -> int:
+        if self._writer.is_closing():
+            raise ConnectionResetError("the client has disconnected")
+        return int(self._socket.fileno())
+
+
+@asynccontextmanager
+async def hijack_client(request: web.Request, tty: bool) -> AsyncIterator[HijackedClient]:
+    """Hijack the request's connection. If the client disconnects, the block exits without an error."""
+    async with hijack(request, content_type(request, tty) if "Upgrade" in request.headers else RAW) as streams:
+        with suppress(ConnectionError):
+            yield HijackedClient(*streams, tty)
+
+
+class WebSocketClient:
+    """A WebSocket connection. Messages have no stream header, so stdout and stderr are merged."""
+
+    def __init__(self, socket: web.WebSocketResponse) -> None:
+        self._socket = socket
+
+    async def read(self) -> bytes:
+        """See :class:`Client`."""
+        async for message in self._socket:
+            if message.data and isinstance(message.data, str | bytes):
+                return message.data.encode() if isinstance(message.data, str) else message.data
+        return b""
+
+    async def write(self, stream: int, data: bytes) -> None:
+        """See :class:`Client`."""
+        await self._socket.send_bytes(data)
+
+    async def gone(self) -> None:
+        """See :class:`Client`."""
+        while await self.read():
+            pass

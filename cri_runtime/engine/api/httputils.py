@@ -1,0 +1,175 @@
+"""HTTP helpers for all handlers: query parameters, request bodies, JSON streams and connection hijacking."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Collection
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from aiohttp import web
+
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest, discard_warning
+from cri_runtime.engine.filters import Filters
+from cri_runtime.engine.json_schema import conform, unknown_fields
+from cri_runtime.engine.model.record import Container
+from knarr.streams.transport import LosslessProtocol
+
+NEWEST, OLDEST = "1.51", "1.24"
+"""The range of supported API versions. Newer clients negotiate down."""
+ENGINE = web.AppKey("engine", Engine)
+RAW, MULTIPLEXED = "application/vnd.docker.raw-stream", "application/vnd.docker.multiplexed-stream"
+
+
+def engine_of(request: web.Request) -> Engine:
+    """The engine that serves the request."""
+    return request.app[ENGINE]
+
+
+def container_of(request: web.Request) -> Container:
+    """The container that the route's ``{name}`` refers to. Raises NotFound, BadRequest."""
+    return engine_of(request).containers.find(request.match_info["name"])
+
+
+def version_of(request: web.Request) -> tuple[int, ...]:
+    """The version in the request's path, as ``(1, 44)``; without one, the newest."""
+    return parse_version(request.match_info.get("version", NEWEST))
+
+
+def parse_version(text: str) -> tuple[int, ...]:
+    """Pure: ``1.44`` as ``(1, 44)``."""
+    return tuple(int(part or 0) for part in text.split("."))
+
+
+def bool_param(request: web.Request, name: str, default: bool = False) -> bool:
+    """Parse a boolean query parameter."""
+    if name not in request.query:
+        return default
+    return request.query[name].strip().lower() not in ("", "0", "no", "false", "none")
+
+
+def int_param(request: web.Request, name: str) -> int | None:
+    """Parse an integer query parameter. Return None if it is absent or empty. Raises BadRequest."""
+    text = request.query.get(name)
+    try:
+        return int(text) if text else None
+    except ValueError:
+        raise BadRequest(f'invalid value for {name}: "{text}" is not an integer') from None
+
+
+def filters_of(request: web.Request, allowed: Collection[str]) -> Filters:
+    """Parse the ``filters`` query parameter. Raises BadRequest."""
+    return Filters.parse(request.query.get("filters", ""), allowed)
+
+
+def discarded_input(request: web.Request) -> list[str]:
+    """The request's parameters and fields that have no effect. A handler may add to the list.
+
+    The response names them in ``Warning`` headers, and also in its body where Docker's API has a place for warnings.
+    """
+    names: list[str] = request.setdefault("discarded", [])
+    return names
+
+
+def warnings_of(request: web.Request) -> list[str]:
+    """Return a warning for each of :func:`discarded_input`."""
+    return [discard_warning(name) for name in dict.fromkeys(discarded_input(request))]
+
+
+async def body_of(request: web.Request, shape: Any) -> Any:
+    """Decode the JSON body according to a schema (see ``json_schema.py``). An empty body is null. Raises BadRequest.
+
+    Fields that are not in the schema are added to :func:`discarded_input`.
+    """
+    try:
+        document = json.loads((await request.read()).strip() or b"null")
+        body = conform(document, shape)
+    except (ValueError, RecursionError) as err:
+        raise BadRequest(f"invalid JSON: {err}") from None
+    names = discarded_input(request)
+    names[:] = [name for name in names if name not in (document or ())]  # dockerode repeats the body in the query
+    names += unknown_fields(document, shape)
+    return body
+
+
+def json_response(document: Any, status: int = 200) -> web.Response:
+    """A response with one JSON document."""
+    return web.Response(body=_line(document), status=status, content_type="application/json")
+
+
+def no_content() -> web.Response:
+    """A response without content."""
+    return web.Response(status=204)
+
+
+def _line(document: Any) -> bytes:
+    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode(errors="replace") + b"\n"
+
+
+class JsonLinesResponse(web.StreamResponse):
+    """A stream of JSON lines. Until the first line is sent, an error in the handler still sets the HTTP status."""
+
+    def __init__(self, request: web.Request) -> None:
+        super().__init__(headers={"Content-Type": "application/json"})
+        self._request = request
+
+    async def begin(self) -> None:
+        """Send the headers if they have not been sent yet."""
+        await self.prepare(self._request)
+
+    async def send(self, document: Any) -> None:
+        """Send one line as one chunk, because docker-py parses each chunk separately."""
+        await self.begin()
+        await self.write(_line(document))
+
+
+class HijackedResponse(web.StreamResponse):
+    """What a handler returns after :func:`hijack`: there is nothing more to send."""
+
+    async def prepare(self, request: web.BaseRequest) -> None:
+        """Send nothing."""
+
+    async def write_eof(self, data: bytes = b"") -> None:
+        """Send nothing."""
+
+
+class _HijackedProtocol(LosslessProtocol):
+    """Reads a hijacked connection in place of aiohttp, which must still be notified when it closes."""
+
+    def __init__(self, reader: asyncio.StreamReader, previous: asyncio.BaseProtocol) -> None:
+        super().__init__(reader)
+        self._before = previous
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self._before.connection_lost(exc)
+
+
+@asynccontextmanager
+async def hijack(
+    request: web.Request, content_type: str = RAW
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Respond with 101 if the client requests an upgrade, otherwise with 200, and yield the raw connection.
+
+    The caller must read the body first. The client may half-close the connection. The connection is closed after the
+    block, and the handler must return ``HijackedResponse()``.
+    """
+    transport: Any = request.transport
+    if transport is None:
+        raise ConnectionResetError("the client has disconnected")
+    reader = asyncio.StreamReader(1 << 18)
+    protocol = _HijackedProtocol(reader, request.protocol)
+    reader.feed_data(getattr(request.protocol, "_message_tail", b""))  # data that aiohttp has already received
+    transport.set_protocol(protocol)
+    protocol.connection_made(transport)
+    transport.resume_reading()
+    writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
+    upgrade = request.headers.get("Upgrade")
+    head = f"101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: {upgrade}" if upgrade else "200 OK"
+    writer.write(f"HTTP/1.1 {head}\r\nContent-Type: {content_type}\r\nApi-Version: {NEWEST}\r\n\r\n".encode())
+    try:
+        yield reader, writer
+    finally:
+        writer.close()
+        with suppress(OSError):
+            await writer.wait_closed()

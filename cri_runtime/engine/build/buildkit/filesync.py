@@ -1,0 +1,177 @@
+"""Directory transfer to and from a client with the fsutil protocol. The engine stores directories as tar archives."""
+
+import itertools
+import os
+import posixpath
+import shutil
+import tarfile
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import IO, BinaryIO, cast
+
+from cri_runtime.build.context.packing import CHUNK_BYTES
+from cri_runtime.build.errors import BuildError
+from cri_runtime.build.parser import BYTES_MAX
+from cri_runtime.engine.build.buildkit.session import Session
+from cri_runtime.images.layers.header_encoder import header_bytes
+from knarr.rpc.http2.channel import Stream
+from protos.buildkit import buildkit_pb2 as bk
+
+# The bits of Go's fs.FileMode.
+_DIRECTORY, _SYMLINK = 1 << 31, 1 << 27
+_SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
+"""Devices, pipes, sockets and irregular files. They are omitted from a build context."""
+_FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
+_REPORT_BYTES = 4 << 20
+
+
+@dataclass
+class _Gap:
+    """The range ``[at, end)`` of the archive that is reserved for a file's content."""
+
+    name: str
+    at: int
+    end: int
+
+
+async def receive(
+    session: Session,
+    directory: str,
+    spool: IO[bytes],
+    report: Callable[..., None],
+    only: Iterable[str] = (),
+    without: Iterable[str] = (),
+) -> None:
+    """Write a client directory to ``spool`` as a tar archive. ``report`` is called like ``Step.transfer``.
+
+    The client applies the patterns ``only`` and ``without``. It sends several files concurrently, so each is written to
+    a range reserved for its size. Raises BuildError, AioRpcError, OSError.
+    """
+    fd, end, received, is_listed = spool.fileno(), 0, 0, False
+    gaps: dict[int, _Gap] = {}
+    numbers = itertools.count()
+    options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
+    with session.stream("/moby.filesync.v1.FileSync/DiffCopy", bk.Packet, **options) as stream:
+        async for packet in stream:
+            if packet.type == bk.Packet.DATA:
+                _fill(fd, gaps, packet)
+                received += len(packet.data)
+                if received % _REPORT_BYTES < len(packet.data):
+                    report(received)
+            elif packet.type != bk.Packet.STAT:
+                raise BuildError(0, f"the client cannot send its files: {packet.data.decode(errors='replace')}")
+            elif not packet.HasField("file"):
+                is_listed = True
+            elif packet.file.mode & _SPECIAL:
+                next(numbers)
+            else:
+                number, entry = next(numbers), _entry(packet.file)
+                end += os.pwrite(fd, header_bytes(entry), end)
+                if entry.size:
+                    gaps[number] = _Gap(entry.name, end, end + entry.size)
+                    end += entry.size + -entry.size % tarfile.BLOCKSIZE
+                    await stream.write(bk.Packet(type=bk.Packet.REQUEST, id=number))
+            if is_listed and not gaps:
+                break
+        await _finish(stream)
+    os.ftruncate(fd, end + 2 * tarfile.BLOCKSIZE)
+    report(received, is_done=True)
+
+
+def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:
+    """Write a chunk of a file. A file that has grown is truncated to the size in its header."""
+    gap, data = gaps.get(packet.id), packet.data
+    if gap is not None and data:
+        gap.at += os.pwrite(fd, data[: gap.end - gap.at], gap.at)
+    elif gap is None or gaps.pop(packet.id).at < gap.end:
+        name = gap.name if gap else f"file number {packet.id}"
+        raise BuildError(0, f"the client cannot read {name}, or the file was truncated during the transfer")
+
+
+def _entry(file: bk.File) -> tarfile.TarInfo:
+    entry = tarfile.TarInfo(os.fsdecode(file.path))
+    entry.mode = file.mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if file.mode & go_bit)
+    entry.mtime, entry.linkname = file.mtime_ns // 10**9, os.fsdecode(file.link)
+    if file.mode & _DIRECTORY:
+        entry.type = tarfile.DIRTYPE
+    elif file.link:
+        entry.type = tarfile.SYMTYPE if file.mode & _SYMLINK else tarfile.LNKTYPE
+    else:
+        entry.size = file.size
+    return entry
+
+
+async def send(stream: Stream, spool: IO[bytes]) -> None:
+    """Send the files of a sorted tar archive, except devices and pipes. Raises BuildError, AioRpcError, OSError."""
+    with tarfile.open(fileobj=spool, mode="r:") as archive:
+        entries = [entry for entry in archive if not entry.isdev()]
+    for entry in entries:
+        await stream.write(bk.Packet(file=_file(entry)))
+    await stream.write(bk.Packet())
+    async for packet in stream:
+        if packet.type == bk.Packet.FINISH:
+            break
+        if packet.type != bk.Packet.REQUEST:
+            raise BuildError(0, f"the client cannot write the files: {packet.data.decode(errors='replace')}")
+        entry = entries[packet.id]
+        for at in range(0, entry.size, CHUNK_BYTES):
+            data = os.pread(spool.fileno(), min(CHUNK_BYTES, entry.size - at), entry.offset_data + at)
+            await stream.write(bk.Packet(type=bk.Packet.DATA, id=packet.id, data=data))
+        await stream.write(bk.Packet(type=bk.Packet.DATA, id=packet.id))
+    await _finish(stream)
+
+
+def _file(entry: tarfile.TarInfo) -> bk.File:
+    mode = entry.mode & 0o777 | sum(go_bit for bit, go_bit in _FLAGS.items() if entry.mode & bit)
+    return bk.File(
+        path=os.fsencode(entry.name),
+        mode=mode | _DIRECTORY * entry.isdir() | _SYMLINK * entry.issym(),
+        size=entry.size,
+        mtime_ns=int(entry.mtime) * 10**9,
+        link=os.fsencode(entry.linkname),
+    )
+
+
+async def _finish(stream: Stream) -> None:
+    await stream.write(bk.Packet(type=bk.Packet.FINISH))
+    await end_call(stream)
+
+
+async def end_call(stream: Stream) -> None:
+    """Half-close the stream and wait for the client's status. Raises AioRpcError."""
+    await stream.done_writing()
+    async for _ in stream:
+        pass
+
+
+def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
+    """Decompress an archive to ``target``. Blocks. Raises ImageError, OSError."""
+    from cri_runtime.build.archives import decompress
+    from cri_runtime.images.layers.layer import LayerReader
+
+    archive.seek(0)
+    with LayerReader(decompress(cast(BinaryIO, archive))) as reader:
+        shutil.copyfileobj(reader, target)
+
+
+def read(spool: IO[bytes], *paths: str) -> list[bytes | None]:
+    """The content of each file in a tar archive; None for a missing one. Blocks. Raises BuildError."""
+    spool.seek(0)
+    try:
+        with tarfile.open(fileobj=spool, mode="r:") as archive:
+            entries = {_normalize(entry.name): entry for entry in archive}
+            return [_maybe_content(archive, entries.get(_normalize(path))) for path in paths]
+    except tarfile.TarError as err:
+        raise BuildError(0, f"the build context is not a tar archive: {err}") from err
+
+
+def _normalize(path: str) -> str:
+    return posixpath.normpath("/" + path.lstrip("/"))
+
+
+def _maybe_content(archive: tarfile.TarFile, entry: tarfile.TarInfo | None) -> bytes | None:
+    try:
+        file = archive.extractfile(entry) if entry else None
+    except (KeyError, RecursionError):  # a dangling or circular link
+        return None
+    return file.read(BYTES_MAX + 1) if file else None

@@ -1,0 +1,99 @@
+"""The image operations commit, import, load and save."""
+
+import json
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from cri_runtime.engine.engine import Engine
+from cri_runtime.engine.errors import BadRequest, Conflict
+from cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
+from cri_runtime.engine.model import settings
+from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.images.docker_format import familiar
+from cri_runtime.shielding import shielded
+from knarr.linux.layer_diff import runtime_links
+from knarr.redaction import redact
+from protos.knarr import images_pb2 as pb
+
+
+async def commit(engine: Engine, container: Container, new: pb.NewImage, config: Document, pause: bool) -> str:
+    """Create an image from a container's changes, and return its id. ``config`` overrides the container's Config."""
+    if container.is_removing:
+        raise Conflict(f"You cannot commit container {container.id} which is being removed")
+    merged = settings.merge_image_config(config, container.config, container.id)
+    merged |= {name: config[name] or container.config[name] for name in ("Shell", "OnBuild")}
+    if merged["Healthcheck"]:
+        merged["Healthcheck"] = {name: value for name, value in merged["Healthcheck"].items() if value}
+
+    async def work() -> str:
+        async with engine.containers.locked(container):  # a start would move its layer
+            spec = await engine.runtime.spec(container.cri_id)
+            request = pb.CommitRequest(
+                image=new,
+                base=container.image_id,
+                upper=spec["upper"],
+                mount_points=[*(mount["target"] for mount in spec.get("mounts", [])), *runtime_links(spec)],
+                config=json.dumps(merged).encode(),
+            )
+            with _paused(engine, container, pause):
+                image_id: str = (await engine.images.Commit(request)).id
+        await publish_tags(engine, image_id, [new.tag] if new.tag else [])
+        name = new.tag and familiar(new.tag)
+        engine.containers.announce(container, "commit", comment=new.comment, imageID=image_id, imageRef=name)
+        return image_id
+
+    return await shielded(work())
+
+
+@contextmanager
+def _paused(engine: Engine, container: Container, should_pause: bool) -> Iterator[None]:
+    if paused_here := should_pause and container.is_running and not container.is_paused:
+        engine.containers.pause(container, True)
+    try:
+        yield
+    finally:
+        if paused_here and container.is_paused:  # a stop may have unpaused it
+            engine.containers.pause(container, False)
+
+
+async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIterator[bytes]) -> str:
+    """Create an image from an archive of files, and return its id."""
+
+    async def requests() -> AsyncIterator[pb.ImportRequest]:
+        yield pb.ImportRequest(start=start)
+        async for data in archive:
+            yield pb.ImportRequest(archive=data)
+
+    start.image.comment = start.image.comment or f"Imported from {redact(start.url) or '-'}"
+    image: pb.Image = await engine.images.Import(requests())
+    await publish_tags(engine, image.id, [start.image.tag] if start.image.tag else [])
+    publish(engine, "import", image)
+    return image.id
+
+
+async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
+    """Add the images of an archive, and yield a line for each name, or for the id of an image without one."""
+    loaded = (await engine.images.Load(pb.Chunk(data=data) async for data in archive)).images
+    names = [name for name in loaded if not name.startswith("sha256:")]
+    await replicate(engine, names)
+    for name in loaded:
+        publish(engine, "load", (await engine.images.Inspect(pb.InspectRequest(image=name))).image)
+        yield {"stream": f"Loaded image: {familiar(name)}\n" if name in names else f"Loaded image ID: {name}\n"}
+
+
+async def save(engine: Engine, names: Sequence[str]) -> AsyncIterator[bytes]:
+    """Yield an archive of images. A repository without a tag means all its tags. Raises NotFound, BadRequest."""
+    references = [tag for name in names for tag in await _tags_of(engine, name) or [name]]
+    images = {image.id: image for image in [await find(engine, name) for name in references]}
+    async for chunk in engine.images.Save(pb.SaveRequest(images=references)):
+        yield chunk.data
+    for image in images.values():
+        publish(engine, "save", image)
+
+
+async def _tags_of(engine: Engine, name: str) -> list[str]:
+    with suppress(BadRequest):  # an ID is not a name
+        response = await engine.images.List(pb.ListRequest(reference=str(reference_of(name))))
+        return [tag for image in response.images for tag in image.repo_tags]
+    return []

@@ -1,0 +1,149 @@
+"""Converts from and to the legacy container format, which ``ctl container`` used before the engine existed.
+
+In that format the annotation holds the command-line flags, and the directory has a small file for each later change.
+The engine migrates such containers, and adds the legacy fields to its own annotation so that a user can downgrade.
+"""
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+
+from cri_runtime.engine.json_schema import conform
+from cri_runtime.engine.model import settings
+from cri_runtime.engine.model.record import Container, Document, Mount, Port, State
+from knarr.stored_records import from_stored
+
+_CONFIG = {
+    "Image": "image",
+    "Cmd": "command",
+    "Env": "env",
+    "User": "user",
+    "WorkingDir": "workdir",
+    "Tty": "tty",
+    "Hostname": "hostname",
+    "Labels": "labels",
+    "OpenStdin": "stdin",
+    "StdinOnce": "stdin_once",
+    "StopTimeout": "stop_timeout_s",
+}
+_HOST = {
+    "AutoRemove": "auto_remove",
+    "NetworkMode": "network",
+    "PidMode": "pid",
+    "IpcMode": "ipc",
+    "Init": "init",
+    "Dns": "dns",
+    "DnsSearch": "dns_search",
+    "DnsOptions": "dns_options",
+    "Sysctls": "sysctls",
+    "Memory": "memory_bytes",
+    "MemorySwap": "memory_swap_bytes",
+    "NanoCpus": "nano_cpus",
+    "ShmSize": "shm_bytes",
+    "CpuShares": "cpu_shares",
+    "CpusetCpus": "cpuset_cpus",
+    "CpusetMems": "cpuset_mems",
+    "PidsLimit": "pids_limit",
+    "OomScoreAdj": "oom_score_adj",
+    "ReadonlyRootfs": "read_only",
+    "Privileged": "privileged",
+    "CapAdd": "cap_add",
+    "CapDrop": "cap_drop",
+}
+"""Maps Docker's fields to the legacy fields with the same value."""
+
+
+def convert(old: Document, image: Document, directory: Path) -> None:
+    """Write the engine's files for an old container. ``image``: the config of its image. Raises OSError, ValueError."""
+    old = {**old, **json.loads(_text(directory / "changes") or "{}"), "name": _text(directory / "name") or old["name"]}
+    ports = [from_stored(Port, port) for port in old.get("ports", [])]
+    mounts = [from_stored(Mount, {**mount, "target": mount["target"].rstrip("/")}) for mount in old.get("mounts", [])]
+    config = settings.merge_image_config(_config(old, ports), image, old["id"])
+    host = settings.with_defaults(_host(old, ports, mounts))
+    endpoints: Document = {} if host["NetworkMode"].startswith("container:") else {host["NetworkMode"]: {}}
+    restarts, delay_ms = map(int, (_text(directory / "restarts") or "0 0").split())
+    state = State(stopped_at=int(_text(directory / "stopped") or 0), restarts=restarts, delay_ms=delay_ms, ports=ports)
+    identity = old["id"], old["name"], old["created_ns"], old["image_id"]
+    container = Container(*identity, config, host, endpoints, mounts, directory, state)
+    container.save_state()
+    container.save_settings()  # last, because this file marks the migration as complete
+
+
+def annotation(container: Container) -> str:
+    """The container's settings as JSON, in both formats. Pure."""
+    config, host = container.config, container.host
+    old = {field: config[name] for name, field in _CONFIG.items()} | {
+        field: host[name] for name, field in _HOST.items()
+    }
+    del old["pid"]  # the first engine would read it as the container's process ID
+    policy, retries = host["RestartPolicy"]["Name"], host["RestartPolicy"]["MaximumRetryCount"]
+    old |= {
+        "network": old["network"] if old["network"] in ("bridge", "host") or container.joined else "none",
+        "entrypoint": config["Entrypoint"],
+        "restart": "" if policy == "no" else f"{policy}:{retries}" if retries else policy,
+        "ports": [*map(asdict, _single_ports(host))],
+        "stop_signal": config["StopSignal"],
+        "no_new_privileges": settings.security_options(host).get("no-new-privileges", "false") != "false",
+    }
+    new = json.loads(container.encode())
+    for mount in new["mounts"]:
+        if not mount["subpath"]:
+            del mount["subpath"]  # the old version fails on unknown mount fields
+    return json.dumps({field: value for field, value in old.items() if value} | new)
+
+
+def _single_ports(host: Document) -> Iterator[Port]:
+    """The bindings that the old format can express: it has no ranges."""
+    for key, bindings in host["PortBindings"].items():
+        number, _, protocol = key.partition("/")
+        for binding in bindings or ():
+            if (number + binding["HostPort"]).isdecimal() and number:
+                yield Port(int(number), int(binding["HostPort"] or 0), binding["HostIp"], protocol or "tcp")
+
+
+def _text(path: Path) -> str:
+    with suppress(FileNotFoundError):
+        return path.read_text()
+    return ""
+
+
+def _config(old: Document, ports: list[Port]) -> Document:
+    config = {name: old.get(field) for name, field in _CONFIG.items()}
+    config |= dict.fromkeys(("AttachStdout", "AttachStderr"), not old.get("detached"))
+    config |= {
+        "Entrypoint": [""] if old.get("entrypoint") == [] else old.get("entrypoint"),
+        "ExposedPorts": {text: {} for text in (*old.get("exposed", []), *(port.inside for port in ports))},
+        "StopSignal": old.get("stop_signal", "").replace("PLUS", "+").replace("MINUS", "-"),
+    }
+    return conform(config, settings.CONFIG)
+
+
+def _host(old: Document, ports: list[Port], mounts: list[Mount]) -> Document:
+    policy, _, retries = old.get("restart", "").partition(":")
+    bindings: Document = {}
+    for port in ports:
+        bindings.setdefault(port.inside, []).append({"HostIp": port.host_ip, "HostPort": str(port.host_port)})
+    security = ["no-new-privileges"] if old.get("no_new_privileges") else []
+    security += [f"seccomp={old['seccomp']}"] if old.get("seccomp", "default") != "default" else []
+    limits = (
+        {"max-size": str(old["log_bytes_max"]), "max-file": str(old["log_files"])} if old.get("log_bytes_max") else {}
+    )
+    paths = ("PathOnHost", "PathInContainer", "CgroupPermissions")
+    host = {
+        **{name: old.get(field) for name, field in _HOST.items()},
+        "Binds": [f"{m.name or m.source}:{m.target}{':ro' * m.readonly}" for m in mounts if m.kind != "tmpfs"],
+        "Tmpfs": {mount.target: mount.options for mount in mounts if mount.kind == "tmpfs"},
+        "PortBindings": bindings,
+        "RestartPolicy": {"Name": policy, "MaximumRetryCount": int(retries or 0)},
+        "GroupAdd": [str(group) for group in old.get("groups", [])],
+        "ExtraHosts": [f"{name}:{address}" for name, address in old.get("hosts", [])],
+        "Devices": [dict(zip(paths, device, strict=True)) for device in old.get("devices", [])],
+        "Ulimits": [
+            {"Name": name, "Soft": soft, "Hard": hard} for name, (soft, hard) in old.get("ulimits", {}).items()
+        ],
+        "SecurityOpt": security,
+        "LogConfig": {"Config": limits},
+    }
+    return conform({name: value or None for name, value in host.items()}, settings.HOST_CONFIG)

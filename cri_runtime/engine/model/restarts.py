@@ -1,0 +1,58 @@
+"""Docker's restart policies: whether and when an exited container is restarted. Pure."""
+
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.model.record import Document, State
+
+POLICIES = ("no", "always", "on-failure", "unless-stopped")
+DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000
+"""The delay of the first restart, and the maximum. Each further restart waits twice as long as the last."""
+BACKOFF_RESET_S = 10
+"""A run of this many seconds resets the delay."""
+NEVER = 1 << 62
+"""A value of ``stopped_at`` that prevents all automatic restarts."""
+
+
+def check_policy(policy: Document) -> None:
+    """Raises BadRequest for an invalid RestartPolicy."""
+    name, retries = policy["Name"], policy["MaximumRetryCount"]
+    if name not in ("", *POLICIES):
+        known = "'no', 'always', 'on-failure', or 'unless-stopped'"
+        raise BadRequest(f"invalid restart policy: unknown policy '{name}'; use one of {known}")
+    if retries and name not in ("", "on-failure"):
+        raise BadRequest("invalid restart policy: maximum retry count can only be used with 'on-failure'")
+    if retries < 0:
+        raise BadRequest("invalid restart policy: maximum retry count cannot be negative")
+
+
+def has_policy(host: Document) -> bool:
+    """Whether a HostConfig requests automatic restarts."""
+    return host["RestartPolicy"]["Name"] not in ("", "no")
+
+
+def next_start(policy: Document, state: State, runtime_started_at: int) -> int | None:
+    """Return the time in nanoseconds at which to restart an exited container, or None for no automatic restart.
+
+    A restart of the runtime counts as a restart of Docker's daemon: it restarts what was running, and with ``always``
+    also what the user had stopped.
+    """
+    name = policy["Name"]
+    if name in ("", "no") or not state.finished_at:
+        return None
+    if state.stopped_at and (state.stopped_at >= runtime_started_at or name == "unless-stopped"):
+        return None
+    if name == "on-failure" and (not state.exit_code or 0 < policy["MaximumRetryCount"] <= state.restarts):
+        return None
+    return 0 if state.finished_at < runtime_started_at else state.finished_at + delay_ms(state) * 1_000_000
+
+
+def delay_ms(state: State) -> int:
+    """Return the delay between the container's exit and its next restart."""
+    ran_ns = state.finished_at - state.started_at if state.started_at and not state.error else 0
+    if not state.delay_ms or ran_ns >= BACKOFF_RESET_S * 1_000_000_000:
+        return DELAY_MIN_MS
+    return min(2 * state.delay_ms, DELAY_MAX_MS)
+
+
+def count_restart(state: State, runtime_started_at: int) -> tuple[int, int]:
+    """Return the restart count and the last delay after one more automatic restart."""
+    return (0, 0) if state.finished_at < runtime_started_at else (state.restarts + 1, delay_ms(state))

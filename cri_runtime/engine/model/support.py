@@ -1,0 +1,66 @@
+"""Which settings of a container the engine supports, and the warnings for all others. Pure."""
+
+from collections.abc import Iterator
+
+from cri_runtime.engine.errors import Unsupported, discard_warning
+from cri_runtime.engine.model.record import Document
+from cri_runtime.engine.model.settings import HOST_CONFIG, security_options
+
+SUPPORTED = (
+    *("Memory", "MemorySwap", "NanoCpus", "CpuShares", "CpuPeriod", "CpuQuota", "CpusetCpus", "CpusetMems"),
+    *("PidsLimit", "OomScoreAdj", "Ulimits", "NetworkMode", "IpcMode", "PidMode", "UTSMode", "UsernsMode"),
+    *("CgroupnsMode", "CgroupParent", "Runtime", "Privileged", "ReadonlyRootfs", "Init", "CapAdd", "CapDrop"),
+    *("GroupAdd", "SecurityOpt", "MaskedPaths", "ReadonlyPaths", "Sysctls", "Devices", "DeviceRequests"),
+    *("Annotations", "Binds", "Mounts", "Tmpfs", "VolumesFrom", "VolumeDriver", "ShmSize", "AutoRemove"),
+    *("RestartPolicy", "LogConfig", "ConsoleSize", "PortBindings", "PublishAllPorts", "Dns", "DnsOptions"),
+    *("DnsSearch", "ExtraHosts", "Links"),
+)
+"""The fields of HostConfig that are implemented, or whose values are refused."""
+FOR_CLIENTS = ("ContainerIDFile", "AttachStdin", "AttachStdout", "AttachStderr", "Consistency")
+"""The fields that Docker on Linux also only stores."""
+WITHOUT_EFFECT = tuple(name for name in HOST_CONFIG if name not in (*SUPPORTED, *FOR_CLIENTS))
+"""Docker discards limits that the kernel does not support, with a warning. The engine treats these fields likewise."""
+LOG_OPTIONS = ("max-size", "max-file", "labels", "labels-regex", "env", "env-regex", "tag")
+GPU_CAPABILITIES = ("gpu", "nvidia", "amd", "compute", "compat32", "graphics", "utility", "video", "display")
+"""A CDI device for a GPU provides all of these."""
+UNCONFINED_LABELS = ("disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t")
+"""The SELinux options that lift a confinement. Containers have no SELinux labels, so there is nothing to lift."""
+_DEFAULTS = {"MemorySwappiness": (None, -1), "Isolation": (None, "", "default")}
+"""The values that mean "unset", for fields where a test for an empty value is not enough."""
+_LOG_DEFAULTS = {"mode": "blocking", "compress": "false"}
+
+
+def check(config: Document, host: Document) -> list[str]:
+    """The warnings for a valid Config and HostConfig. Raises Unsupported for a restriction that is not enforced."""
+    for text in host["SecurityOpt"] or ():
+        if security_options({"SecurityOpt": [text]}).get("label", "disable") not in UNCONFINED_LABELS:
+            raise Unsupported(f'--security-opt "{text}" cannot be enforced: SELinux labels are not supported')
+    for request in host["DeviceRequests"] or ():
+        alternatives = request["Capabilities"] or [[]]
+        if request["Driver"] != "cdi" and not any({*(names or ())} <= {*GPU_CAPABILITIES} for names in alternatives):
+            raise Unsupported(f'could not select device driver "{request["Driver"]}" with capabilities: {alternatives}')
+    return [*discard_warnings(host), *map(discard_warning, dict.fromkeys(_unsupported_values(config, host)))]
+
+
+def discard_warnings(host: Document) -> list[str]:
+    """A warning for each field of a HostConfig, or of a part of one, that is set and has no effect."""
+    return [
+        discard_warning(name)
+        for name in WITHOUT_EFFECT
+        if (host.get(name) not in _DEFAULTS[name] if name in _DEFAULTS else host.get(name))
+    ]
+
+
+def _unsupported_values(config: Document, host: Document) -> Iterator[str]:
+    """The values without an effect in fields that are otherwise supported."""
+    log = host["LogConfig"]
+    for name, value in log["Config"].items():
+        if log["Type"] == "none" or (name not in LOG_OPTIONS and value != _LOG_DEFAULTS.get(name)):
+            yield f"The log option {name}"
+    if host["IpcMode"] == "none":
+        yield "IpcMode none, which omits /dev/shm,"
+    if any(request["Options"] for request in host["DeviceRequests"] or ()):
+        yield "DeviceRequests.Options"
+    test = (config["Healthcheck"] or {}).get("Test") or ["NONE"]
+    if test[0] not in ("NONE", "CMD", "CMD-SHELL"):
+        yield f'A Healthcheck.Test that starts with "{test[0]}"'

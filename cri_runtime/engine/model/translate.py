@@ -1,0 +1,242 @@
+"""Translates a container's settings to CRI's messages. Pure."""
+
+import json
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.model import legacy_format
+from cri_runtime.engine.model.record import LOG_NAME, Container, Document, Mount, Port
+from cri_runtime.engine.model.settings import TRUE, log_limits, parse_signal, security_options
+from cri_runtime.pod import extensions, signals
+from protos.cri import runtime_pb2 as cri
+
+ID_LABEL, NAME_LABEL = "dev.knarr/container", "dev.knarr/container-name"
+NAMESPACE = "ctl-container"
+CPU_PERIOD_US = 100_000
+PROTOCOLS = ("tcp", "udp", "sctp")
+"""In the order of CRI's Protocol."""
+SECCOMP_FILE = "seccomp.json"
+PROPAGATION = {"slave": cri.PROPAGATION_HOST_TO_CONTAINER, "shared": cri.PROPAGATION_BIDIRECTIONAL}
+GPU_KINDS = {"": "nvidia.com/gpu", "nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu"}
+"""The CDI devices that ``--gpus`` means, by driver."""
+
+
+@dataclass(frozen=True)
+class SandboxConnections:
+    """The network of one attempt's sandbox, and the other namespaces that it shares."""
+
+    network: str = ""
+    """Empty for the pod network, ``host``, ``none``, or the id of the sandbox whose network it shares."""
+    ports: Sequence[Port] = ()
+    """The ports that the runtime publishes."""
+    files: Mapping[str, str] = field(default_factory=dict)
+    """Files on the node that replace the runtime's, keyed by their path in the container, such as /etc/hosts."""
+    env: Sequence[str] = ()
+    """Additional environment variables. The container's own take precedence."""
+    ipc: str = ""
+    """``host``, or the id of the sandbox whose IPC namespace it shares; empty leaves it to IpcMode."""
+    pid_target: str = ""
+    """The CRI container whose PID namespace it shares."""
+
+
+def sandbox_config(container: Container, attempt: int, wiring: SandboxConnections) -> cri.PodSandboxConfig:
+    """The sandbox of one attempt. Its uid is the container's id, so the runtime refuses a second for the attempt."""
+    config = cri.PodSandboxConfig(
+        metadata=cri.PodSandboxMetadata(name=container.name, namespace=NAMESPACE, uid=container.id, attempt=attempt),
+        hostname=container.config["Hostname"] if wiring.network in ("", "none", "host") else "",
+        log_directory=str(container.directory),
+        labels=_labels(container),
+        annotations={extensions.CONTAINER: legacy_format.annotation(container)},
+        port_mappings=map(port_mapping, wiring.ports),
+    )
+    if wiring.network not in ("", "host"):
+        config.annotations[extensions.NETWORK] = wiring.network
+    if container.host["UTSMode"] == "host":
+        config.annotations[extensions.UTS] = "host"
+    elif wiring.network == "host":
+        config.annotations[extensions.UTS] = "private"
+    if container.config["Domainname"] and container.host["UTSMode"] != "host":
+        config.linux.sysctls["kernel.domainname"] = container.config["Domainname"]
+    if wiring.ipc not in ("", "host"):
+        config.annotations[extensions.IPC] = wiring.ipc
+    if container.host["IpcMode"] == "shareable":
+        config.annotations[extensions.SHM_SIZE] = str(container.host["ShmSize"])
+    config.linux.cgroup_parent = container.host["CgroupParent"]
+    config.linux.sysctls.update(container.host["Sysctls"] or {})
+    config.linux.security_context.privileged = container.host["Privileged"]
+    config.linux.security_context.namespace_options.CopyFrom(_namespaces(container.host, wiring))
+    return config
+
+
+def port_mapping(port: Port) -> cri.PortMapping:
+    """A published port."""
+    protocol: Any = PROTOCOLS.index(port.protocol)
+    numbers = {"container_port": port.container_port, "host_port": port.host_port}
+    return cri.PortMapping(protocol=protocol, host_ip=port.host_ip, **numbers)
+
+
+def container_config(
+    container: Container, attempt: int, wiring: SandboxConnections, mounts: Sequence[Mount], groups: Sequence[int]
+) -> cri.ContainerConfig:
+    """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
+    settings, host = container.config, container.host
+    pairs = (entry.partition("=") for entry in (*wiring.env, *(settings["Env"] or ())))
+    env = {name: value if equals else None for name, equals, value in pairs}
+    stop_signal: Any = signals.to_cri(parse_signal(settings["StopSignal"])) if settings["StopSignal"] else 0
+    config = cri.ContainerConfig(
+        metadata=cri.ContainerMetadata(name=container.name, attempt=attempt),
+        image=cri.ImageSpec(image=container.image_id, user_specified_image=settings["Image"]),
+        command=container.command,
+        working_dir=settings["WorkingDir"],
+        envs=[cri.KeyValue(key=name, value=value.encode()) for name, value in env.items() if value is not None],
+        CDI_devices=[
+            cri.CDIDevice(name=name) for request in host["DeviceRequests"] or () for name in cdi_names(request)
+        ],
+        labels=_labels(container),
+        annotations=_annotations(host, mounts, [name for name, value in env.items() if value is None]),
+        log_path="" if host["LogConfig"]["Type"] == "none" else LOG_NAME,
+        stdin=settings["OpenStdin"],
+        stdin_once=settings["StdinOnce"],
+        tty=settings["Tty"],
+        stop_signal=stop_signal,
+    )
+    for target in wiring.files.keys() - {mount.target for mount in mounts}:
+        config.mounts.add(container_path=target, host_path=wiring.files[target], readonly=host["ReadonlyRootfs"])
+    for mount in sorted(mounts, key=lambda mount: mount.target.count("/")):
+        propagation = PROPAGATION.get(mount.propagation.removeprefix("r"), cri.PROPAGATION_PRIVATE)
+        config.mounts.add(
+            container_path=mount.target, host_path=mount.source, readonly=mount.readonly, propagation=propagation
+        )
+    for device in host["Devices"] or ():
+        paths = {"host_path": device["PathOnHost"], "container_path": device["PathInContainer"]}
+        config.devices.add(**paths, permissions=device["CgroupPermissions"] or "rwm")
+    config.linux.resources.CopyFrom(resources(host))
+    config.linux.resources.oom_score_adj = host["OomScoreAdj"]
+    config.linux.security_context.CopyFrom(_security(container, wiring, groups))
+    if wiring.pid_target:
+        options = config.linux.security_context.namespace_options
+        options.pid, options.target_id = cri.TARGET, wiring.pid_target
+    return config
+
+
+def _labels(container: Container) -> dict[str, str]:
+    labels = {name: value for name, value in container.labels.items() if name != extensions.KUBELET_LABEL}
+    return {**labels, ID_LABEL: container.id, NAME_LABEL: container.name}
+
+
+def _namespaces(host: Document, wiring: SandboxConnections) -> cri.NamespaceOption:
+    return cri.NamespaceOption(
+        network=cri.NODE if wiring.network == "host" else cri.POD,
+        pid=cri.NODE if host["PidMode"] == "host" else cri.CONTAINER,
+        ipc=cri.NODE if "host" in (host["IpcMode"], wiring.ipc) else cri.POD,
+    )
+
+
+def _annotations(host: Document, mounts: Sequence[Mount], unset: Sequence[str]) -> dict[str, str]:
+    size, files = log_limits(host)
+    annotations = {
+        **(host["Annotations"] or {}),
+        extensions.ULIMITS: ",".join(
+            f"{limit['Name']}={limit['Soft']}:{limit['Hard']}" for limit in host["Ulimits"] or ()
+        ),
+        extensions.INIT: "true" if host["Init"] else "",
+        extensions.LATE: "true",  # the last attempt's layer, a tmpfs and copied files arrive before the start
+        extensions.EXACT_LOG: "true",
+        extensions.MTAB: "true",
+        extensions.UNSET_ENV: "=".join(unset),
+        extensions.CGROUPNS: host["CgroupnsMode"],
+        extensions.SUBMOUNTS: json.dumps(_submounts(host, mounts)),
+        extensions.LOG_LIMITS: f"{size}:{files}" if size else "",
+    }
+    return {key: value for key, value in annotations.items() if value}
+
+
+def _submounts(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
+    """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
+    modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
+    for mount in host["Mounts"] or ():
+        options, target = mount["BindOptions"] or {}, os.path.normpath("/" + mount["Target"].lstrip("/"))
+        if options.get("NonRecursive"):
+            modes[target] = "disabled"
+        elif options.get("ReadOnlyNonRecursive"):
+            modes.pop(target, None)
+    return modes
+
+
+def cdi_names(request: Document) -> list[str]:
+    """The CDI devices of a DeviceRequest. Raises BadRequest."""
+    driver, ids, count = request["Driver"], request["DeviceIDs"] or [], request["Count"]
+    if driver == "cdi":
+        return ids
+    if driver not in GPU_KINDS or count > 1024:
+        raise BadRequest(f'could not select device driver "{driver}" with capabilities: {request["Capabilities"]}')
+    return [f"{GPU_KINDS[driver]}={name}" for name in ids or (["all"] if count < 0 else range(count))]
+
+
+def resources(host: Document) -> cri.LinuxContainerResources:
+    """CRI's limits for the resources of a HostConfig."""
+    pids = host["PidsLimit"]
+    return cri.LinuxContainerResources(
+        memory_limit_in_bytes=host["Memory"],
+        memory_swap_limit_in_bytes=host["MemorySwap"],
+        cpu_period=CPU_PERIOD_US if host["NanoCpus"] else host["CpuPeriod"],
+        cpu_quota=host["NanoCpus"] * CPU_PERIOD_US // 10**9 or host["CpuQuota"],
+        cpu_shares=host["CpuShares"],
+        cpuset_cpus=host["CpusetCpus"],
+        cpuset_mems=host["CpusetMems"],
+        unified={"pids.max": str(pids)} if pids and pids > 0 else {},
+    )
+
+
+def is_id(text: str) -> bool:
+    """Whether a user or group is a number that CRI can express."""
+    return text.isascii() and text.isdecimal() and len(text) < 19
+
+
+def _security(
+    container: Container, wiring: SandboxConnections, groups: Sequence[int]
+) -> cri.LinuxContainerSecurityContext:
+    host, options = container.host, security_options(container.host)
+    user, _, group = container.config["User"].partition(":")
+    user = user or ("0" if group else "")
+    is_unconfined = options.get("systempaths") == "unconfined"
+    security = cri.LinuxContainerSecurityContext(
+        capabilities=cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=host["CapDrop"]),
+        privileged=host["Privileged"],
+        readonly_rootfs=host["ReadonlyRootfs"],
+        no_new_privs=options.get("no-new-privileges", "").lower() in TRUE,
+        supplemental_groups=groups,
+        supplemental_groups_policy=cri.Strict if group else cri.Merge,  # an explicit group is the only group
+        namespace_options=_namespaces(host, wiring),
+        masked_paths=_paths([] if is_unconfined else host["MaskedPaths"]),
+        readonly_paths=_paths([] if is_unconfined else host["ReadonlyPaths"]),
+    )
+    seccomp = options.get("seccomp", "builtin")
+    _set_profile(security.seccomp, seccomp, seccomp if seccomp[0] == "/" else str(container.directory / SECCOMP_FILE))
+    if apparmor := options.get("apparmor"):
+        _set_profile(security.apparmor, apparmor, apparmor)
+    if group and not is_id(group):
+        security.run_as_username = f"{user}:{group}"
+        return security
+    if is_id(user):
+        security.run_as_user.value = int(user)
+    elif user:
+        security.run_as_username = user
+    if group:
+        security.run_as_group.value = int(group)
+    return security
+
+
+def _paths(paths: list[str] | None) -> list[str] | None:
+    """Convert an empty list to a nonexistent path: it means no paths in Docker, but the default paths in CRI."""
+    return ["/proc/none"] if paths == [] else paths
+
+
+def _set_profile(profile: cri.SecurityProfile, name: str, reference: str) -> None:
+    kinds = {"builtin": profile.RuntimeDefault, "docker-default": profile.RuntimeDefault}
+    profile.profile_type = {**kinds, "unconfined": profile.Unconfined}.get(name, profile.Localhost)
+    if profile.profile_type == profile.Localhost:
+        profile.localhost_ref = reference

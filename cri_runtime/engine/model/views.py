@@ -1,0 +1,224 @@
+"""Docker's representations of a container (inspect and list), and the list filters. Pure, except for the clock."""
+
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Any
+
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.filters import Filters
+from cri_runtime.engine.model.record import Container, Document, Mount
+from cri_runtime.engine.model.settings import parse_port
+from knarr.units import human_duration
+
+STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
+FILTERS = (
+    *("id", "name", "label", "status", "ancestor", "exited", "before", "since", "volume", "network", "publish"),
+    *("expose", "health", "is-task", "isolation"),
+)
+OMITTED = ("MacAddress", "StopSignal", "StopTimeout", "Healthcheck", "ExposedPorts", "Shell", "NetworkDisabled")
+"""The fields of Config that Docker omits when they are empty."""
+HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
+"""The same for HostConfig."""
+
+
+def to_inspect_response(container: Container, spec: Document, network: Document, exec_ids: list[str]) -> Document:
+    """Return the inspect response. ``spec`` is the runtime's spec, and ``network`` is the NetworkSettings."""
+    state, pid = container.state, container.pid
+    files = {mount["target"]: mount["source"] for mount in spec.get("mounts", ())}
+    layers = {"LowerDir": ":".join(spec.get("lower", [])), "UpperDir": spec.get("upper", "")}
+    layers |= {"WorkDir": spec.get("work", ""), "MergedDir": f"/proc/{pid}/root" if pid else ""}
+    attempt = container.attempts[0].number if container.attempts else 0
+    return {
+        "Id": container.id,
+        "Created": timestamp(container.created_ns),
+        "Path": container.command[0],
+        "Args": container.command[1:],
+        "State": {
+            "Status": status_of(container),
+            "Running": container.is_running or container.is_restarting,
+            "Paused": container.is_paused,
+            "Restarting": container.is_restarting,
+            "OOMKilled": state.is_oom_killed,
+            "Dead": False,
+            "Pid": pid,
+            "ExitCode": state.exit_code,
+            "Error": state.error,
+            "StartedAt": timestamp(state.started_at),
+            "FinishedAt": timestamp(state.finished_at if state.started_at else 0),
+            **({"Health": state.health} if state.health else {}),
+        },
+        "Image": container.image_id,
+        "ResolvConfPath": files.get("/etc/resolv.conf", ""),
+        "HostnamePath": files.get("/etc/hostname", ""),
+        "HostsPath": files.get("/etc/hosts", ""),
+        "LogPath": "" if container.host["LogConfig"]["Type"] == "none" else str(container.log_path),
+        "Name": f"/{container.name}",
+        "RestartCount": state.restarts,
+        "Driver": "overlay2",
+        "Platform": "linux",
+        "MountLabel": "",
+        "ProcessLabel": "",
+        "AppArmorProfile": spec.get("process", {}).get("apparmor", ""),
+        "ExecIDs": exec_ids or None,
+        "HostConfig": _host_config(container.host),
+        "GraphDriver": {"Name": "overlay2", "Data": layers},
+        "Mounts": _mount_points(container),
+        "Config": _config(container.config),
+        "NetworkSettings": network,
+        "Knarr": {
+            "Sandbox": container.sandbox_id,
+            "Container": container.cri_id,
+            "Attempt": attempt,
+            "Cgroup": container.cgroup,
+        },
+    }
+
+
+def _config(config: Document) -> Document:
+    fields = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
+    return {name: _omit_empty(value) if name == "Healthcheck" else value for name, value in fields.items()}
+
+
+def _host_config(host: Document) -> Document:
+    fields = {name: value for name, value in host.items() if value or name not in HOST_OMITTED}
+    if "Mounts" in fields:
+        fields["Mounts"] = [*map(_omit_empty, fields["Mounts"])]
+    if host["Init"] is None:
+        del fields["Init"]
+    return fields
+
+
+def _omit_empty(struct: Document) -> Document:
+    """Go's ``omitempty`` on all fields of a struct and of the structs in it. A pointer to an empty struct stays."""
+    fields = {}
+    for name, value in struct.items():
+        if isinstance(value, dict) and name not in ("Labels", "Options"):  # these are maps
+            fields[name] = _omit_empty(value)
+        elif value:
+            fields[name] = value
+    return fields
+
+
+def _is_set(value: Any) -> bool:
+    return bool(value) or (type(value) is int)
+
+
+def to_list_entry(container: Container, network: Document) -> Document:
+    """Return the entry for ``docker ps``. ``network`` is the NetworkSettings."""
+    ports = []
+    for text, bindings in (network.get("Ports") or {}).items():
+        number, protocol = parse_port(text)
+        published = [{"IP": binding["HostIp"], "PublicPort": int(binding["HostPort"])} for binding in bindings or ()]
+        ports += [{"PrivatePort": number, "Type": protocol, **binding} for binding in published or [{}]]
+    program, *arguments = container.command
+    return {
+        "Id": container.id,
+        "Names": [f"/{container.name}"],
+        "Image": container.config["Image"],
+        "ImageID": container.image_id,
+        "Command": " ".join([program, *(f"'{word}'" if " " in word else word for word in arguments)]),
+        "Created": container.created_ns // 10**9,
+        "Ports": ports,
+        "Labels": container.labels,
+        "State": status_of(container),
+        "Status": status_text(container),
+        "HostConfig": {"NetworkMode": container.host["NetworkMode"]},
+        "NetworkSettings": {"Networks": network["Networks"]},
+        "Mounts": _mount_points(container),
+    }
+
+
+def status_of(container: Container) -> str:
+    """One of STATES."""
+    return "removing" if container.is_removing and not container.is_running else container.state.status
+
+
+def status_text(container: Container) -> str:
+    """``Up 5 minutes (healthy)``, ``Exited (0) 2 hours ago``, ``Created``."""
+    state = container.state
+    if container.is_running:
+        health = "Paused" if container.is_paused else (state.health or {}).get("Status", "")
+        suffix = f" ({'health: starting' if health == 'starting' else health})" if health else ""
+        return f"Up {_since(state.started_at)}{suffix}"
+    if state.status == "created":
+        return "Created"
+    return f"{state.status.title()} ({state.exit_code}) {_since(state.finished_at)} ago"
+
+
+def _since(time_ns: int) -> str:
+    return human_duration(max(time.time() - time_ns / 1e9, 0))
+
+
+def _mount_points(container: Container) -> list[Document]:
+    short = container.host["Tmpfs"] or {}  # Docker lists these only in HostConfig
+    return [_mount_point(mount) for mount in container.mounts if mount.kind != "tmpfs" or mount.target not in short]
+
+
+def _mount_point(mount: Mount) -> Document:
+    return {
+        "Type": mount.kind,
+        **({"Name": mount.name, "Driver": "local"} if mount.kind == "volume" else {}),
+        "Source": mount.source,
+        "Destination": mount.target,
+        "Mode": "" if mount.kind == "tmpfs" else mount.options,
+        "RW": not mount.readonly,
+        "Propagation": mount.propagation if mount.kind == "bind" else "",
+    }
+
+
+def timestamp(time_ns: int) -> str:
+    """RFC 3339 in UTC with nanoseconds; Go's zero time for 0."""
+    seconds, nanoseconds = divmod(time_ns, 10**9)
+    text = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09d}Z"
+    return text if time_ns else "0001-01-01T00:00:00Z"
+
+
+def check_filters(filters: Filters) -> None:
+    """Raises BadRequest for a value that no container can have."""
+    for name, known in (("status", STATES), ("health", ("starting", "healthy", "unhealthy", "none"))):
+        for value in set(filters.get(name)) - set(known):
+            raise BadRequest(f"invalid filter '{name}={value}': must be one of {', '.join(known)}")
+    for value in filters.get("exited"):
+        if not value.isdecimal():
+            raise BadRequest(f"invalid filter 'exited={value}'")
+
+
+def matches_filters(
+    container: Container, row: Document, filters: Filters, find: Callable[[str], Container], image_ids: list[str]
+) -> bool:
+    """Whether a container and its list entry match the filters. ``image_ids`` are the images matching ``ancestor``."""
+    networks, state = row["NetworkSettings"]["Networks"], container.state
+
+    def has_port(key: str) -> Callable[[str], bool]:
+        def test(text: str) -> bool:
+            numbers, _, protocol = text.partition("/")
+            first, last = (parse_port(number)[0] for number in (numbers.split("-") * 2)[:2])
+            return any(
+                first <= port.get(key, 0) <= last and port["Type"] == (protocol or "tcp") for port in row["Ports"]
+            )
+
+        return test
+
+    return (
+        filters.has_labels(container.labels)
+        and filters.passes("id", container.id.startswith)
+        and filters.matches_regex("name", container.name, f"/{container.name}")
+        and filters.matches("status", row["State"])
+        and filters.matches("exited", str(state.exit_code) if state.status == "exited" else "")
+        and filters.matches("health", state.health["Status"] if state.health else "none")
+        and filters.passes("ancestor", lambda _: container.image_id in image_ids)
+        and filters.passes("before", lambda name: container.created_ns < find(name).created_ns)
+        and filters.passes("since", lambda name: container.created_ns > find(name).created_ns)
+        and filters.matches(
+            "volume", *(value for mount in container.mounts for value in (mount.name, mount.source, mount.target))
+        )
+        and filters.passes("network", lambda name: name in networks or _has_network_id(networks, name))
+        and filters.passes("publish", has_port("PublicPort"))
+        and filters.passes("expose", has_port("PrivatePort"))
+        and not filters.flag("is-task")
+    )
+
+
+def _has_network_id(networks: Document, prefix: str) -> bool:
+    return any(endpoint.get("NetworkID", "").startswith(prefix) for endpoint in networks.values())

@@ -1,0 +1,141 @@
+"""The client side of a process's streams: buffered output, input forwarding and detach keys."""
+
+import asyncio
+import re
+from collections import deque
+from collections.abc import AsyncIterator, Collection, Coroutine
+from typing import Any, Protocol
+
+from cri_runtime.engine.errors import BadRequest
+from cri_runtime.engine.streams.connection import StreamConnection
+
+BACKLOG_BYTES = 256 << 10
+"""The process is blocked while a client lags by more than this."""
+DEFAULT_KEYS = "ctrl-p,ctrl-q"
+
+
+class Client(Protocol):
+    """The connection of a client."""
+
+    async def read(self) -> bytes:
+        """Return the next input; empty at EOF."""
+
+    async def write(self, stream: int, data: bytes) -> None:
+        """Send output of STDOUT or STDERR, waiting while the client is slow. Raises ConnectionError."""
+
+    async def gone(self) -> None:
+        """Wait until the client has closed both halves of the connection."""
+
+
+class OutputBuffer:
+    """The output of ``streams`` that one reader has not consumed yet."""
+
+    def __init__(self, streams: Collection[int]) -> None:
+        self._streams = streams
+        self._chunks: deque[tuple[int, bytes]] = deque()
+        self._size_bytes = 0
+        self._changed = asyncio.Event()
+        self._room = asyncio.Event()
+        self._is_limited = True
+        self._has_ended = False
+
+    async def put(self, stream: int, data: bytes) -> None:
+        """Add output, and wait while the reader lags."""
+        if stream in self._streams and not self._has_ended:
+            self._chunks.append((stream, data))
+            self._size_bytes += len(data)
+            self._changed.set()
+            while self._is_limited and self._size_bytes > BACKLOG_BYTES:
+                self._room.clear()
+                await self._room.wait()
+
+    def lift_limit(self) -> None:
+        """Never wait for the reader again."""
+        self._is_limited = False
+        self._room.set()
+
+    def end(self) -> None:
+        """Stop accepting output. The reader still gets the buffered data."""
+        self._has_ended = True
+        self._changed.set()
+        self.lift_limit()
+
+    async def __aiter__(self) -> AsyncIterator[tuple[int, bytes]]:
+        """Yield (stream, bytes) until the buffer is closed and empty."""
+        while self._chunks or not self._has_ended:
+            if not self._chunks:
+                self._changed.clear()
+                await self._changed.wait()
+                continue
+            stream, data = self._chunks.popleft()
+            self._size_bytes -= len(data)
+            self._room.set()
+            yield stream, data
+
+    async def pour(self, client: Client) -> None:
+        """Send all output to a client. Raises ConnectionError."""
+        async for stream, data in self:
+            await client.write(stream, data)
+
+
+async def race(*coroutines: Coroutine[Any, Any, Any]) -> None:
+    """Run coroutines until the first one finishes, and raise its error if any. The others are cancelled."""
+    tasks = [asyncio.create_task(work) for work in coroutines]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        done.pop().result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
+async def forward_input(client: Client, link: StreamConnection, keys: bytes) -> bool:
+    """Forward a client's input until EOF or the detach ``keys``. Return whether the client detached."""
+    watcher = DetachKeys(keys)
+    while chunk := await client.read():
+        passed, is_detached = watcher.feed(chunk)
+        if passed:
+            await link.write(passed)
+        if is_detached:
+            return True
+    return False
+
+
+def parse_keys(text: str) -> bytes:
+    """Pure: ``ctrl-p,ctrl-q``, which is the default, as the bytes that a terminal sends. Raises BadRequest."""
+    sequence = b""
+    for key in (text or DEFAULT_KEYS).split(","):
+        if len(key) == 1:
+            sequence += key.encode()
+        elif key == "DEL":
+            sequence += b"\x7f"
+        elif match := re.fullmatch(r"ctrl-([a-z@\[\\\]^_])", key):
+            sequence += bytes([ord(match[1].upper()) & 0x1F])
+        else:
+            raise BadRequest(f"Invalid detach keys ({text}) provided")
+    return sequence
+
+
+class DetachKeys:
+    """Detects the detach keys in the input. It holds back bytes that may be a prefix of them. Pure."""
+
+    def __init__(self, keys: bytes) -> None:
+        self._keys, self._matched = keys, 0
+
+    def feed(self, data: bytes) -> tuple[bytes, bool]:
+        """Return the bytes to forward, and whether the sequence is complete."""
+        if not self._keys:
+            return data, False
+        passed = bytearray()
+        for byte in data:
+            if byte != self._keys[self._matched]:
+                passed += self._keys[: self._matched]
+                self._matched = 0
+            if byte == self._keys[self._matched]:
+                self._matched += 1
+                if self._matched == len(self._keys):
+                    return bytes(passed), True
+            else:
+                passed.append(byte)
+        return bytes(passed), False

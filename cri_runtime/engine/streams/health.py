@@ -1,0 +1,149 @@
+"""Health checks: runs a container's test periodically and maintains Docker's State.Health.
+
+The health status is saved with the container's state, so the next engine resumes from it.
+"""
+
+import asyncio
+import time
+from dataclasses import dataclass
+from typing import Self
+
+from cri_runtime.engine.containers.lifecycle import Lifecycle
+from cri_runtime.engine.errors import Conflict
+from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.model.views import timestamp
+from cri_runtime.engine.streams.client_io import OutputBuffer
+from cri_runtime.engine.streams.execs import Execs
+from knarr.streams.channels import STDERR, STDOUT
+from knarr.units import format_duration
+
+RESULTS_MAX = 5
+OUTPUT_BYTES_MAX = 4096
+SECOND = 10**9
+
+
+@dataclass(frozen=True)
+class HealthCheck:
+    """A container's health check, with Docker's defaults. Times are in nanoseconds. Pure."""
+
+    command: list[str]
+    interval: int
+    timeout: int
+    start_period: int
+    start_interval: int
+    retries: int
+
+    @classmethod
+    def of(cls, config: Document) -> Self | None:
+        """The check of a container's Config; None if it has none."""
+        healthcheck = config["Healthcheck"] or {}
+        kind, *args = healthcheck.get("Test") or ["NONE"]
+        if kind not in ("CMD", "CMD-SHELL") or not args:
+            return None
+        shell = (config["Shell"] or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
+        return cls(
+            [*shell, *args],
+            healthcheck["Interval"] or 30 * SECOND,
+            healthcheck["Timeout"] or 30 * SECOND,
+            healthcheck["StartPeriod"],
+            healthcheck["StartInterval"] or 5 * SECOND,
+            healthcheck["Retries"] or 3,
+        )
+
+    def pause(self, status: str, age: int) -> int:
+        """Return the delay until the next test, at ``age`` after the container's start."""
+        return self.start_interval if status == "starting" and age < self.start_period else self.interval
+
+    def apply_result(self, health: Document, result: Document, age: int) -> Document:
+        """Return State.Health after a test that began ``age`` after the container's start.
+
+        Failures during the start period do not count until the first success.
+        """
+        status, streak = health["Status"], health["FailingStreak"]
+        if result["ExitCode"] == 0:
+            status, streak = "healthy", 0
+        elif status != "starting" or age >= self.start_period:
+            streak += 1
+            status = "unhealthy" if streak >= self.retries else status
+        return {"Status": status, "FailingStreak": streak, "Log": [*health["Log"], result][-RESULTS_MAX:]}
+
+
+class HealthMonitor:
+    """Runs the health checks of all running containers. Implements :class:`lifecycle.Observer`."""
+
+    def __init__(self, containers: Lifecycle, execs: Execs) -> None:
+        self._containers, self._execs = containers, execs
+        self._tasks: dict[Container, asyncio.Task[None]] = {}
+        self._starting: set[Container] = set()
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether any container is being monitored."""
+        return bool(self._tasks)
+
+    async def before_start(self, container: Container) -> None:
+        """Discard the health status of the previous run."""
+        self._starting.add(container)
+
+    def started(self, container: Container) -> None:
+        """Start monitoring a container."""
+        if check := HealthCheck.of(container.config):
+            state = container.state
+            if container in self._starting or not state.health:
+                state.health = {"Status": "starting", "FailingStreak": 0, "Log": (state.health or {}).get("Log", [])}
+            self._tasks[container] = asyncio.create_task(self._watch(container, check), name="health")
+        self._starting.discard(container)
+
+    async def ended(self, container: Container) -> None:
+        """Stop monitoring. As in Docker, a stopped container is unhealthy."""
+        self._starting.discard(container)
+        if task := self._tasks.pop(container, None):
+            task.cancel()
+        if (health := container.state.health) and health["Status"] != "unhealthy":
+            health["Status"] = "unhealthy"
+            await container.commit_state()
+
+    def removed(self, container: Container) -> None:
+        """Do nothing: monitoring stopped when the container exited."""
+
+    async def _watch(self, container: Container, check: HealthCheck) -> None:
+        state = container.state
+        while previous := state.health:
+            await asyncio.sleep(check.pause(previous["Status"], time.time_ns() - state.started_at) / SECOND)
+            started_at = time.time_ns()
+            try:
+                code, output = await self._test(container, check)
+            except Conflict:  # it is paused
+                continue
+            if container.is_paused:
+                continue
+            result = {
+                "Start": timestamp(started_at),
+                "End": timestamp(time.time_ns()),
+                "ExitCode": code,
+                "Output": output,
+            }
+            state.health = check.apply_result(previous, result, started_at - state.started_at)
+            if state.health["Status"] != previous["Status"]:
+                self._containers.announce(container, f"health_status: {state.health['Status']}")
+            await container.commit_state()
+
+    async def _test(self, container: Container, check: HealthCheck) -> tuple[int, str]:
+        """Run the test once. Return its exit code (-1 if it has none) and its output. Raises Conflict."""
+        command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})
+        output, is_timed_out = b"", False
+        task = self._execs.start(command, tap := OutputBuffer((STDOUT, STDERR)), stays=False)
+        try:
+            await command.begun.wait()  # startup delays on a busy node do not count toward the timeout
+            async with asyncio.timeout(check.timeout / SECOND):
+                async for _, data in tap:
+                    output = (output + data)[: OUTPUT_BYTES_MAX + 1]
+        except TimeoutError:
+            is_timed_out = True
+        finally:
+            task.cancel()
+            self._execs.forget(command)
+        text = output[:OUTPUT_BYTES_MAX].decode(errors="replace") + ("..." if len(output) > OUTPUT_BYTES_MAX else "")
+        if is_timed_out:
+            return -1, f"Health check exceeded timeout ({format_duration(check.timeout)})" + (text and f": {text}")
+        return (-1, command.failure) if command.failure or command.exit_code is None else (command.exit_code, text)

@@ -1,0 +1,162 @@
+"""The resource usage of a container, as Docker's stats, and its processes."""
+
+import os
+import pwd
+import time
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.cgroups import Cgroups, Usage
+from cri_runtime.cgroups.files import read
+from cri_runtime.engine.errors import EngineError, Unsupported
+from cri_runtime.engine.model.views import timestamp
+from knarr import subprocesses
+
+TICKS = os.sysconf("SC_CLK_TCK")
+TITLES = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
+NETWORK_COLUMNS = {"bytes": 0, "packets": 1, "errors": 2, "dropped": 3}
+"""The receive columns of /proc/net/dev. The transmit columns are offset by eight."""
+IO_LISTS = (
+    "io_service_bytes",
+    "io_serviced",
+    "io_queue",
+    "io_service_time",
+    "io_wait_time",
+    "io_merged",
+    "io_time",
+    "sectors",
+)
+
+
+def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> dict[str, Any]:
+    """Return Docker's current stats. ``pid`` is the container's main process, or 0 if it is not running."""
+    usage = cgroups.usage(cgroup) if cgroup and pid else None
+    counters = cgroups.counters(cgroup) if usage else {}
+    blkio: dict[str, Any] = {f"{name}_recursive": None for name in IO_LISTS}
+    stats = {"read": timestamp(time.time_ns() if usage else 0), "pids_stats": {}, "blkio_stats": blkio, "num_procs": 0}
+    stats |= {"storage_stats": {}, "cpu_stats": _cpu(usage, counters), "memory_stats": {}}
+    if usage is None:
+        return stats
+    directory = cgroups.join(cgroup).directory
+    blkio |= parse_io(read(f"{directory}/io.stat") if directory else "")
+    limit = {"limit": counters["threads_max"]} if "threads_max" in counters else {}
+    stats |= {"pids_stats": {"current": usage.pids, **limit}, "memory_stats": _memory(usage, counters)}
+    networks = parse_devices(read(f"/proc/{pid}/net/dev")) if has_network else {}
+    return stats | ({"networks": networks} if networks else {})
+
+
+def _cpu(usage: Usage | None, counters: dict[str, int]) -> dict[str, Any]:
+    names = {"periods": "periods", "throttled_periods": "throttled_periods", "throttled_time": "throttled_ns"}
+    stats: dict[str, Any] = {
+        "cpu_usage": {
+            "total_usage": usage.cpu_ns if usage else 0,
+            "usage_in_kernelmode": counters.get("cpu_system_ns", 0),
+            "usage_in_usermode": counters.get("cpu_user_ns", 0),
+        },
+        "throttling_data": {name: counters.get(counter, 0) for name, counter in names.items()},
+    }
+    if usage:  # clients compute: total_usage / system_cpu_usage * online_cpus, between two samples
+        online = os.cpu_count() or 1
+        stats |= {"system_cpu_usage": time.clock_gettime_ns(time.CLOCK_BOOTTIME) * online, "online_cpus": online}
+    return stats
+
+
+def _memory(usage: Usage, counters: dict[str, int]) -> dict[str, Any]:
+    """Report the details under both their cgroup v1 and v2 names, because clients read either."""
+    host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    details = {
+        ("rss", "anon"): usage.rss_bytes,
+        ("cache", "file"): counters.get("cache_bytes", 0),
+        ("mapped_file", "file_mapped"): counters.get("mapped_bytes", 0),
+        ("total_inactive_file", "inactive_file"): usage.memory_bytes - usage.working_set_bytes,
+        ("pgfault",): usage.page_faults,
+        ("pgmajfault",): usage.major_page_faults,
+    }
+    return {
+        "usage": usage.memory_bytes,
+        "max_usage": counters.get("memory_max_bytes", 0),
+        "stats": {name: value for names, value in details.items() for name in names},
+        "failcnt": counters.get("memory_failures", 0),
+        "limit": min(usage.memory_limit_bytes or host_bytes, host_bytes),
+    }
+
+
+def parse_io(text: str) -> dict[str, list[dict[str, Any]]]:
+    """Pure: Docker's lists of bytes and of operations, from ``io.stat`` of cgroup v2."""
+    lists: dict[str, list[dict[str, Any]]] = {"io_service_bytes_recursive": [], "io_serviced_recursive": []}
+    for device, *words in map(str.split, text.splitlines()):
+        major, minor = map(int, device.split(":"))
+        values = {name: value for name, _, value in (word.partition("=") for word in words)}
+        for rows, unit in zip(lists.values(), ("bytes", "ios"), strict=True):
+            for op in ("read", "write"):
+                rows.append({"major": major, "minor": minor, "op": op, "value": int(values.get(op[0] + unit, 0))})
+    return lists
+
+
+def parse_devices(text: str) -> dict[str, dict[str, int]]:
+    """Pure: the counters of each device in /proc/net/dev, without loopback."""
+    rows = {name.strip(): rest.split() for name, _, rest in (line.partition(":") for line in text.splitlines()[2:])}
+    return {
+        name: {
+            f"{direction}_{counter}": int(numbers[start + column])
+            for direction, start in (("rx", 0), ("tx", 8))
+            for counter, column in NETWORK_COLUMNS.items()
+        }
+        for name, numbers in rows.items()
+        if name != "lo"
+    }
+
+
+async def top(pids: list[int], ps_args: str) -> dict[str, Any]:
+    """The processes as ``ps -ef`` shows them, or as the host's ps does with ``ps_args``. Raises EngineError."""
+    if ps_args.strip() in ("", "-ef"):
+        return {"Titles": TITLES, "Processes": [row for pid in pids if (row := process_row(pid))]}
+    try:
+        result = await subprocesses.run(["ps", *ps_args.split()])
+    except FileNotFoundError:
+        raise Unsupported("options for top need 'ps' on the host (Debian's package procps)") from None
+    if result.returncode:
+        raise EngineError(f"ps: {result.stderr.decode(errors='replace').partition(chr(10))[0]}")
+    return parse_ps(result.stdout.decode(errors="replace"), pids)
+
+
+def parse_ps(text: str, pids: list[int]) -> dict[str, Any]:
+    """Pure: the rows of ``pids`` in the output of ps. The last column may have spaces. Raises EngineError."""
+    header, _, lines = text.partition("\n")
+    if "PID" not in (titles := header.split()):
+        raise EngineError("Couldn't find PID field in ps output")
+    column, pid_cells = titles.index("PID"), [[str(pid)] for pid in pids]
+    rows = (line.split(None, len(titles) - 1) for line in lines.splitlines())
+    return {"Titles": titles, "Processes": [row for row in rows if row[column : column + 1] in pid_cells]}
+
+
+def process_row(pid: int) -> list[str]:
+    """A process as a row of ``ps -ef``; empty when it is gone. Source: proc(5)."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+        cmdline = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
+        name = Path(f"/proc/{pid}/comm").read_text().strip()
+        uid = Path(f"/proc/{pid}").stat().st_uid
+    except OSError:
+        return []
+    used = (int(fields[11]) + int(fields[12])) // TICKS
+    age = time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / TICKS
+    started = time.localtime(time.time() - age)
+    minutes, seconds = divmod(used, 60)
+    return [
+        _user(uid),
+        str(pid),
+        fields[1],
+        str(int(100 * used / age) if age > 0 else 0),
+        time.strftime("%H:%M" if age < 86400 else "%b%d", started),
+        "?" if fields[4] == "0" else f"pts/{int(fields[4]) & 0xFF}",
+        f"{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}",
+        cmdline or f"[{name}]",
+    ]
+
+
+def _user(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)

@@ -1,0 +1,1 @@
+"""The registry client: configuration, TLS, authentication and retries."""

@@ -1,0 +1,166 @@
+"""Respond to a registry's authentication challenge: with a username and password, or a token from its token service.
+
+Source: the token protocol of the distribution project (``Www-Authenticate: Bearer realm=…``), by GET with a name and
+password, by POST with a refresh token (OAuth2). Azure's and Google's registries, Harbor, GitLab, Nexus and Artifactory
+use variants of it.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import time
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode, urlsplit
+
+from cri_runtime.images.client.bodies import read_bounded
+from cri_runtime.images.client.challenges import Challenge, scopes
+from cri_runtime.images.client.responses import error_from_response, retry_after_s
+from cri_runtime.images.client.session import absolute
+from cri_runtime.images.errors import RegistryError
+from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX
+
+if TYPE_CHECKING:
+    import aiohttp
+
+    from cri_runtime.images.client.hosts import Auth, Endpoint
+    from cri_runtime.images.client.session import Session
+
+_CLIENT = "knarr"
+_Response = tuple[int, bytes, float | None]
+"""The status, body and Retry-After of a token service's response."""
+
+
+async def authorization(
+    session: Session,
+    endpoint: Endpoint,
+    challenges: Sequence[Challenge],
+    repository: str,
+    actions: str = "",
+    sources: Sequence[str] = (),
+) -> str | None:
+    """Return the Authorization header for a registry's challenges; None if there is no challenge or no credentials.
+
+    Without ``repository`` the token has no scope, and only verifies the credentials. Raises RegistryDenied,
+    RegistryError, and the errors of :meth:`Session.send`.
+    """
+    bearer = next(
+        (challenge for challenge in challenges if challenge.scheme == "bearer" and challenge.parameters.get("realm")),
+        None,
+    )
+    if bearer is not None:
+        token_scopes = scopes(bearer.parameters.get("scope", ""), repository, actions, sources) if repository else []
+        return "Bearer " + await _fetch_token(session, endpoint, bearer, token_scopes, repository)
+    if any(challenge.scheme == "basic" for challenge in challenges):
+        return basic(endpoint.auth) if endpoint.auth.username else None
+    if challenges:
+        host, kinds = urlsplit(endpoint.url).netloc, ", ".join(challenge.scheme for challenge in challenges)
+        raise RegistryError(host, f"registry {host} requires an unsupported authentication scheme: {kinds}")
+    return None
+
+
+def basic(auth: Auth) -> str:
+    """The Authorization header for a username and password."""
+    return "Basic " + base64.b64encode(f"{auth.username}:{auth.password}".encode()).decode()
+
+
+async def _fetch_token(
+    session: Session, endpoint: Endpoint, challenge: Challenge, token_scopes: Sequence[str], repository: str
+) -> str:
+    auth, host = endpoint.auth, urlsplit(endpoint.url).netloc
+    realm = _realm(endpoint, challenge.parameters["realm"])
+    fields = [("service", challenge.parameters["service"])] if challenge.parameters.get("service") else []
+    if auth.identity_token:
+        grant = {"grant_type": "refresh_token", "refresh_token": auth.identity_token}
+        status, body, wait_s = await _post(session, endpoint, realm, fields, token_scopes, grant)
+    else:
+        status, body, wait_s = await _get(session, endpoint, realm, fields, token_scopes)
+        if status in (404, 405, 501) and auth.username:  # the service supports only OAuth2
+            grant = {"grant_type": "password", "username": auth.username, "password": auth.password}
+            status, body, wait_s = await _post(session, endpoint, realm, fields, token_scopes, grant)
+    if status != 200:
+        location = "/".join(filter(None, (endpoint.registry, repository)))
+        raise error_from_response(status, body, "a token", host, location, auth.username, wait_s)
+    document = _object(body)
+    token = document.get("token") or document.get("access_token")
+    if not isinstance(token, str):
+        raise RegistryError(host, f"the token service {realm} of {host} returned no token")
+    return token
+
+
+def _realm(endpoint: Endpoint, realm: str) -> str:
+    """The absolute URL of the token service.
+
+    If the registry uses TLS, its token service must too, since it receives the credentials. If a proxy terminates TLS,
+    the registry may report its own URL with ``http``, which is changed to ``https``.
+    """
+    url, registry = absolute(endpoint.url + "/", realm), urlsplit(endpoint.url)
+    parts = urlsplit(url)
+    if parts.scheme not in ("http", "https"):
+        raise RegistryError(
+            registry.netloc, f"registry {registry.netloc} requires an unsupported authentication method"
+        )
+    if registry.scheme == "https" and parts.scheme == "http" and endpoint.tls is not False:
+        if parts.hostname != registry.hostname:
+            raise RegistryError(
+                registry.netloc,
+                f"registry {registry.netloc} requests that credentials be sent unencrypted to {url}; "
+                f"correct its realm, or allow it with insecure = true in the registries file",
+            )
+        return url.replace(f"http://{parts.netloc}", f"https://{registry.netloc}", 1)
+    return url
+
+
+async def _get(
+    session: Session, endpoint: Endpoint, realm: str, fields: Sequence[tuple[str, str]], token_scopes: Sequence[str]
+) -> _Response:
+    """Request a token by GET, with the credentials in a header."""
+    auth = endpoint.auth
+    query = [*fields, *(("scope", scope) for scope in token_scopes)]
+    if auth.username and not token_scopes:  # some services need the name here for a token without scope
+        query += [("account", auth.username)]
+    url = f"{realm}{'&' if '?' in realm else '?'}{urlencode(query)}" if query else realm
+    origin = _origin(realm)
+
+    def headers(url: str) -> dict[str, str]:
+        return {"Authorization": basic(auth)} if auth.username and _origin(url) == origin else {}
+
+    async with await session.send("GET", url, headers=headers, tls=endpoint.tls_to) as response:
+        return await _read(response)
+
+
+async def _post(
+    session: Session,
+    endpoint: Endpoint,
+    realm: str,
+    fields: Sequence[tuple[str, str]],
+    token_scopes: Sequence[str],
+    grant: dict[str, str],
+) -> _Response:
+    """Request a token by POST. Redirects are not followed, because they would receive the credentials in the body."""
+    scope = [("scope", " ".join(token_scopes))] if token_scopes else []
+    body = urlencode([*fields, ("client_id", _CLIENT), *scope, *grant.items()])
+    headers = {"Content-Type": "application/x-www-form-urlencoded"}
+    async with await session.send(
+        "POST", realm, headers=headers, data=body.encode(), tls=endpoint.tls_to, follow=False
+    ) as response:
+        return await _read(response)
+
+
+async def _read(response: aiohttp.ClientResponse) -> _Response:
+    body = await read_bounded(response, MANIFEST_BYTES_MAX)
+    return response.status, body, retry_after_s(response.headers, time.time())
+
+
+def _origin(url: str) -> tuple[str, str]:
+    parts = urlsplit(url)
+    return parts.scheme, parts.netloc
+
+
+def _object(body: bytes) -> dict[str, Any]:
+    try:
+        value = json.loads(body)
+    except ValueError:
+        return {}
+    return value if isinstance(value, dict) else {}

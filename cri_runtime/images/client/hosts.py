@@ -1,0 +1,337 @@
+"""Find the endpoints of a registry and their settings: from the ``--registries`` file, ``certs.d``, and defaults.
+
+The file is TOML, with one table per registry host as it appears in image names::
+
+    ["registry.k8s.io"]
+    mirrors = ["http://127.0.0.1:5000"]   # tried first, in order
+    ca = "/etc/knarr/ca.pem"              # a CA in addition to the system's
+    cert = "robot.pem"                    # a client certificate ...
+    key = "robot.key"                     # ... and its key, if that is in another file
+    insecure = false                      # true: do not check certificates, and use plain HTTP if there is no TLS
+    username = "robot"
+    password = "..."                      # or password_file = "/etc/knarr/password"
+
+The URL of a mirror may have a path. Its login and certificates are in the table of its own host. The ``certs.d``
+directories of docker, podman and containerd apply too, and one next to the file (:mod:`.certs`).
+
+``localhost`` and 127.0.0.0/8 need no settings for plain HTTP. TLS is used if they have a ``ca`` or support only TLS.
+"""
+
+import ssl
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote, urlsplit, urlunsplit
+
+from cri_runtime.images.client.certs import SYSTEM_DIRECTORIES, Directory, Host, read_directories
+from cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
+from knarr.http_proxy import is_loopback
+from knarr.text import decode_text, reason
+
+DOCKER_HUB = "docker.io"
+_DOCKER_HUB_API = "https://registry-1.docker.io"
+_DOCKER_HUB_HOSTS = ("index.docker.io", "registry-1.docker.io", "registry.hub.docker.com")
+_KEYS = {"mirrors", "ca", "cert", "key", "insecure", "username", "password", "password_file"}
+
+
+@dataclass(frozen=True)
+class Auth:
+    """Registry credentials; anonymous if all fields are empty."""
+
+    username: str = ""
+    password: str = field(default="", repr=False)
+    registry_token: str = field(default="", repr=False)
+    """Sent to the registry unchanged, as a bearer token."""
+    identity_token: str = field(default="", repr=False)
+    """An OAuth2 refresh token, exchanged for a bearer token."""
+
+    def __bool__(self) -> bool:
+        return bool(self.username or self.registry_token or self.identity_token)
+
+
+@dataclass(frozen=True)
+class Settings:
+    """One table of the file."""
+
+    mirrors: tuple[str, ...] = ()
+    ca: Path | None = None
+    insecure: bool = False
+    auth: Auth = Auth()
+    cert: Path | None = None
+    """A client certificate."""
+    key: Path | None = None
+    """The key of ``cert``; None if it is in the same file."""
+
+    @property
+    def trust(self) -> Trust:
+        """The TLS settings of the registry."""
+        return Trust((self.ca,) if self.ca else (), ((self.cert, self.key),) if self.cert else (), self.insecure)
+
+
+@dataclass(frozen=True)
+class Endpoint:
+    """A server for a registry's images: the registry itself or a mirror."""
+
+    registry: str
+    """The host in image names."""
+    url: str
+    """Scheme, host and port, optionally with a path; without final slash."""
+    auth: Auth
+    tls: ssl.SSLContext | bool
+    """The ``ssl`` argument for aiohttp: a context, True for the system's CAs, False to check nothing."""
+    is_mirror: bool = False
+    root: str = ""
+    """URL of the API if it is not ``/v2`` below ``url``; without final slash."""
+    schemes: tuple[str, ...] = ()
+    """The schemes to try, in order, if it is not known whether the endpoint supports TLS."""
+    headers: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """Headers to send with each request to the endpoint."""
+    resolves: bool = True
+    """Whether tags may be resolved here."""
+
+    @property
+    def api(self) -> str:
+        """URL of the API, without final slash."""
+        return self.root or f"{self.url}/v2"
+
+    def tls_to(self, url: str) -> ssl.SSLContext | bool:
+        """The TLS settings for ``url``. Loopback cannot be intercepted: without a CA, certificates are not checked."""
+        return False if self.tls is True and self.schemes and is_loopback(urlsplit(url).netloc) else self.tls
+
+
+@dataclass(frozen=True)
+class Registries:
+    """All settings, by registry host."""
+
+    tables: Mapping[str, Settings] = field(default_factory=dict)
+    directories: tuple[Path, ...] = ()
+    """``certs.d`` directories, read at each use."""
+
+    def endpoints(self, registry: str, auth: Auth | None = None) -> list[Endpoint]:
+        """The endpoints for images of ``registry``, in the order to try: mirrors, then the registry itself.
+
+        ``auth`` overrides the registry's login in the file. A mirror gets its own login, never that of the registry.
+        Raises RegistriesFileError for a file that cannot be used.
+        """
+        settings = self._table(registry)
+        endpoints = [endpoint for url in settings.mirrors for endpoint in self._mirror(registry, url)]
+        directory = read_directories(self.directories, registry)
+        endpoints += [self._host(registry, host) for host in directory.mirrors if "pull" in host.capabilities]
+        return [*endpoints, self._primary_endpoint(registry, settings, directory, auth)]
+
+    def upstream(self, url: str) -> Endpoint:
+        """The registry at a URL, with the login and the certificates of its host. Raises as :meth:`endpoints`."""
+        address, login = _split_credentials(url)
+        host = _canonical_host(urlsplit(address).netloc)
+        settings = self._table(host)
+        host_config = read_directories(self.directories, host).own
+        tls = (settings.trust + host_config.trust).for_aiohttp()
+        return Endpoint(host, address, login or settings.auth, tls, root=_root(address), headers=host_config.headers)
+
+    def url(self, registry: str) -> str:
+        """The base URL of the registry itself."""
+        if registry == DOCKER_HUB:
+            return _DOCKER_HUB_API
+        settings = self._table(registry)
+        plain = settings.insecure or (is_loopback(registry) and settings.ca is None)
+        return f"{'http' if plain else 'https'}://{registry}"
+
+    def _table(self, registry: str) -> Settings:
+        return self.tables.get(registry) or self.tables.get(registry.lower()) or Settings()
+
+    def _primary_endpoint(self, registry: str, settings: Settings, directory: Directory, auth: Auth | None) -> Endpoint:
+        """The endpoint of the registry itself, or the server that a ``hosts.toml`` defines for it."""
+        trust = settings.trust + directory.own.trust
+        tls, root, headers = trust.for_aiohttp(), directory.own.api, directory.own.headers
+        if root:
+            host = _canonical_host(urlsplit(root).netloc)
+            login = (auth or settings.auth) if host == registry else self._table(host).auth
+            return Endpoint(registry, _origin(root), login, tls, root=root, headers=headers)
+        url = self.url(registry)
+        schemes: tuple[str, ...] = ()
+        if is_loopback(registry) and trust.authorities:
+            url = f"https://{registry}"
+        elif trust.insecure and registry != DOCKER_HUB:
+            schemes = ("https", "http")  # docker tries an insecure registry in this order
+        elif url.startswith("http:"):
+            schemes = ("http", "https")
+        return Endpoint(registry, url, auth or settings.auth, tls, schemes=schemes, headers=headers)
+
+    def _mirror(self, registry: str, url: str) -> Iterator[Endpoint]:
+        """The endpoints of a mirror in the file. Its path may belong before or after ``/v2``: try both."""
+        address, login = _split_credentials(url)
+        host = _canonical_host(urlsplit(address).netloc)
+        mirror_settings, host_config = self._table(host), read_directories(self.directories, host).own
+        registry_settings = self._table(registry)  # its CA applies to its mirrors too
+        trust = (
+            Trust((registry_settings.ca,) if registry_settings.ca else (), (), registry_settings.insecure)
+            + mirror_settings.trust
+            + host_config.trust
+        )
+        endpoint = Endpoint(
+            registry,
+            address,
+            login or mirror_settings.auth,
+            trust.for_aiohttp(),
+            True,
+            _root(address),
+            headers=host_config.headers,
+        )
+        yield endpoint
+        path = urlsplit(address).path
+        if path and not endpoint.root:
+            origin = _origin(address)
+            yield Endpoint(
+                registry, origin, endpoint.auth, endpoint.tls, True, f"{origin}/v2{path}", headers=host_config.headers
+            )
+
+    def _host(self, registry: str, host: Host) -> Endpoint:
+        """The endpoint of a mirror in a ``hosts.toml``."""
+        settings = self._table(_canonical_host(urlsplit(host.api).netloc))
+        return Endpoint(
+            registry,
+            _origin(host.api),
+            settings.auth,
+            (host.trust + settings.trust).for_aiohttp(),
+            True,
+            host.api,
+            headers=host.headers,
+            resolves="resolve" in host.capabilities,
+        )
+
+
+def _canonical_host(host: str) -> str:
+    """The name of a registry's host in image names."""
+    return DOCKER_HUB if host in _DOCKER_HUB_HOSTS else host
+
+
+def _origin(url: str) -> str:
+    parts = urlsplit(url)
+    return f"{parts.scheme}://{parts.netloc}"
+
+
+def _root(url: str) -> str:
+    """The URL itself if its path contains ``v2`` and so points to the API; else empty."""
+    return url if "v2" in urlsplit(url).path.split("/") else ""
+
+
+def _split_credentials(url: str) -> tuple[str, Auth | None]:
+    """Split a URL into the URL without final slash and ``user:password@``, and the login; None if it has none."""
+    parts = urlsplit(url)
+    user, at, host = parts.netloc.rpartition("@")
+    name, _, password = user.partition(":")
+    login = Auth(unquote(name), unquote(password)) if at else None
+    return urlunsplit((parts.scheme, host, parts.path.rstrip("/"), "", "")), login
+
+
+def load_registries(path: Path | None) -> Registries:
+    """Read the registries file. The result reads it again when it has changed. None means no file.
+
+    Raises RegistriesFileError, which describes the problem. Later uses of the result may raise it too.
+    """
+    if path is None:
+        return Registries(directories=SYSTEM_DIRECTORIES)
+    return Registries(_File(path), (path.parent / "certs.d", *SYSTEM_DIRECTORIES))
+
+
+class _File(Mapping[str, Settings]):
+    """The tables of a file, read again whenever the file has changed."""
+
+    def __init__(self, path: Path) -> None:
+        self._path, self._stamp = path, stamp(path)
+        self._tables = _read(path)
+
+    def _now(self) -> Mapping[str, Settings]:
+        current_stamp = stamp(self._path)
+        if current_stamp not in (self._stamp, MISSING_STAMP):
+            self._tables, self._stamp = _read(self._path), current_stamp
+        return self._tables
+
+    def __getitem__(self, registry: str) -> Settings:
+        return self._now()[registry]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._now())
+
+    def __len__(self) -> int:
+        return len(self._now())
+
+
+def _read(path: Path) -> dict[str, Settings]:
+    try:
+        body = tomllib.loads(decode_text(path.read_bytes()))
+    except (OSError, ValueError) as err:
+        raise RegistriesFileError(f"cannot read the registries file {path}: {reason(err)}") from err
+    return {_key(name): _settings(path, name, table) for name, table in _tables(body)}
+
+
+def _tables(body: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each host and its table. TOML reads an unquoted host, ``[registry.k8s.io]``, as nested tables."""
+    for name, value in body.items():
+        if not isinstance(value, dict):
+            if not prefix:
+                yield name, value
+            continue
+        inner = {key: item for key, item in value.items() if isinstance(item, dict)}
+        plain = {key: item for key, item in value.items() if key not in inner}
+        if plain or not inner:
+            yield prefix + name, plain
+        yield from _tables(inner, f"{prefix}{name}.")
+
+
+def _key(name: str) -> str:
+    """Normalize a host to its form in image names."""
+    return _canonical_host(name.strip().lower().removeprefix("https://").removeprefix("http://").partition("/")[0])
+
+
+def _settings(path: Path, registry: str, table: Any) -> Settings:
+    where = f'{path}: ["{registry}"]'
+    if not isinstance(table, dict):
+        raise RegistriesFileError(f"{where} is not a table")
+    unknown = set(table) - _KEYS
+    if unknown:
+        raise RegistriesFileError(f"{where} has the unknown key {min(unknown)}; valid keys: {', '.join(sorted(_KEYS))}")
+    mirrors = table.get("mirrors", [])
+    if not isinstance(mirrors, list) or not all(_is_url(mirror) for mirror in mirrors):
+        raise RegistriesFileError(f"{where}: mirrors must be a list of http:// or https:// URLs")
+    if not isinstance(table.get("insecure", False), bool):
+        raise RegistriesFileError(f"{where}: insecure must be true or false")
+    if table.get("key") and not table.get("cert"):
+        raise RegistriesFileError(f"{where}: key requires a client certificate: set cert")
+    return Settings(
+        tuple(mirrors),
+        _file(path, table, "ca"),
+        table.get("insecure", False),
+        Auth(str(table.get("username", "")), _password(path, where, table)),
+        _file(path, table, "cert"),
+        _file(path, table, "key"),
+    )
+
+
+def _file(path: Path, table: Mapping[str, Any], key: str) -> Path | None:
+    return path.parent / str(table[key]) if table.get(key) else None
+
+
+def _is_url(value: Any) -> bool:
+    return isinstance(value, str) and value.startswith(("http://", "https://"))
+
+
+def _password(path: Path, where: str, table: Mapping[str, Any]) -> str:
+    if not table.get("password_file"):
+        return str(table.get("password", ""))
+    try:
+        return decode_text((path.parent / str(table["password_file"])).read_bytes()).strip()
+    except (OSError, ValueError) as err:
+        raise RegistriesFileError(f"{where}: password_file: {reason(err)}") from err
+
+
+__all__: Sequence[str] = [
+    "Auth",
+    "Endpoint",
+    "Registries",
+    "RegistriesFileError",
+    "is_loopback",
+    "load_registries",
+]

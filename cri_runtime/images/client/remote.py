@@ -1,0 +1,375 @@
+"""A client for one repository of a registry: authenticated requests with retries, and errors that suggest a remedy.
+
+Source: OCI distribution-spec 1.1 (requests and the error body).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urlsplit
+
+from cri_runtime.images.client.auth import authorization
+from cri_runtime.images.client.bodies import chunks, read_bounded
+from cri_runtime.images.client.challenges import parse_challenges
+from cri_runtime.images.client.responses import error_from_response, format_duration, retry_after_s
+from cri_runtime.images.client.session import Session, absolute
+from cri_runtime.images.errors import ImageError, RegistryError, RegistryUnavailable
+from cri_runtime.images.oci.manifest import MANIFEST_BYTES_MAX, load_json
+
+if TYPE_CHECKING:
+    import aiohttp
+
+    from cri_runtime.images.client.hosts import Endpoint
+
+ATTEMPTS = 4
+_PAGES_MAX = 1000
+_BACKOFF_S = 0.25
+_BACKOFF_S_MAX = 8.0
+_WAIT_S_MAX = 30.0
+"""The longest retry delay that a registry may request. For a longer one, the request fails immediately."""
+_REPORTED_WAIT_S_MIN = 1.0
+_PROBE_TIMEOUT_S = 10.0
+_ERROR_BODY_BYTES_MAX = 8 << 10
+
+
+class Retries:
+    """Counts the consecutive failures of one operation, and decides whether it gets another attempt."""
+
+    def __init__(self, attempts: int) -> None:
+        self._attempts = attempts
+        self._failures = 0
+        self._first_failure_s = 0.0
+
+    def next_wait_s(self, outage_s: float = 0.0) -> float | None:
+        """Record a failure, and return the back-off before the next attempt.
+
+        Returns None once all attempts are used up and the failures have lasted for ``outage_s`` seconds.
+        """
+        if not self._failures:
+            self._first_failure_s = time.monotonic()
+        self._failures += 1
+        if self._failures >= self._attempts and time.monotonic() - self._first_failure_s >= outage_s:
+            return None
+        return backoff_s(self._failures - 1)
+
+
+class Remote:
+    """One repository at one endpoint. ``on_wait`` is called with a message when a request must wait.
+
+    Requests are retried for ``outage_s`` seconds if the endpoint stops responding after a successful request, or
+    responds with temporary errors after a download has begun. An endpoint that never worked fails without that wait.
+    """
+
+    def __init__(
+        self,
+        session: Session,
+        endpoint: Endpoint,
+        repository: str,
+        on_wait: Callable[[str], None] | None = None,
+        outage_s: float = 0.0,
+    ) -> None:
+        self._session = session
+        self.endpoint = endpoint
+        self.repository = repository
+        self._on_wait = on_wait
+        self.outage_s = outage_s
+        self._has_responded = False
+        self.is_downloading = False
+        """Whether the endpoint has begun to send a blob."""
+
+    @property
+    def host(self) -> str:
+        """``host[:port]`` of the endpoint."""
+        return urlsplit(self.endpoint.url).netloc
+
+    def url(self, path: str) -> str:
+        """The URL of ``path`` below the repository. For a mirror, ``ns`` names the registry: it may mirror several."""
+        query = f"?ns={quote(self.endpoint.registry)}" if self.endpoint.is_mirror else ""
+        return self._with_scheme("/".join(filter(None, (self.endpoint.api, self.repository, path)))) + query
+
+    def absolute(self, location: str, base: str = "") -> str:
+        """The absolute URL of a Location header, which may be relative to the requested URL ``base``.
+
+        If a proxy terminates TLS, the registry may report its own URLs with ``http``. Change these to ``https``.
+        """
+        url = absolute(base or self._with_scheme(self.endpoint.url) + "/", location)
+        endpoint, parts = urlsplit(self._with_scheme(self.endpoint.url)), urlsplit(url)
+        if endpoint.scheme == "https" and parts.scheme == "http" and parts.hostname == endpoint.hostname:
+            return url.replace(f"http://{parts.netloc}", f"https://{endpoint.netloc}", 1)
+        return url
+
+    @asynccontextmanager
+    async def request(
+        self,
+        method: str,
+        url: str,
+        what: str,
+        *,
+        actions: str = "pull",
+        sources: Sequence[str] = (),
+        headers: Mapping[str, str] | None = None,
+        data: Any = None,
+        accept_status: tuple[int, ...] = (200,),
+        attempts: int = ATTEMPTS,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request and yield the response, whose status is in ``accept_status``. Its body is still unread.
+
+        Args:
+            what: the requested resource, for error messages.
+            actions: what the token must permit in this repository.
+            sources: other repositories that the token must permit to read.
+            data: the body, or a function that creates it for each attempt.
+
+        Retries temporary failures (lost connections, 429, 5xx) of the registry and its token service, and waits as long
+        as they request, within limits. Raises NotInRegistry, RegistryDenied, RegistryUnavailable, RegistryError.
+        """
+        import aiohttp
+
+        await self._detect_scheme()
+        url, retries = self._with_scheme(url), Retries(attempts)
+        while True:
+            try:
+                response = await self._send_authorized(method, url, actions, sources, headers, data)
+            except aiohttp.TooManyRedirects as err:
+                raise RegistryError(self.host, f"{what}: too many redirects from registry {self.host}") from err
+            except (TimeoutError, aiohttp.ClientError, OSError) as err:
+                is_outage = self._has_responded and self.outage_s > 0 and not isinstance(err, aiohttp.ClientSSLError)
+                wait_s = retries.next_wait_s(self.outage_s if is_outage else 0.0)
+                if wait_s is None or (isinstance(err, aiohttp.ClientConnectorError) and not is_outage):
+                    self._session.schemes.pop(self.host, None)  # the server may have changed its scheme
+                    raise self._unreachable(err, what) from err
+                await self.wait(wait_s, "does not respond")
+                continue
+            except RegistryUnavailable as err:  # from the token service
+                error: RegistryError = err
+            else:
+                async with response:
+                    if response.status in accept_status:
+                        self._has_responded = True
+                        yield response
+                        return
+                    error = await self._error_from_response(
+                        response, what, retry_after_s(response.headers, time.time())
+                    )
+            await self._wait_or_raise(error, retries)
+
+    async def _wait_or_raise(self, error: RegistryError, retries: Retries) -> None:
+        """Wait for the next attempt after an error response, or raise ``error`` if no attempt remains."""
+        if not isinstance(error, RegistryUnavailable) or error.retry_after_s > _WAIT_S_MAX:
+            raise error
+        wait_s = retries.next_wait_s(self.outage_s if self.is_downloading else 0.0)
+        if wait_s is None:
+            raise error
+        await self.wait(max(wait_s, error.retry_after_s), "is busy")
+
+    async def tags(self) -> list[str]:
+        """The tags of the repository, from all pages of the list. Raises as :meth:`request`."""
+        tags: list[str] = []
+        url = self.url("tags/list")
+        for _ in range(_PAGES_MAX):
+            async with self.request("GET", url, self.repository) as response:
+                page, links = await read_bounded(response, MANIFEST_BYTES_MAX), response.links
+            try:
+                tags += map(str, load_json(page)["tags"] or ())
+            except (ValueError, LookupError, TypeError) as err:
+                raise RegistryError(
+                    self.host, f"{self.repository}: registry {self.host} did not return a list of tags"
+                ) from err
+            if "next" not in links:
+                return tags
+            url = self.absolute(str(links["next"]["url"]))
+        raise RegistryError(self.host, f"{self.repository}: the list of tags has more than {_PAGES_MAX} pages")
+
+    async def wait(self, wait_s: float, reason: str) -> None:
+        """Sleep before another attempt. A long wait is reported as "registry HOST ``reason``"."""
+        if self._on_wait is not None and wait_s >= _REPORTED_WAIT_S_MIN:
+            self._on_wait(f"registry {self.host} {reason}: trying again in {format_duration(wait_s)}")
+        await asyncio.sleep(wait_s)
+
+    async def _detect_scheme(self) -> None:
+        """Detect once per host whether the registry supports TLS, unless the settings determine it.
+
+        If no scheme works, return: the request itself then raises the error.
+        """
+        import aiohttp
+
+        if not self.endpoint.schemes or self.host in self._session.schemes:
+            return
+        for scheme in self.endpoint.schemes:
+            url = f"{scheme}://{self.host}/v2/"
+            try:
+                async with asyncio.timeout(_PROBE_TIMEOUT_S):
+                    async with await self._session.send("GET", url, tls=self.endpoint.tls_to, follow=False) as response:
+                        # Go's servers, nginx and others respond like this to plain HTTP on a TLS port.
+                        if scheme == "http" and response.status == 400 and b"HTTPS" in await _read_error_body(response):
+                            continue
+            except (TimeoutError, aiohttp.ClientError, OSError, ImageError):
+                continue
+            self._session.schemes[self.host] = scheme
+            return
+
+    def _with_scheme(self, url: str) -> str:
+        """Replace the scheme of an endpoint's URL with the one that :meth:`_detect_scheme` found."""
+        scheme, rest = url.partition("://")[::2]
+        known_scheme = self._session.schemes.get(self.host) if self.endpoint.schemes else None
+        return (
+            f"{known_scheme}://{rest}"
+            if known_scheme and known_scheme != scheme and urlsplit(url).netloc == self.host
+            else url
+        )
+
+    def _unreachable(self, err: BaseException, what: str) -> RegistryUnavailable:
+        import aiohttp
+
+        cause = str(err) or type(err).__name__
+        if isinstance(err, aiohttp.ClientProxyConnectionError):
+            return RegistryUnavailable(
+                self.host,
+                f"{what}: the proxy {err.host}:{err.port}, which HTTPS_PROXY or HTTP_PROXY sets for {self.host}, does "
+                f"not respond ({_cause(err.os_error).lower()}); add hosts that need no proxy to NO_PROXY",
+            )
+        endpoint = urlsplit(self.endpoint.url)
+        if isinstance(err, aiohttp.ClientConnectorError) and (
+            err.host != endpoint.hostname or (endpoint.port and err.port != endpoint.port)
+        ):
+            return RegistryUnavailable(self.host, f"{what}: {_describe_secondary_error(err, self.host)}")
+        if isinstance(err, aiohttp.ClientConnectorCertificateError):
+            return RegistryUnavailable(
+                self.host,
+                f"{what}: the certificate of registry {self.host} is not trusted ({_certificate_error(err)}); set its "
+                f"CA in the registries file, or copy it to /etc/docker/certs.d/{self.endpoint.registry}/ca.crt",
+            )
+        if isinstance(err, aiohttp.ClientConnectorSSLError):  # its number is not an errno
+            return RegistryUnavailable(
+                self.host,
+                f"{what}: TLS with registry {self.host} failed ({err.os_error.strerror}); if it supports only plain "
+                f"HTTP, set 'insecure = true' for it in the registries file",
+            )
+        if isinstance(err, aiohttp.ClientConnectorError):
+            cause = _cause(err.os_error).lower()  # else: "Cannot connect to host … ssl:default [Connect …"
+        return RegistryUnavailable(
+            self.host,
+            f"{what}: registry {self.host} does not respond ({cause}); check its name and that it is running",
+        )
+
+    async def _send_authorized(
+        self,
+        method: str,
+        url: str,
+        actions: str,
+        sources: Sequence[str],
+        headers: Mapping[str, str] | None,
+        data: Any,
+    ) -> aiohttp.ClientResponse:
+        """Send a request. After a 401, authenticate and send it again.
+
+        Ignore a 401 from another host, such as the storage to which the registry redirects.
+        """
+        scope = "|".join((actions, *sources, str(hash(self.endpoint.auth))))  # tokens differ by user
+        key = (self.endpoint.api, self.repository, scope)
+        response = await self._send(method, url, self._authorization(key), headers, data)
+        if response.status != 401 or not self._is_same_origin(str(response.url)):
+            return response
+        challenges = parse_challenges(response.headers.getall("Www-Authenticate", []))
+        response.close() if data is not None else response.release()
+        self._session.cache_token(key, None)
+        header = await authorization(self._session, self.endpoint, challenges, self.repository, actions, sources)
+        self._session.cache_token(key, header)
+        return await self._send(method, url, header, headers, data)
+
+    async def _send(
+        self, method: str, url: str, authorization: str | None, headers: Mapping[str, str] | None, data: Any
+    ) -> aiohttp.ClientResponse:
+        def headers_for(url: str) -> dict[str, str]:
+            """The headers for ``url``, without the credentials if a Location or redirect leads to another host."""
+            if not self._is_same_origin(url):
+                return {name: value for name, value in (headers or {}).items() if name != "Authorization"}
+            login = {"Authorization": authorization} if authorization else {}
+            return {**self.endpoint.headers, **(headers or {}), **login}
+
+        return await self._session.send(method, url, headers=headers_for, data=data, tls=self.endpoint.tls_to)
+
+    def _is_same_origin(self, url: str) -> bool:
+        """Whether a URL has the endpoint's host, port and scheme, so that credentials may be sent to it.
+
+        A redirect from plain HTTP to HTTPS on the same host counts too.
+        """
+        endpoint, other = urlsplit(self._with_scheme(self.endpoint.url)), urlsplit(url)
+        if endpoint.hostname != other.hostname:
+            return False
+        if endpoint.scheme == "http" and other.scheme == "https" and not endpoint.port:
+            return not other.port or other.port == 443
+        return endpoint.scheme == other.scheme and _port(endpoint) == _port(other)
+
+    def _authorization(self, key: tuple[str, str, str]) -> str | None:
+        auth = self.endpoint.auth
+        if auth.registry_token:
+            return f"Bearer {auth.registry_token}"
+        return self._session.token(key)
+
+    async def _error_from_response(
+        self, response: aiohttp.ClientResponse, what: str, wait_s: float | None = None
+    ) -> RegistryError:
+        """Convert a response to the error to raise."""
+        location = "/".join(filter(None, (self.endpoint.registry, self.repository)))
+        username = self.endpoint.auth.username or ("<token>" if self.endpoint.auth else "")
+        return error_from_response(
+            response.status, await _read_error_body(response), what, self.host, location, username, wait_s
+        )
+
+
+def _port(parts: Any) -> int:
+    return parts.port or (443 if parts.scheme == "https" else 80)
+
+
+def _cause(err: OSError) -> str:
+    """The system's text for an error number, which asyncio replaces by its own text.
+
+    It does not replace that of name resolution errors, whose numbers are negative.
+    """
+    return os.strerror(err.errno) if err.errno and err.errno > 0 else err.strerror or str(err)
+
+
+def _describe_secondary_error(err: aiohttp.ClientConnectorError, registry: str) -> str:
+    """Describe a failure to reach a server other than the registry: its token service or its blob storage."""
+    import aiohttp
+
+    server = f"{err.host}:{err.port}, to which registry {registry} refers its clients,"
+    if isinstance(err, aiohttp.ClientConnectorCertificateError):
+        reason = _certificate_error(err)
+        return f"the certificate of {server} is not trusted ({reason}); set its CA in the registries file"
+    return f"{server} does not respond ({_cause(err.os_error).lower()})"
+
+
+def _certificate_error(err: aiohttp.ClientConnectorCertificateError) -> str:
+    error = err.certificate_error
+    return str(getattr(error, "verify_message", "") or error)
+
+
+def backoff_s(attempt: int) -> float:
+    """How long to wait after a failed attempt. The first attempt is 0."""
+    return min(_BACKOFF_S * 2.0 ** min(attempt, 16), _BACKOFF_S_MAX) * random.uniform(0.5, 1)
+
+
+async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
+    """The beginning of an error's body. If the connection is lost, the part that arrived."""
+    import aiohttp
+
+    data = b""
+    try:
+        async for chunk in chunks(response, _ERROR_BODY_BYTES_MAX):
+            data += chunk
+            if len(data) >= _ERROR_BODY_BYTES_MAX:
+                break
+    except (TimeoutError, aiohttp.ClientError, OSError, ImageError):
+        pass
+    return data[:_ERROR_BODY_BYTES_MAX]
+
+
+__all__ = ["ATTEMPTS", "Remote", "Retries", "Session", "backoff_s", "read_bounded"]

@@ -1,0 +1,167 @@
+"""An HTTP client for registries and downloads: exact URLs, redirects of uploads, and the environment's proxies.
+
+Registries redirect to signed URLs. The signature covers the exact text, and the storage responds 403 if one character
+is quoted differently. So URLs are sent as received, never parsed and rebuilt.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Callable, Mapping
+from functools import cache, cached_property
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, urljoin, urlsplit
+
+from cri_runtime.images.client.bodies import IDENTITY_ENCODING
+from cri_runtime.images.errors import RegistryError
+from knarr.http_proxy import is_loopback, proxy_of
+
+if TYPE_CHECKING:
+    import aiohttp  # takes 9 MiB, so it is imported only for a transfer
+    from yarl import URL
+
+_CONNECT_TIMEOUT_S = 10.0
+_STALL_TIMEOUT_S = 60.0
+_READ_BUFFER_BYTES = 1 << 18
+_REDIRECTS_MAX = 10
+_REDIRECTS = (301, 302, 303, 307, 308)
+_SAFE_CHARACTERS = "%!$&'()*+,;=:@/?[]~#"
+"""Characters that a URL may contain besides letters and digits. They are not quoted again."""
+
+
+class Session:
+    """HTTP connections, shared by all registries. Close it, or use it as a context manager."""
+
+    def __init__(self) -> None:
+        self._tokens: dict[tuple[str, str, str], str] = {}
+        self.schemes: dict[str, str] = {}
+        """The detected scheme by ``host[:port]``, for hosts whose settings do not determine it."""
+
+    @cached_property
+    def _direct(self) -> aiohttp.ClientSession:
+        return _client()
+
+    @cached_property
+    def _proxied(self) -> aiohttp.ClientSession:
+        return _client(trust_env=True, connector=self._direct.connector, connector_owner=False)
+
+    async def aclose(self) -> None:
+        """Close all connections."""
+        for name in ("_proxied", "_direct"):
+            if name in vars(self):
+                await vars(self)[name].close()
+
+    async def __aenter__(self) -> Session:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        await self.aclose()
+
+    def http(self, host: str) -> aiohttp.ClientSession:
+        """The aiohttp session for a host. The environment's proxies do not apply to loopback."""
+        return self._direct if is_loopback(host) else self._proxied
+
+    async def send(
+        self,
+        method: str,
+        url: str,
+        *,
+        headers: Mapping[str, str] | Callable[[str], Mapping[str, str]] | None = None,
+        data: Any = None,
+        tls: Any = True,
+        follow: bool = True,
+    ) -> aiohttp.ClientResponse:
+        """Send a request and follow its redirects, also with a body. The caller closes the response.
+
+        Args:
+            headers: the headers, or a function that returns them for a URL, so that secrets go to the right host only.
+            data: the body, or a function that creates it for each request.
+            tls: an SSL context, True for the system's CAs, False to check nothing; or a function that returns it for a
+                URL.
+            follow: whether to follow redirects.
+
+        Raises aiohttp.ClientError, aiohttp.TooManyRedirects, OSError, TimeoutError, RegistryError for a proxy that
+        cannot be used.
+        """
+        import aiohttp
+
+        for _ in range(_REDIRECTS_MAX):
+            trust = tls(url) if callable(tls) else tls
+            response = await self._direct.request(
+                method,
+                verbatim_url(url),
+                headers={**IDENTITY_ENCODING, **((headers(url) if callable(headers) else headers) or {})},
+                data=data() if callable(data) else data,
+                ssl=_system_trust() if trust is True and url.startswith("https:") else trust,
+                proxy=_proxy(url),
+                allow_redirects=False,
+            )
+            location = response.headers.get("Location", "")
+            if not follow or response.status not in _REDIRECTS or not location:
+                return response
+            response.close() if data is not None else response.release()
+            url = absolute(url, location)
+            if not url.startswith(("http://", "https://")):
+                raise aiohttp.InvalidURL(url, "a redirect leads to a URL that is not HTTP")
+            if response.status == 303 and method != "HEAD":  # See Other: the result is read by GET
+                method, data = "GET", None
+        raise aiohttp.TooManyRedirects(response.request_info, (response,))
+
+    def token(self, key: tuple[str, str, str]) -> str | None:
+        """The cached bearer token for ``key``; None if there is none."""
+        return self._tokens.get(key)
+
+    def cache_token(self, key: tuple[str, str, str], token: str | None) -> None:
+        """Cache a token; None removes it."""
+        if token is None:
+            self._tokens.pop(key, None)
+        else:
+            self._tokens[key] = token
+
+
+@cache
+def _system_trust() -> Any:
+    from knarr.rpc.tls import default_context
+
+    return default_context()
+
+
+def _client(**options: Any) -> aiohttp.ClientSession:
+    import aiohttp
+
+    return aiohttp.ClientSession(
+        timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=_STALL_TIMEOUT_S),
+        headers={"User-Agent": "knarr", **IDENTITY_ENCODING},
+        # Some registries store sessions in cookies, and one caller must not use the session of another.
+        cookie_jar=aiohttp.DummyCookieJar(),
+        requote_redirect_url=False,
+        auto_decompress=False,
+        read_bufsize=_READ_BUFFER_BYTES,
+        **options,
+    )
+
+
+def _proxy(url: str) -> str | None:
+    proxy = proxy_of(url, os.environ)
+    if proxy and not proxy.startswith(("http://", "https://")):
+        host = urlsplit(url).netloc
+        kind = proxy.partition("://")[0]
+        raise RegistryError(
+            host, f"{host}: {kind} proxies are not supported; set HTTPS_PROXY and HTTP_PROXY to an http:// proxy"
+        )
+    return proxy or None
+
+
+def verbatim_url(url: str) -> URL:
+    """A URL object that aiohttp sends exactly as written. Only characters that a URL cannot contain are quoted."""
+    from yarl import URL
+
+    if not urlsplit(url).netloc.isascii():
+        return URL(url)  # encodes the international host name
+    return URL(quote(url.partition("#")[0], safe=_SAFE_CHARACTERS), encoded=True)
+
+
+def absolute(base: str, location: str) -> str:
+    """The absolute URL of a Location header, which may be relative to ``base``. An absolute one stays unchanged."""
+    return location if re.match(r"[a-zA-Z][a-zA-Z0-9+.-]*://", location) else urljoin(base, location)

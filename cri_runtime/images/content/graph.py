@@ -1,0 +1,63 @@
+"""Find everything that an index or manifest refers to: what a copy needs, and what a sweep must keep."""
+
+from dataclasses import dataclass, field
+
+from cri_runtime.images.content.blobs import BlobStore
+from cri_runtime.images.errors import InvalidManifest
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import INDEXES, MANIFESTS, Descriptor, Index, parse_document
+
+_DEPTH_MAX = 4
+
+
+@dataclass
+class Content:
+    """The documents and blobs below a document, itself included."""
+
+    documents: list[Descriptor] = field(default_factory=list)
+    """Manifests and indexes, each after those it refers to. A registry accepts them in this order."""
+    blobs: list[Descriptor] = field(default_factory=list)
+    """Configs and layers."""
+    missing: list[Descriptor] = field(default_factory=list)
+    """Descriptors whose content is not in the store. What these refer to is unknown."""
+
+    seen: set[Digest] = field(default_factory=set)
+    """Digests of all of these."""
+
+    @property
+    def digests(self) -> set[Digest]:
+        """Digests of the documents and blobs that are in the store."""
+        return {descriptor.digest for descriptor in (*self.documents, *self.blobs)}
+
+
+def content_of(blobs: BlobStore, top: Descriptor) -> Content:
+    """Find everything below ``top``. An invalid document counts as one that refers to nothing. Blocks briefly."""
+    content = Content()
+    _add(content, blobs, top, _DEPTH_MAX)
+    return content
+
+
+def _add(content: Content, blobs: BlobStore, descriptor: Descriptor, depth: int) -> None:
+    if descriptor.digest in content.seen:
+        return
+    content.seen.add(descriptor.digest)
+    if descriptor.digest not in blobs:
+        content.missing.append(descriptor)
+        return
+    if descriptor.media_type not in (*INDEXES, *MANIFESTS):
+        content.blobs.append(descriptor)
+        return
+    for child in _children(blobs, descriptor) if depth else ():
+        _add(content, blobs, child, depth - 1)
+    content.documents.append(descriptor)
+
+
+def _children(blobs: BlobStore, descriptor: Descriptor) -> tuple[Descriptor, ...]:
+    try:
+        document = parse_document(blobs.read(descriptor.digest), descriptor.media_type)
+    except InvalidManifest:
+        return ()
+    return document.manifests if isinstance(document, Index) else (document.config, *document.layers)
+
+
+__all__ = ["Content", "content_of"]

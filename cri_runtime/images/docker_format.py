@@ -1,0 +1,103 @@
+"""Docker's image filters and inspect format, for the image service's messages. Used by ``ctl image`` and the engine."""
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from cri_runtime.images.errors import ImageInputError
+from cri_runtime.images.oci.reference import parse
+
+if TYPE_CHECKING:
+    from protos.knarr.images_pb2 import Image, InspectResponse
+
+
+async def filter_images(
+    images: Sequence["Image"],
+    filters: Mapping[str, Sequence[str]],
+    find: Callable[[str], Awaitable["Image"]],
+    until_s: float | None = None,
+) -> list["Image"]:
+    """The images that match all filters and were created before ``until_s``. Raises ImageInputError.
+
+    The filter ``reference`` removes the names that do not match from the messages. ``find`` looks up the images of
+    ``before`` and ``since``.
+    """
+    ends = [(await find(name)).created_s for name in filters.get("before", ())] + ([] if until_s is None else [until_s])
+    starts = [(await find(name)).created_s for name in filters.get("since", ())]
+    dangling = {_parse_bool(value) for value in filters.get("dangling", ())}
+    patterns = [_regex(pattern) for pattern in filters.get("reference", ())]
+
+    def is_match(image: "Image") -> bool:
+        labels = {text for name, value in dict(image.labels).items() for text in (name, f"{name}={value}")}
+        return (
+            all(image.created_s < end for end in ends)
+            and all(image.created_s > start for start in starts)
+            and dangling <= {not image.repo_tags}
+            and labels.issuperset(filters.get("label", ()))
+            and not ("label!" in filters and labels.issuperset(filters["label!"]))
+            and (not patterns or _keep_names(image, patterns))
+        )
+
+    return [*filter(is_match, images)]
+
+
+def _parse_bool(value: str) -> bool:
+    if value.lower() not in ("true", "false", "1", "0"):
+        raise ImageInputError(f"invalid filter 'dangling={value}': expected true or false")
+    return value.lower() in ("true", "1")
+
+
+def _keep_names(image: "Image", patterns: Sequence[re.Pattern[str]]) -> bool:
+    """Remove the names that no pattern matches, with or without their tag. Returns whether a name is left."""
+
+    def is_match(name: str) -> bool:
+        return any(pattern.fullmatch(text) for pattern in patterns for text in (familiar(name), repository(name)))
+
+    for names in (image.repo_tags, image.repo_digests):
+        if names:
+            names[:] = [*filter(is_match, names)]
+    return bool(image.repo_tags or image.repo_digests)
+
+
+def _regex(pattern: str) -> re.Pattern[str]:
+    """The regular expression for a glob of Go's ``path.Match``, in which no wildcard matches a slash."""
+    pieces = re.findall(r"\*|\?|\[[^\]]+\]|.", pattern)
+    try:
+        return re.compile("".join({"*": "[^/]*", "?": "[^/]"}.get(p, p if p[1:] else re.escape(p)) for p in pieces))
+    except re.error as err:
+        raise ImageInputError(f"invalid filter 'reference={pattern}': syntax error in pattern") from err
+
+
+def familiar(name: str) -> str:
+    """The short form of a full name."""
+    return parse(name).familiar
+
+
+def repository(name: str) -> str:
+    """The short form of a name, without tag and digest."""
+    return familiar(parse(name).name)
+
+
+def document_of(response: "InspectResponse") -> dict[str, Any]:
+    """What ``docker image inspect`` shows, without the fields that the image does not set."""
+    image, config = response.image, json.loads(response.config)
+    rootfs, history = config.get("rootfs") or {}, config.get("history") or [{}]
+    optional = {
+        "Comment": config.get("comment") or history[-1].get("comment"),
+        "Created": config.get("created"),
+        "Author": config.get("author"),
+        "Variant": config.get("variant"),
+        "DockerVersion": config.get("docker_version"),
+    }
+    return {
+        "Id": image.id,
+        "RepoTags": [*map(familiar, image.repo_tags)],
+        "RepoDigests": [*map(familiar, image.repo_digests)],
+        **{name: value for name, value in optional.items() if value},
+        "Architecture": config.get("architecture", ""),
+        "Os": config.get("os", ""),
+        "Size": image.size_bytes,
+        "Config": config.get("config") or {},
+        "RootFS": {"Type": rootfs.get("type", "layers"), "Layers": rootfs.get("diff_ids") or []},
+    }

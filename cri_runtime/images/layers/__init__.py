@@ -1,0 +1,1 @@
+"""Reads, writes and safely unpacks image layers."""

@@ -1,0 +1,309 @@
+"""Read layer blobs as tar streams (gzip, zstd or plain, detected by their first bytes), and write reproducible ones."""
+
+import io
+import os
+import stat
+import tarfile
+import zlib
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, BinaryIO
+
+from isal import isal_zlib
+
+from cri_runtime.images.content.blobs import BlobStore, BlobWriter
+from cri_runtime.images.errors import UnsafeLayer
+from cri_runtime.images.layers.header_encoder import header_bytes
+from cri_runtime.images.oci.digest import Digest, Hasher
+from cri_runtime.images.oci.manifest import OCI_LAYER, Descriptor
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future, ThreadPoolExecutor
+
+CHUNK_BYTES = 1 << 18
+_GZIP_MAGIC = b"\x1f\x8b"
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+_ZSTD_WINDOW_MAX = 1 << 27  # the default limit of the zstd program
+_AHEAD = 4
+"""How many chunks are decompressed ahead of the reader."""
+_GZIP_LEVEL = 4  # measured on interpreter files: 2% larger than level 6 in less than half its time
+_SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
+
+
+def _thread() -> "ThreadPoolExecutor":
+    from concurrent.futures import ThreadPoolExecutor  # slow to import, and worker processes do not need it
+
+    return ThreadPoolExecutor(1, thread_name_prefix="layer")
+
+
+class LayerReader(io.RawIOBase):
+    """Reads the uncompressed bytes of a layer blob. A thread decompresses and hashes them ahead of the reader.
+
+    The caller closes it. Reads raise UnsafeLayer for a broken or truncated compressed stream.
+    """
+
+    def __init__(self, blob: BinaryIO, ahead: int = _AHEAD) -> None:
+        """``ahead``: how many chunks the thread may be ahead. 0: no thread, each read decompresses what it needs."""
+        self._blob = blob
+        self._chunks = _decompress(blob)
+        self._hasher = Hasher()
+        self._ahead = ahead
+        self._worker = _thread() if ahead else None
+        self._prefetched: deque[Future[bytes]] = deque()
+        self._buffer = memoryview(b"")
+        self._position = 0
+
+    def close(self) -> None:
+        """Stop the thread. The caller closes the blob."""
+        if self._worker is not None:
+            self._worker.shutdown(cancel_futures=True)
+        super().close()
+
+    def readable(self) -> bool:
+        """True."""
+        return True
+
+    def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
+        """Copy bytes of the next chunk into ``buffer`` and return their number; 0 at the end."""
+        count = min(len(buffer), len(self._buffer) or self._next_chunk())
+        buffer[:count] = self._buffer[:count]
+        self.skip(count)
+        return count
+
+    def read(self, size: int = -1) -> bytes:
+        """Read ``size`` bytes, fewer only at the end; all the rest if ``size`` is negative."""
+        if 0 <= size <= len(self._buffer):
+            data = bytes(self._buffer[:size])
+            self.skip(size)
+            return data
+        parts = []
+        while size and (self._buffer or self._next_chunk()):
+            count = len(self._buffer) if size < 0 else min(size, len(self._buffer))
+            parts.append(bytes(self._buffer[:count]))
+            self.skip(count)
+            size -= count if size > 0 else 0
+        return b"".join(parts)
+
+    def peek(self, size: int) -> bytes:
+        """Return the next ``size`` bytes, fewer only at the end, without moving the position."""
+        while len(self._buffer) < size:
+            previous = self._buffer
+            if not self._next_chunk():
+                self._buffer = previous
+                break
+            if previous:
+                self._buffer = memoryview(bytes(previous) + self._buffer)
+        return bytes(self._buffer[:size])
+
+    def skip(self, size: int) -> None:
+        """Skip bytes that :meth:`peek` has returned."""
+        self._buffer = self._buffer[size:]
+        self._position += size
+
+    def piece(self, size: int) -> memoryview:
+        """Read up to ``size`` bytes of the next chunk without copying them; empty at the end."""
+        count = min(size, len(self._buffer) or self._next_chunk())
+        piece = self._buffer[:count]
+        self.skip(count)
+        return piece
+
+    def tell(self) -> int:
+        """Number of uncompressed bytes read so far."""
+        return self._position
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        """Skip forward to ``offset``, or to the end. Raises OSError for an offset before the position."""
+        if whence != io.SEEK_SET or offset < self._position:
+            raise io.UnsupportedOperation("a layer can only be read forward")
+        while self._position < offset and (self._buffer or self._next_chunk()):
+            self.skip(min(len(self._buffer), offset - self._position))
+        return self._position
+
+    @property
+    def compressed_bytes(self) -> int:
+        """Bytes of the blob read so far."""
+        return self._blob.tell()
+
+    def diff_id(self) -> Digest:
+        """Read to the end and return the digest of all the uncompressed bytes."""
+        while self._next_chunk():
+            pass
+        return self._hasher.digest()
+
+    def _next_chunk(self) -> int:
+        """Replace the rest of the current chunk by the next chunk, and return its size; 0 at the end."""
+        if self._worker is None:
+            self._buffer = memoryview(self._unpack())
+            return len(self._buffer)
+        while len(self._prefetched) < self._ahead:
+            self._prefetched.append(self._worker.submit(self._unpack))
+        self._buffer = memoryview(self._prefetched.popleft().result())
+        return len(self._buffer)
+
+    def _unpack(self) -> bytes:
+        """Decompress the next non-empty chunk; empty at the end. Runs in the thread if there is one."""
+        for chunk in self._chunks:
+            if chunk:
+                self._hasher.update(chunk)
+                return chunk
+        return b""
+
+
+def _decompress(blob: BinaryIO) -> Iterator[bytes]:
+    magic = blob.read(4)
+    blob.seek(0)
+    if magic.startswith(_GZIP_MAGIC):
+        return _gunzip(blob)
+    if magic == _ZSTD_MAGIC:
+        return _unzstd(blob)
+    return iter(lambda: blob.read(CHUNK_BYTES), b"")
+
+
+def _gunzip(blob: BinaryIO) -> Iterator[bytes]:
+    """Decompress every member of a gzip file in bounded steps, so that a small input cannot fill the memory."""
+    engine = isal_zlib.decompressobj(zlib.MAX_WBITS | 16)
+    data = blob.read(CHUNK_BYTES)
+    try:
+        while data or not engine.eof:
+            if engine.eof:
+                data = data.lstrip(b"\0")  # padding after a member
+                if not data and not (data := blob.read(CHUNK_BYTES)):
+                    return
+                engine = isal_zlib.decompressobj(zlib.MAX_WBITS | 16)
+            yield engine.decompress(data, CHUNK_BYTES << 1)
+            data = engine.unused_data if engine.eof else engine.unconsumed_tail
+            if not data and not (data := blob.read(CHUNK_BYTES)) and not engine.eof:
+                raise UnsafeLayer("the layer's gzip stream is truncated")
+    except isal_zlib.error as err:  # type: ignore[misc]
+        raise UnsafeLayer(f"the layer's gzip stream is corrupt: {err}") from err
+
+
+def _unzstd(blob: BinaryIO) -> Iterator[bytes]:
+    import zstandard  # imported only when needed: most layers are gzip
+
+    engine = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_MAX)
+    with engine.stream_reader(blob, read_across_frames=True, closefd=False) as stream:
+        try:
+            while chunk := stream.read(CHUNK_BYTES):
+                yield chunk
+        except zstandard.ZstdError as err:
+            raise UnsafeLayer(f"the layer's zstd stream is corrupt: {err}") from err
+
+
+@dataclass(frozen=True)
+class WrittenLayer:
+    """A finished layer: its blob, and the digest of the uncompressed tar in it."""
+
+    descriptor: Descriptor
+    diff_id: Digest
+
+
+class LayerWriter:
+    """Writes one gzip-compressed layer into a blob store. The same entries give the same bytes.
+
+    The caller adds entries in a fixed order. Use it as a context manager: leaving without :meth:`commit` discards the
+    layer.
+    """
+
+    def __init__(self, blobs: BlobStore) -> None:
+        self._blob: BlobWriter = blobs.writer()
+        self._engine = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, zlib.MAX_WBITS | 16)
+        self._hasher = Hasher()
+        self._size = 0
+        self._pending = bytearray()
+
+    def __enter__(self) -> "LayerWriter":
+        return self
+
+    def __exit__(self, *exc: object) -> None:
+        self._blob.__exit__()
+
+    def add(self, entry: tarfile.TarInfo, content: BinaryIO | None = None) -> None:
+        """Append one entry; ``content`` holds ``entry.size`` bytes. Owner names are dropped, owner ids are kept.
+
+        Raises OSError if ``content`` is shorter.
+        """
+        entry.uname = entry.gname = ""
+        self._write(header_bytes(entry))
+        remaining = entry.size
+        while remaining:
+            chunk = content.read(min(remaining, CHUNK_BYTES)) if content else b""
+            if not chunk:
+                raise OSError(f'"{entry.name}" is shorter than its {entry.size} bytes')
+            self._write(chunk)
+            remaining -= len(chunk)
+        self._write(bytes(-entry.size % tarfile.BLOCKSIZE))
+
+    def commit(self) -> WrittenLayer:
+        """Finish the layer, make its blob durable, and return its descriptor and diff id."""
+        self._write(bytes(2 * tarfile.BLOCKSIZE))
+        self._write(bytes(-self._size % tarfile.RECORDSIZE))
+        return self._finish()
+
+    def copy(self, archive: LayerReader) -> WrittenLayer:
+        """Instead of adding entries, copy a whole tar archive unchanged, and finish as :meth:`commit` does."""
+        while chunk := archive.read(CHUNK_BYTES):
+            self._write(chunk)
+        return self._finish()
+
+    def _finish(self) -> WrittenLayer:
+        self._compress()
+        self._blob.write(self._engine.flush())
+        digest = self._blob.commit()
+        return WrittenLayer(Descriptor(OCI_LAYER + "+gzip", digest, self._blob.size), self._hasher.digest())
+
+    def _write(self, data: bytes) -> None:
+        self._size += len(data)
+        self._pending += data
+        if len(self._pending) >= CHUNK_BYTES:
+            self._compress()
+
+    def _compress(self) -> None:
+        data = bytes(self._pending)
+        self._pending.clear()
+        self._hasher.update(data)
+        self._blob.write(self._engine.compress(data))
+
+
+def directory_entry(name: str, mode: int = 0o755, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
+    """The entry of a directory, for :meth:`LayerWriter.add`."""
+    return _entry(name, tarfile.DIRTYPE, mode, uid, gid, mtime)
+
+
+def file_entry(
+    name: str, size: int, mode: int = 0o644, uid: int = 0, gid: int = 0, mtime: float = 0
+) -> tarfile.TarInfo:
+    """The entry of a regular file of ``size`` bytes."""
+    entry = _entry(name, tarfile.REGTYPE, mode, uid, gid, mtime)
+    entry.size = size
+    return entry
+
+
+def link_entry(name: str, target: str, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
+    """The entry of a hard link to the file of an earlier entry."""
+    entry = _entry(name, tarfile.LNKTYPE, mode, uid, gid, mtime)
+    entry.linkname = target
+    return entry
+
+
+def symlink_entry(name: str, target: str, uid: int = 0, gid: int = 0, mtime: float = 0) -> tarfile.TarInfo:
+    """The entry of a symbolic link."""
+    entry = _entry(name, tarfile.SYMTYPE, 0o777, uid, gid, mtime)
+    entry.linkname = target
+    return entry
+
+
+def special_entry(
+    name: str, st: os.stat_result, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0
+) -> tarfile.TarInfo:
+    """The entry of a device or FIFO. ``st`` determines the type."""
+    entry = _entry(name, _SPECIAL[stat.S_IFMT(st.st_mode)], mode, uid, gid, mtime)
+    entry.devmajor, entry.devminor = os.major(st.st_rdev), os.minor(st.st_rdev)
+    return entry
+
+
+def _entry(name: str, kind: bytes, mode: int, uid: int, gid: int, mtime: float) -> tarfile.TarInfo:
+    entry = tarfile.TarInfo(name)
+    entry.type, entry.mode, entry.uid, entry.gid, entry.mtime = kind, mode, uid, gid, mtime
+    return entry

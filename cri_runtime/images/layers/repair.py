@@ -1,0 +1,71 @@
+"""Finds and repairs damage in an unpacked layer, such as unsynced files that are empty after a power failure.
+
+A repair replaces only the entries that differ, since running containers may have the layer mounted.
+"""
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+
+from cri_runtime.images.layers.layer import CHUNK_BYTES
+from knarr.linux.bulk_sync import walk
+from knarr.linux.paths import Held
+from knarr.linux.trees import remove_tree
+
+_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
+
+
+def file_bytes(layer: Path) -> int | None:
+    """The total size of a layer's regular files; None if the tree is too deep or may not be read. Blocks."""
+    try:
+        return sum({info.st_ino: info.st_size for _, info in walk(layer) if stat.S_ISREG(info.st_mode)}.values())
+    except OSError:
+        return None
+
+
+def repair(layer: Path, intact: Path) -> int:
+    """Replace the missing and differing entries of ``layer`` with those of its copy ``intact``.
+
+    Returns their number. Blocks. Raises OSError.
+    """
+    with Held(os.open(layer, _READ)) as damaged, Held(os.open(intact, _READ)) as source:
+        return _repair_directory(damaged, source)
+
+
+def _repair_directory(damaged: int, source: int) -> int:
+    """Repair one directory recursively. The recursion is safe because the depth of a layer is limited."""
+    original, count = os.fstat(source), 0
+    for name in os.listdir(source):
+        expected, actual = os.lstat(name, dir_fd=source), None
+        with suppress(FileNotFoundError):
+            actual = os.lstat(name, dir_fd=damaged)
+        if actual and stat.S_ISDIR(actual.st_mode) and stat.S_ISDIR(expected.st_mode):
+            with Held(os.open(name, _READ, dir_fd=damaged)) as old, Held(os.open(name, _READ, dir_fd=source)) as new:
+                count += _repair_directory(old, new)
+        elif not (actual and _attributes(actual) == _attributes(expected) and _is_equal(name, actual, damaged, source)):
+            if actual and stat.S_ISDIR(actual.st_mode):
+                remove_tree(Path(f"/proc/self/fd/{damaged}", name))
+            elif actual and stat.S_ISDIR(expected.st_mode):
+                os.unlink(name, dir_fd=damaged)
+            os.rename(name, name, src_dir_fd=source, dst_dir_fd=damaged)
+            count += 1
+    if count:
+        os.utime(damaged, ns=(original.st_atime_ns, original.st_mtime_ns))
+    return count
+
+
+def _attributes(info: os.stat_result) -> tuple[int, ...]:
+    return info.st_mode, info.st_size, info.st_uid, info.st_gid, info.st_rdev
+
+
+def _is_equal(name: str, info: os.stat_result, first: int, second: int) -> bool:
+    """Whether two directories have the same content under a name. Both entries are of the type in ``info``."""
+    if stat.S_ISLNK(info.st_mode):
+        return os.readlink(name, dir_fd=first) == os.readlink(name, dir_fd=second)
+    if not stat.S_ISREG(info.st_mode):
+        return True
+    with Held(os.open(name, _READ, dir_fd=first)) as one, Held(os.open(name, _READ, dir_fd=second)) as other:
+        return all(
+            os.read(one, CHUNK_BYTES) == os.read(other, CHUNK_BYTES) for _ in range(0, info.st_size, CHUNK_BYTES)
+        )

@@ -1,0 +1,1 @@
+"""The image store: its catalog, unpacked snapshots, pins and garbage collection."""

@@ -1,0 +1,163 @@
+"""The table of images and their names, in one small JSON file.
+
+Each change writes a new file, fsyncs it and renames it to ``catalog.json``, so a kill leaves the old table or the new
+one. Blobs and snapshots are on disk before the table refers to them, and are removed only after it no longer does.
+"""
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import Descriptor, parse_descriptor
+from knarr.files import replace_file
+
+_VERSION = 1
+
+
+@dataclass(frozen=True)
+class ImageRow:
+    """An image: its manifest, and whether it was removed while a container was using it."""
+
+    manifest: Descriptor
+    removed: bool = False
+
+
+@dataclass(frozen=True)
+class ArtifactRow:
+    """An artifact, or a referrer: any manifest with a subject.
+
+    It is kept while it has a name or its subject is in the store. If it is an image's manifest, it is kept as long as
+    the image.
+    """
+
+    manifest: Descriptor
+    """Includes the artifact type and annotations, as in the referrers API."""
+    subject: Digest | None = None
+
+
+@dataclass(frozen=True)
+class NameRow:
+    """The target of a full reference: the image, and the index or manifest that has this name in the registry."""
+
+    image_id: Digest
+    """For an artifact: the digest of its manifest."""
+    target: Descriptor
+
+
+@dataclass(frozen=True)
+class Table:
+    """All images by id (digest of the config), and all names. Immutable: each change returns a new table.
+
+    Invariant: the target of every name is in ``images`` and not removed, or in ``artifacts``.
+    """
+
+    images: Mapping[Digest, ImageRow] = field(default_factory=dict)
+    names: Mapping[str, NameRow] = field(default_factory=dict)
+    artifacts: Mapping[Digest, ArtifactRow] = field(default_factory=dict)
+    """By the digest of the manifest."""
+
+    def names_of(self, image_id: Digest) -> list[str]:
+        """The sorted names of an image."""
+        return sorted(name for name, row in self.names.items() if row.image_id == image_id)
+
+    @property
+    def manifests_of_images(self) -> dict[Digest, Digest]:
+        """Map the manifest of every image, and the manifest or index behind each of its names, to the image's id."""
+        targets = {row.target.digest: row.image_id for row in self.names.values() if row.image_id in self.images}
+        return {row.manifest.digest: image_id for image_id, row in self.images.items()} | targets
+
+    def with_image(
+        self,
+        image_id: Digest,
+        manifest: Descriptor,
+        names: Mapping[str, Descriptor],
+        referrers: Iterable[ArtifactRow] = (),
+    ) -> "Table":
+        """Add an image and names for it. A name that belonged to another image moves.
+
+        ``referrers`` has the image's manifest or index if that has a subject. An image that is already in the table
+        keeps its manifest: another manifest may list the same layers in another compression.
+        """
+        rows = {name: NameRow(image_id, target) for name, target in names.items()}
+        current = self.images.get(image_id, ImageRow(manifest)).manifest
+        artifacts = {**self.artifacts, **{row.manifest.digest: row for row in referrers}}
+        images = {**self.images, image_id: ImageRow(current)}
+        return replace(self, images=images, names={**self.names, **rows}, artifacts=artifacts)
+
+    def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> "Table":
+        """Add an artifact and names for it."""
+        digest = row.manifest.digest
+        rows = {name: NameRow(digest, target) for name, target in names.items()}
+        return replace(self, artifacts={**self.artifacts, digest: row}, names={**self.names, **rows})
+
+    def without_artifacts(self, digests: set[Digest]) -> "Table":
+        """Remove artifacts and their names."""
+        names = {name: row for name, row in self.names.items() if row.image_id not in digests}
+        remaining = {digest: row for digest, row in self.artifacts.items() if digest not in digests}
+        return replace(self, artifacts=remaining, names=names)
+
+    def referrers_of(self, subject: Digest) -> list[Descriptor]:
+        """The referrers of a manifest, sorted by digest."""
+        manifests = [row.manifest for row in self.artifacts.values() if row.subject == subject]
+        return sorted(manifests, key=lambda descriptor: descriptor.digest)
+
+    def without_names(self, removed: set[str]) -> "Table":
+        """Remove names."""
+        return replace(self, names={name: row for name, row in self.names.items() if name not in removed})
+
+    def without_image(self, image_id: Digest, keep_removed: bool) -> "Table":
+        """Remove an image, its names, and its entries as a referrer.
+
+        ``keep_removed``: keep the image's row and mark it as removed, for a container that still uses the image.
+        """
+        names = {name: row for name, row in self.names.items() if row.image_id != image_id}
+        owners = self.manifests_of_images
+        artifacts = {digest: row for digest, row in self.artifacts.items() if owners.get(digest) != image_id}
+        images = dict(self.images)
+        row = images.pop(image_id)
+        if keep_removed:
+            images[image_id] = replace(row, removed=True)
+        return replace(self, images=images, names=names, artifacts=artifacts)
+
+
+def load(path: Path) -> Table:
+    """Read the table, empty if there is no file. Raises OSError, and ValueError for a file that is not a catalog."""
+    try:
+        body = json.loads(path.read_bytes())
+    except FileNotFoundError:
+        return Table()
+    if body.get("version") != _VERSION:
+        raise ValueError(f"{path}: version {body.get('version')} of the catalog is not supported by this release")
+    images = {
+        Digest(key): ImageRow(parse_descriptor(row["manifest"]), bool(row.get("removed")))
+        for key, row in body["images"].items()
+    }
+    names = {
+        name: NameRow(Digest(row["image"]), parse_descriptor(row["target"])) for name, row in body["names"].items()
+    }
+    artifacts = {
+        Digest(key): ArtifactRow(parse_descriptor(row["manifest"]), Digest(row["subject"]) if row["subject"] else None)
+        for key, row in body.get("artifacts", {}).items()
+    }
+    return Table(images, names, artifacts)
+
+
+def save(path: Path, table: Table) -> None:
+    """Replace the table durably. Blocks for two fsyncs. Raises OSError."""
+    body: dict[str, Any] = {
+        "version": _VERSION,
+        "images": {
+            str(key): {"manifest": row.manifest.to_json(), "removed": row.removed} for key, row in table.images.items()
+        },
+        "names": {
+            name: {"image": str(row.image_id), "target": row.target.to_json()} for name, row in table.names.items()
+        },
+        "artifacts": {
+            str(key): {"manifest": row.manifest.to_json(), "subject": str(row.subject or "")}
+            for key, row in table.artifacts.items()
+        },
+    }
+    replace_file(path, json.dumps(body, indent=1, sort_keys=True), durable=True)

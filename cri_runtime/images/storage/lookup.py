@@ -1,0 +1,69 @@
+"""Find images and artifacts in the catalog by name, by id, or by a unique prefix of the id. Pure."""
+
+import re
+
+from cri_runtime.images.errors import AmbiguousId, ImageNotFound, InvalidReference, NotAnImage
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.reference import parse
+from cri_runtime.images.storage.catalog import Table
+
+_ID_PREFIX = re.compile(r"(?:sha256:)?([0-9a-f]{1,64})\Z")
+
+
+def find_name(table: Table, reference: str) -> str | None:
+    """The full name in the table for a short or full ``reference``; None if there is none."""
+    try:
+        name = parse(reference)
+    except InvalidReference:
+        return None
+    if name.digest and name.tag:
+        name = name.by_digest(name.digest)
+    full = str(name.with_default_tag())
+    return full if full in table.names else None
+
+
+def find_artifact(table: Table, reference: str) -> Digest | None:
+    """Find an artifact by name, digest, or a unique prefix of its digest that is not also the prefix of an image id."""
+    name = find_name(table, reference)
+    if name is not None:
+        digest = table.names[name].image_id
+        return digest if digest in table.artifacts else None
+    match = _ID_PREFIX.match(reference)
+    artifacts = table.artifacts.keys() - table.manifests_of_images
+    matches = [d for d in artifacts if match and d.hex.startswith(match[1])]
+    is_image = any(match and i.hex.startswith(match[1]) for i in table.images)
+    return matches[0] if len(matches) == 1 and not is_image else None
+
+
+def find_image(table: Table, reference: str, removed: bool = False) -> Digest:
+    """Find an image by name, id, or unique prefix of the id.
+
+    ``removed``: also find images that were removed but are still used by a container.
+    Raises ImageNotFound, AmbiguousId, NotAnImage, and InvalidReference for a text that is neither a name nor an id.
+    """
+    for image_id, row in table.images.items():
+        if reference in (image_id, image_id.hex) and (removed or not row.removed):
+            return image_id
+    for manifest, image_id in table.manifests_of_images.items():
+        if reference == manifest and not table.images[image_id].removed:
+            return image_id
+    name = find_name(table, reference)
+    if name is not None and table.names[name].image_id in table.images:
+        return table.names[name].image_id
+    artifact = find_artifact(table, reference)
+    if artifact is not None:
+        raise NotAnImage(reference, table.artifacts[artifact].manifest.artifact_type or "unknown")
+    return _by_prefix(table, reference)
+
+
+def _by_prefix(table: Table, reference: str) -> Digest:
+    match = _ID_PREFIX.match(reference)
+    if match is None:
+        parse(reference)  # raises InvalidReference for a text that cannot be a name either
+        raise ImageNotFound(reference)
+    matches = [i for i, row in table.images.items() if i.hex.startswith(match[1]) and not row.removed]
+    if len(matches) > 1:
+        raise AmbiguousId(f'"{reference}" is a prefix of the IDs of {len(matches)} images; specify more digits')
+    if not matches:
+        raise ImageNotFound(reference)
+    return matches[0]

@@ -1,0 +1,259 @@
+"""The unpacked layers, by chain id. Containers use them as overlayfs lower directories.
+
+On disk below ``root``::
+
+    snapshots/<key>/        the unpacked layer, an overlayfs lower directory; key: the chain id's first 128 bits,
+                            because all lowerdir= paths of one mount must fit a page
+    snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
+    unpacking/<random>/     layers that are being unpacked; emptied at start
+
+A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. Older releases
+did not sync. Their snapshots are checked by the size of their files before the first use, and compared with their blobs
+by the next pull. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the blob.
+"""
+
+import asyncio
+import json
+import logging
+import secrets
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from cri_runtime.images.content import cleanup
+from cri_runtime.images.content.blobs import BlobStore
+from cri_runtime.images.errors import ContentMismatch
+from cri_runtime.images.layers.layer import LayerReader
+from cri_runtime.images.layers.repair import file_bytes, repair
+from cri_runtime.images.layers.unpack import Limits, Usage, unpack
+from cri_runtime.images.locks import KeyedLocks
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
+from cri_runtime.shielding import shielded
+from knarr.files import make_directory, replace_file, sync_directory
+from knarr.linux.bulk_sync import sync_tree
+from knarr.linux.trees import remove_tree
+from knarr.stored_records import from_stored
+
+log = logging.getLogger(__name__)
+
+_KEY_HEX_DIGITS = 32
+_WORKER_BYTES_MIN = 1 << 18
+"""Smaller blobs are unpacked in a thread, which takes less time than starting a process."""
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """One unpacked layer."""
+
+    chain_id: Digest
+    diff_id: Digest
+    size_bytes: int
+    inodes: int
+    is_synced: bool = False
+    """False if an earlier release has unpacked it."""
+    file_bytes: int | None = None
+    """The size of its regular files on disk. Unlike ``size_bytes`` it omits files that the layer itself replaces."""
+
+
+StartCallback = Callable[[], None]
+
+
+async def _already_unpacked() -> None:
+    """The default for ``below``: the layers below are already unpacked."""
+
+
+def _do_nothing() -> None:
+    """The default for ``begun``: do nothing."""
+
+
+class Snapshots:
+    """Unpacked layers below one directory. One process owns it."""
+
+    def __init__(self, root: Path, blobs: BlobStore, limits: Limits | None = None) -> None:
+        """Open or create the directory. Remove half-unpacked layers of a killed process."""
+        self._dir = root / "snapshots"
+        self._unpacking = root / "unpacking"
+        self._blobs = blobs
+        self._limits = limits
+        self.workers = Workers()
+        """While their ``working()`` is active, layers are unpacked in parallel processes."""
+        self._locks = KeyedLocks()
+        self._known: dict[Digest, Snapshot] = {}
+        self._checked: set[Digest] = set()  # those whose files this process has found to have the right size
+        self.fresh: set[Digest] = set()
+        """Chain ids unpacked since the owner last cleared this set. :meth:`sweep` keeps them."""
+        make_directory(self._dir, 0o700)
+        cleanup.clear(self._unpacking)
+        _remove_trees(p for p in self._dir.iterdir() if p.is_dir() and not p.with_suffix(".json").exists())
+
+    def path(self, chain_id: Digest) -> Path:
+        """The path of the snapshot, whether it exists or not."""
+        return self._dir / chain_id.hex[:_KEY_HEX_DIGITS]
+
+    def get(self, chain_id: Digest) -> Snapshot | None:
+        """The snapshot of a chain id; None if it is not unpacked."""
+        if chain_id not in self._known:
+            snapshot = self._load(self.path(chain_id))
+            if snapshot is None or snapshot.chain_id != chain_id:
+                return None
+            self._known[chain_id] = snapshot
+        return self._known[chain_id]
+
+    def is_usable(self, chain_id: Digest) -> bool:
+        """Whether the snapshot exists and needs no check by :meth:`ensure`."""
+        snapshot = self.get(chain_id)
+        return snapshot is not None and (snapshot.is_synced or chain_id in self._checked)
+
+    async def _is_intact(self, snapshot: Snapshot, verify: bool) -> bool:
+        """False if the snapshot must be compared with its blob."""
+        if verify and not snapshot.is_synced:
+            return False
+        if snapshot.chain_id not in self._checked and (verify or not snapshot.is_synced):
+            expected = snapshot.file_bytes if snapshot.is_synced else snapshot.size_bytes
+            if await asyncio.to_thread(file_bytes, self.path(snapshot.chain_id)) not in (expected, None):
+                return False
+            self._checked.add(snapshot.chain_id)
+        return True
+
+    @staticmethod
+    def _load(path: Path) -> Snapshot | None:
+        try:
+            body = json.loads(path.with_suffix(".json").read_bytes())
+            if not path.is_dir():
+                return None
+            digests = {name: Digest(body[name]) for name in ("chain_id", "diff_id")}
+            return from_stored(Snapshot, {**body, **digests})
+        except (OSError, ValueError, KeyError, TypeError):  # missing, or torn by a power failure: unpack again
+            return None
+
+    async def ensure(
+        self,
+        layer: Digest,
+        diff_id: Digest,
+        chain: Sequence[Digest],
+        below: Below = _already_unpacked,
+        begun: StartCallback = _do_nothing,
+        verify: bool = False,
+    ) -> Snapshot:
+        """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
+
+        Args:
+            below: returns when the layers below are unpacked. Awaited before this layer reads them.
+            begun: called when unpacking has begun, or is done.
+            verify: check an existing snapshot as a pull does.
+
+        To unpack the layers of an image in parallel, call this for a layer only after the layer below has begun. Then
+        no layer can occupy a process while it waits for a lower layer that has none.
+        Concurrent callers for the same snapshot share the work.
+        Raises UnsafeLayer, ContentMismatch if the tar does not have ``diff_id``, BlobNotFound, OSError.
+        """
+        chain_id = chain[-1]
+        async with self._locks(chain_id):
+            snapshot = self.get(chain_id)
+            if snapshot is None or not await self._is_intact(snapshot, verify):
+                self.fresh.add(chain_id)
+                if self.workers.open and self._blobs.size(layer) >= _WORKER_BYTES_MIN:
+                    snapshot = await self._unpack_with_retry(layer, diff_id, chain, below, begun)
+                else:
+                    begun()  # it occupies no process, so it cannot block the layers above
+                    await below()
+                    snapshot = await asyncio.to_thread(self._unpack, layer, diff_id, chain)
+                self._known[chain_id] = snapshot
+            begun()
+            return snapshot
+
+    async def _unpack_with_retry(
+        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, begun: StartCallback
+    ) -> Snapshot:
+        """Like :meth:`_unpack`, in a worker process. Retry once if it is killed, for example by the OOM killer."""
+        async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
+            begun()
+            try:
+                return await self._unpack_in_process(layer, diff_id, chain, below)
+            except WorkerLost as err:
+                log.warning("worker process lost, unpacking the layer again", extra={"layer": layer, "cause": str(err)})
+                return await self._unpack_in_process(layer, diff_id, chain, below)
+
+    async def _unpack_in_process(
+        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below
+    ) -> Snapshot:
+        scratch = self._scratch()
+        job = Job(self._blobs.path(layer), scratch, self._lowers(chain), self._limits or Limits())
+        try:
+            async with self.workers.one() as worker:
+                usage, actual = await worker.unpack(job, below)
+            return await shielded(asyncio.to_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage))
+        finally:
+            if scratch.exists():
+                await asyncio.to_thread(_remove_trees, [scratch])
+
+    def _scratch(self) -> Path:
+        scratch = self._unpacking / secrets.token_hex(8)
+        scratch.mkdir()
+        scratch.chmod(0o755)
+        return scratch
+
+    def _lowers(self, chain: Sequence[Digest]) -> list[Path]:
+        return [self.path(chain_id) for chain_id in reversed(chain[:-1])]
+
+    def _unpack(self, layer: Digest, diff_id: Digest, chain: Sequence[Digest]) -> Snapshot:
+        scratch = self._scratch()
+        try:
+            with self._blobs.open(layer) as blob, LayerReader(blob) as reader:
+                usage = unpack(reader, scratch, self._lowers(chain), self._limits)
+                actual = reader.diff_id()
+            return self._install(scratch, layer, diff_id, actual, chain[-1], usage)
+        finally:
+            _remove_trees([scratch])
+
+    def _install(
+        self, scratch: Path, layer: Digest, diff_id: Digest, actual: Digest, chain_id: Digest, usage: Usage
+    ) -> Snapshot:
+        """Move an unpacked layer to its final path, durably. Blocks. Raises ContentMismatch for a wrong diff ID."""
+        if actual != diff_id:
+            raise ContentMismatch(f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}")
+        snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes, True, file_bytes(scratch))
+        target = self.path(chain_id)
+        sync_tree(scratch)
+        try:
+            scratch.rename(target)
+        except OSError:  # it is being verified, or the thread of a cancelled caller has installed it
+            if not target.is_dir():
+                raise
+            if count := repair(target, scratch):
+                log.warning("repaired a damaged layer", extra={"layer": layer, "entries": count})
+            sync_tree(target)
+        record = scratch.with_suffix(".json")
+        replace_file(record, json.dumps(asdict(snapshot)))
+        record.replace(target.with_suffix(".json"))
+        sync_directory(self._dir)
+        return snapshot
+
+    def all(self) -> Iterator[Snapshot]:
+        """Every complete snapshot, in arbitrary order."""
+        for record in self._dir.glob("*.json"):
+            snapshot = self._load(record.with_suffix(""))
+            if snapshot is not None:
+                yield snapshot
+
+    def sweep(self, keep: set[Digest]) -> int:
+        """Remove every snapshot whose chain id is neither in ``keep`` nor fresh; returns the bytes freed. Blocks."""
+        unused = [s for s in self.all() if s.chain_id not in keep | self.fresh and not self._locks.held(s.chain_id)]
+        for snapshot in unused:
+            self._known.pop(snapshot.chain_id, None)
+            self._checked.discard(snapshot.chain_id)
+            path = self.path(snapshot.chain_id)
+            renamed = self._unpacking / secrets.token_hex(8)
+            path.rename(renamed)
+            path.with_suffix(".json").unlink(missing_ok=True)
+            sync_directory(self._dir)  # so that a power failure cannot restore it without its files
+            _remove_trees([renamed])
+        return sum(s.size_bytes for s in unused)
+
+
+def _remove_trees(paths: Iterable[Path]) -> None:
+    """Remove directory trees. Ignore those that no longer exist."""
+    for path in paths:
+        if path.is_dir():
+            remove_tree(path)

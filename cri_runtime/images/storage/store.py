@@ -1,0 +1,504 @@
+"""The image store: finds images by name for the rest of the runtime, and provides their root file systems.
+
+On disk below ``root``: ``catalog.json`` (images and their names), ``blobs/`` (manifests, configs and layers as
+transferred) and ``snapshots/`` (unpacked layers). An image is added in the order blobs, snapshots, catalog, and removed
+in the reverse order. Each step is durable before the next, so a crash or a power failure leaves at most unreferenced
+data, which the next sweep removes.
+"""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import reduce
+from pathlib import Path
+
+from cri_runtime.images.content.blobs import BlobStore
+from cri_runtime.images.content.graph import content_of
+from cri_runtime.images.errors import (
+    BlobNotFound,
+    ImageInUse,
+    ImageNotFound,
+    InvalidManifest,
+    InvalidReference,
+    NotAnImage,
+)
+from cri_runtime.images.layers.unpack import Limits
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import (
+    DOCKER_LAYER,
+    OCI_CONFIG,
+    OCI_LAYER,
+    OCI_MANIFEST,
+    Descriptor,
+    ImageConfig,
+    Index,
+    Manifest,
+    chain_ids,
+    parse_config,
+    parse_document,
+)
+from cri_runtime.images.oci.reference import Reference, normalize
+from cri_runtime.images.storage import catalog
+from cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
+from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name
+from cri_runtime.images.storage.snapshots import Snapshots
+from cri_runtime.shielding import shielded
+from knarr.files import make_directory
+
+log = logging.getLogger(__name__)
+
+Hold = Callable[[Iterable[Digest]], Awaitable[None]]
+
+
+class ImageStore:
+    """The images below one directory. One process and one event loop own it. Reading methods never block for long."""
+
+    def __init__(self, root: Path, limits: Limits | None = None) -> None:
+        """Open or create the store. Raises OSError, and ValueError for a catalog of another release."""
+        make_directory(root, 0o700)
+        self.root = root
+        self.blobs = BlobStore(root)
+        self.snapshots = Snapshots(root, self.blobs, limits)
+        self.root_sources: list[Callable[[], Iterable[Digest]]] = []
+        """Functions that return more blobs and chain ids for sweeps to keep. The build cache adds one."""
+        self._catalog = root / "catalog.json"
+        self._table = catalog.load(self._catalog)
+        self._writing = asyncio.Lock()
+        self._sweeping = asyncio.Lock()
+        self._pins: dict[Digest, set[str]] = {}
+        self._held: Counter[Digest] = Counter()
+        self._holders = 0
+        self._images: dict[Digest, tuple[ImageConfig, tuple[Layer, ...]]] = {}
+
+    # --- reading
+
+    def get(self, reference: str, removed: bool = False) -> Image:
+        """The image with this name, id, or unique prefix of an id.
+
+        ``removed``: also find, by its id, an image that was removed but is still used by a container.
+        Raises ImageNotFound, AmbiguousId, and InvalidReference for a text that is neither a name nor an id.
+        """
+        return self._image(find_image(self._table, reference, removed))
+
+    def images(self) -> list[Image]:
+        """All images, newest first, without those whose manifest or config cannot be read."""
+        rows = self._table.images.items()
+        images = [image for image_id, row in rows if not row.removed and (image := self._maybe_image(image_id))]
+        return sorted(images, key=lambda image: (image.config.created, image.id), reverse=True)
+
+    def artifacts(self) -> list[Artifact]:
+        """All artifacts that have a name or no subject, sorted by name. :meth:`referrers` lists the others."""
+        rows = self._table.artifacts.items()
+        artifacts = [self._artifact(digest) for digest, row in rows if not row.subject or self._table.names_of(digest)]
+        return sorted(artifacts, key=lambda artifact: (artifact.names, artifact.manifest.digest))
+
+    def maybe_artifact(self, reference: str) -> Artifact | None:
+        """The artifact with this name or digest; None if there is none. Raises InvalidReference as :meth:`get`."""
+        digest = find_artifact(self._table, reference)
+        return None if digest is None else self._artifact(digest)
+
+    def referrers(self, reference: str, artifact_type: str = "") -> list[Descriptor]:
+        """The referrers of the image or artifact with this name or id, all or those of one artifact type.
+
+        For the name of an index: the referrers of the index and of this node's image in it. Raises as :meth:`get`.
+        """
+        descriptors = [d for subject in self.subjects(reference) for d in self._table.referrers_of(subject)]
+        return [d for d in descriptors if not artifact_type or d.artifact_type == artifact_type]
+
+    def referrers_of(self, subject: Digest) -> list[Descriptor]:
+        """The referrers of a manifest."""
+        return self._table.referrers_of(subject)
+
+    def subjects(self, reference: str) -> list[Digest]:
+        """The manifests that a name refers to: the index, if there is one, and the image or artifact itself."""
+        artifact = self.maybe_artifact(reference)
+        manifest = artifact.manifest if artifact else self.get(reference).manifest
+        return [*dict.fromkeys((self.top(reference, manifest).digest, manifest.digest))]
+
+    def top(self, reference: str, manifest: Descriptor) -> Descriptor:
+        """The manifest or index behind ``reference`` if that is a name; else ``manifest``."""
+        name = find_name(self._table, reference)
+        return self._table.names[name].target if name else manifest
+
+    def target(self, name: Reference) -> Descriptor | None:
+        """The manifest or index, as the registry sent it, behind a full name; None if the name is unknown."""
+        row = self._table.names.get(str(name))
+        return row.target if row else None
+
+    async def lower_dirs(self, image_id: str) -> list[Path]:
+        """The directories of the image's layers, topmost first, for ``lowerdir=``. Unpack missing layers first.
+
+        ``image_id`` may be any reference. Pin the image first, since a sweep may remove an unused image. Raises as
+        :meth:`get`; if layers must be unpacked, also UnsafeLayer, ContentMismatch, BlobNotFound, OSError.
+        """
+        full_id = find_image(self._table, image_id, removed=True)
+        _, layers = self._config_and_layers(full_id)
+        await self._unpack(layers)
+        return [self.snapshots.path(layer.chain_id) for layer in reversed(layers)]
+
+    def usage(self) -> DiskUsage:
+        """Bytes and inodes of blobs and snapshots. Blocks briefly."""
+        size, count = self.blobs.usage()
+        snapshots = [*self.snapshots.all()]
+        return DiskUsage(size + sum(s.size_bytes for s in snapshots), count + sum(s.inodes for s in snapshots))
+
+    # --- pins
+
+    def pin(self, image_id: str, holder: str) -> None:
+        """Record that container ``holder`` uses the image. Raises as :meth:`get`.
+
+        Pins are only in memory. After a restart, the owner of the store pins again before it permits removals.
+        """
+        self._pins.setdefault(find_image(self._table, image_id, removed=True), set()).add(holder)
+
+    def unpin(self, image_id: str, holder: str) -> None:
+        """Undo :meth:`pin`. Idempotent, and the image need not exist."""
+        for key, holders in list(self._pins.items()):
+            if key == image_id or image_id in ("", key.hex):
+                holders.discard(holder)
+                if not holders:
+                    del self._pins[key]
+
+    def holders(self, image_id: Digest) -> frozenset[str]:
+        """The containers that use the image."""
+        return frozenset(self._pins.get(image_id, ()))
+
+    # --- writing
+
+    @asynccontextmanager
+    async def holding(self, digests: Iterable[Digest] = ()) -> AsyncIterator[Hold]:
+        """Protect everything stored during the block from sweeps, as well as the given blobs and chain IDs.
+
+        To add an image, enter the block before first reading the store, and leave it once the image is added. The
+        block's value is a function that protects more digests: await it before checking whether they exist.
+        """
+        held: list[Digest] = []
+
+        async def hold(extra: Iterable[Digest]) -> None:
+            async with self._sweeping:  # wait for a running sweep, which may have decided to remove them
+                batch = [*extra]
+                held.extend(batch)
+                self._held.update(batch)
+
+        self._holders += 1
+        try:
+            await hold(digests)
+            yield hold
+        finally:
+            self._holders -= 1
+            self._held.subtract(held)
+            self._held += Counter()  # drop counts of zero
+            if not self._holders:
+                self.blobs.fresh.clear()
+                self.snapshots.fresh.clear()
+
+    async def add(self, manifest: Descriptor, names: Mapping[str, Descriptor]) -> Image:
+        """Unpack the image of a stored manifest and add it under full names.
+
+        ``names`` maps each name to the manifest or index behind it. The caller protects the blobs with :meth:`holding`.
+        Raises InvalidManifest, UnsafeLayer, ContentMismatch, BlobNotFound, OSError. After an error, the catalog is
+        unchanged.
+        """
+        document = parse_document(self.blobs.read(manifest.digest), manifest.media_type)
+        if not isinstance(document, Manifest):
+            raise InvalidManifest(f"{manifest.digest} is an index, not an image")
+        if document.artifact_type:
+            raise NotAnImage(min(names, default=manifest.digest), document.artifact_type)
+        image_id = document.config.digest
+        layers = self._read_layers(document)
+        async with self.holding([manifest.digest, image_id, *_layer_digests(layers)]):
+            await self._unpack(layers)
+            referrers = self._with_subject({manifest, *names.values()})
+            await self._commit(lambda table: table.with_image(image_id, manifest, names, referrers))
+        return self._image(image_id)
+
+    def _with_subject(self, documents: Iterable[Descriptor]) -> list[catalog.ArtifactRow]:
+        """The catalog rows of those ``documents`` that are referrers."""
+        parsed = (
+            (descriptor, parse_document(self.blobs.read(descriptor.digest), descriptor.media_type))
+            for descriptor in documents
+        )
+        return [_row(descriptor, document) for descriptor, document in parsed if document.subject]
+
+    async def add_config(self, config: ImageConfig, layers: Sequence[Descriptor], names: Iterable[str]) -> Image:
+        """Create an image from a config and stored layers, and add it under full names. The caller holds the layers.
+
+        Raises as :meth:`add`.
+        """
+        async with self.holding():
+            descriptor = await self.put_config(config, layers)
+            return await self.add(descriptor, dict.fromkeys(names, descriptor))
+
+    async def put_config(self, config: ImageConfig, layers: Sequence[Descriptor]) -> Descriptor:
+        """Store a config and a manifest for stored layers, without adding an image. The caller holds the layers.
+
+        Raises OSError.
+        """
+        data = config.to_bytes()
+        config_digest = await asyncio.to_thread(self.blobs.put, data)
+        manifest = Manifest(OCI_MANIFEST, Descriptor(OCI_CONFIG, config_digest, len(data)), tuple(map(_as_oci, layers)))
+        body = manifest.to_bytes()
+        return Descriptor(OCI_MANIFEST, await asyncio.to_thread(self.blobs.put, body), len(body))
+
+    async def add_artifact(self, manifest: Descriptor, names: Mapping[str, Descriptor]) -> Artifact:
+        """Add a stored artifact, or any manifest with a subject, with or without full names. The caller holds it.
+
+        Raises InvalidManifest, BlobNotFound, OSError.
+        """
+        document = parse_document(self.blobs.read(manifest.digest), manifest.media_type)
+        row = _row(manifest, document)
+        await self._commit(lambda table: table.with_artifact(row, names))
+        return self._artifact(manifest.digest)
+
+    async def tag(self, source: str, target: str) -> None:
+        """Add a name to an image or artifact. Raises as :meth:`get`, and InvalidReference for ``target``."""
+        name = normalize(target)
+        if name.digest:
+            raise InvalidReference(f'"{target}" has a digest, which a tag must not have')
+        artifact = find_artifact(self._table, source)
+        if artifact is not None:
+            await self.name(artifact, {str(name): self._table.artifacts[artifact].manifest})
+            return
+        image_id = find_image(self._table, source)
+        await self.name(image_id, {str(name): self.top(source, self._table.images[image_id].manifest)})
+
+    async def name(self, image_id: Digest, names: Mapping[str, Descriptor]) -> None:
+        """Add full names to an image or artifact of the store. Raises ImageNotFound if it was removed meanwhile."""
+
+        def change(table: catalog.Table) -> catalog.Table:
+            if image_id in table.artifacts:
+                return table.with_artifact(table.artifacts[image_id], names)
+            if image_id not in table.images or table.images[image_id].removed:
+                raise ImageNotFound(image_id)
+            return table.with_image(image_id, table.images[image_id].manifest, names)
+
+        await self._commit(change)
+
+    async def remove(self, reference: str, force: bool = False) -> Removal:
+        """Remove a name, and the image with its last tag, like ``docker rmi``.
+
+        An id removes the image if it has at most one tag; ``force`` removes it with all its tags. Raises as
+        :meth:`get`, and ImageInUse if a container uses the image. With ``force`` only the names of such an image are
+        removed.
+        """
+        removal = Removal()
+
+        def change(table: catalog.Table) -> catalog.Table:  # use the newest table: another removal may be running
+            nonlocal removal
+            table, removal = self._without(table, reference, force)
+            return table
+
+        await self._commit(change)
+        return replace(removal, freed_bytes=await self.sweep()) if removal.deleted else removal
+
+    def _without(self, table: catalog.Table, reference: str, force: bool) -> tuple[catalog.Table, Removal]:
+        name = find_name(self._table, reference)
+        artifact = self.maybe_artifact(reference)
+        if artifact is not None:
+            if name is not None and any("@" not in other and other != name for other in artifact.names):
+                return table.without_names({name}), Removal((name,))
+            digest = artifact.manifest.digest
+            return table.without_artifacts({digest}), Removal(artifact.names, (digest,))
+        image = self.get(reference)
+        tags = set(image.repo_tags)
+        if name is not None and tags - {name}:
+            return table.without_names({name}), Removal((name,))
+        if name is None and len(tags) > 1 and not force:
+            raise ImageInUse(
+                f"{image.id.hex[:12]} has several names ({', '.join(sorted(tags))}); remove them, or force the removal"
+            )
+        holders = self.holders(image.id)
+        if holders and not force:
+            users = ", ".join(sorted(holder[:12] for holder in holders))
+            raise ImageInUse(f'container {users} uses "{reference}"; remove it first')
+        names = (*image.repo_tags, *image.repo_digests)
+        return table.without_image(image.id, True), Removal(names, () if holders else (image.id,))
+
+    async def untag(self, reference: str) -> Removal:
+        """Remove a name and keep its image. Raises ImageNotFound."""
+        name = find_name(self._table, reference)
+        if name is None:
+            raise ImageNotFound(reference)
+        await self._commit(lambda table: table.without_names({name}))
+        return Removal((name,))
+
+    async def remove_image(self, image: Image) -> Removal:
+        """Remove an image with all its names. If a container uses it, its content stays until it is unpinned."""
+        in_use = bool(self.holders(image.id))
+        if image.id in self._table.images:
+            await self._commit(lambda t: t.without_image(image.id, True) if image.id in t.images else t)
+        freed = await self.sweep()
+        return Removal((*image.repo_tags, *image.repo_digests), () if in_use else (image.id,), freed)
+
+    async def prune(self, unused: bool = False, among: Collection[str] = ()) -> Removal:
+        """Remove unused images without a tag, or with ``unused`` all unused images; then sweep.
+
+        ``among``: remove only images with these ids. Empty means all images.
+        """
+        pruned: list[Image] = []
+
+        def change(table: catalog.Table) -> catalog.Table:  # use the newest table: images may have become used
+            images = [image for image in self.images() if not among or image.id in among]
+            pruned[:] = [i for i in images if not self.holders(i.id) and (unused or not i.repo_tags)]
+            return reduce(lambda remaining, image: remaining.without_image(image.id, True), pruned, table)
+
+        await self._commit(change)
+        names = tuple(name for image in pruned for name in (*image.repo_tags, *image.repo_digests))
+        return Removal(names, tuple(image.id for image in pruned), await self.sweep())
+
+    async def sweep(self) -> int:
+        """Remove blobs and snapshots that nothing refers to, and return the bytes freed.
+
+        A sweep runs to completion even if the caller is cancelled. Otherwise a task that waits for it could start to
+        use files that its thread is still removing.
+        """
+        return await shielded(self._sweep())
+
+    # --- internals
+
+    async def _sweep(self) -> int:
+        async with self._sweeping:
+            await self._forget_removed()
+            await self._forget_referrers()
+            keep = self._roots()
+            return await asyncio.to_thread(lambda: self.snapshots.sweep(keep) + self.blobs.sweep(keep))
+
+    async def _forget_removed(self) -> None:
+        removed = {key: row for key, row in self._table.images.items() if row.removed and not self._pins.get(key)}
+        for key, row in removed.items():
+            await self._forget(key, row)
+        self._images = {key: parsed for key, parsed in self._images.items() if key in self._table.images}
+
+    async def _forget(self, key: Digest, row: catalog.ImageRow) -> None:
+        """Drop the row of a removed image, unless it was added again or pinned by a container meanwhile."""
+        await self._commit(lambda t: t.without_image(key, False) if t.images.get(key) == row else t)
+        if self._pins.get(key):
+            await self._commit(lambda t: replace(t, images={key: row, **t.images}))
+
+    async def _forget_referrers(self) -> None:
+        """Remove referrers whose subject is no longer in the store, recursively."""
+        if not self._table.artifacts:
+            return
+        named = {row.image_id for row in self._table.names.values()}
+        rows = self._table.artifacts
+        stored = self._kept_by_names()
+        images = self._table.manifests_of_images
+        reachable = {
+            digest for digest, row in rows.items() if digest in named or digest in images or row.subject is None
+        }
+        while found := {d for d, row in rows.items() if d not in reachable and row.subject in stored | reachable}:
+            reachable |= found
+        orphans = set(rows) - reachable - set(self._held) - self.blobs.fresh
+        if orphans:
+            await self._commit(lambda table: table.without_artifacts(orphans))
+
+    def _roots(self) -> set[Digest]:
+        keep = self._kept_by_names()
+        for row in self._table.artifacts.values():
+            keep |= content_of(self.blobs, row.manifest).digests
+        return keep
+
+    def _kept_by_names(self) -> set[Digest]:
+        keep = set(self._held)
+        for image_id, row in self._table.images.items():
+            keep |= {image_id, row.manifest.digest, *_layer_digests(self._config_and_layers(image_id)[1])}
+        for target in {row.target for row in self._table.names.values()}:
+            keep |= {target.digest, *content_of(self.blobs, target).digests}
+        for source in self.root_sources:
+            keep.update(source())
+        return keep
+
+    async def _commit(self, change: Callable[[catalog.Table], catalog.Table]) -> None:
+        """Apply ``change`` to the newest table, and save the result before it becomes visible.
+
+        A commit runs to completion even if the caller is cancelled. Otherwise the next commit could write at the same
+        time, and the file could differ from the table in memory.
+        """
+        await shielded(self._change(change))
+
+    async def _change(self, change: Callable[[catalog.Table], catalog.Table]) -> None:
+        async with self._writing:
+            table = change(self._table)
+            if table != self._table:
+                await asyncio.to_thread(catalog.save, self._catalog, table)
+                self._table = table
+
+    async def _unpack(self, layers: tuple[Layer, ...]) -> None:
+        chain: list[Digest] = []
+        for layer in layers:
+            chain.append(layer.chain_id)
+            if not self.snapshots.is_usable(layer.chain_id):
+                await self.snapshots.ensure(layer.descriptor.digest, layer.diff_id, chain)
+
+    def _artifact(self, digest: Digest) -> Artifact:
+        row = self._table.artifacts[digest]
+        blobs = content_of(self.blobs, row.manifest).blobs
+        return Artifact(
+            row.manifest, tuple(self._table.names_of(digest)), row.subject, sum(blob.size for blob in blobs)
+        )
+
+    def _maybe_image(self, image_id: Digest) -> Image | None:
+        try:
+            return self._image(image_id)
+        except (BlobNotFound, InvalidManifest) as err:
+            log.error("image cannot be read: pull it again", extra={"image": image_id, "cause": str(err)})
+            return None
+
+    def _image(self, image_id: Digest) -> Image:
+        config, layers = self._config_and_layers(image_id)
+        names = self._table.names_of(image_id)
+        snapshots = [self.snapshots.get(layer.chain_id) for layer in layers]
+        return Image(
+            id=image_id,
+            repo_tags=tuple(name for name in names if "@" not in name),
+            repo_digests=tuple(name for name in names if "@" in name),
+            size_bytes=sum(
+                s.size_bytes if s else layer.descriptor.size for s, layer in zip(snapshots, layers, strict=True)
+            ),
+            config=config,
+            layers=layers,
+            manifest=self._table.images[image_id].manifest,
+        )
+
+    def _config_and_layers(self, image_id: Digest) -> tuple[ImageConfig, tuple[Layer, ...]]:
+        if image_id not in self._images:
+            row = self._table.images[image_id]
+            document = parse_document(self.blobs.read(row.manifest.digest), row.manifest.media_type)
+            if not isinstance(document, Manifest):
+                raise BlobNotFound(f"{row.manifest.digest} is not an image manifest")
+            self._images[image_id] = (self._read_config(image_id), self._read_layers(document))
+        return self._images[image_id]
+
+    def _read_config(self, image_id: Digest) -> ImageConfig:
+        return parse_config(self.blobs.read(image_id))
+
+    def _read_layers(self, document: Manifest) -> tuple[Layer, ...]:
+        config = self._read_config(document.config.digest)
+        if len(config.diff_ids) != len(document.layers):
+            raise InvalidManifest(
+                f"invalid image: the manifest has {len(document.layers)} layers, its config {len(config.diff_ids)}"
+            )
+        rows = zip(document.layers, config.diff_ids, chain_ids(config.diff_ids), strict=True)
+        return tuple(Layer(*row) for row in rows)
+
+
+def _row(manifest: Descriptor, document: Manifest | Index) -> catalog.ArtifactRow:
+    described = replace(manifest, artifact_type=artifact_type_of(document), annotations=document.annotations)
+    return catalog.ArtifactRow(described, document.subject.digest if document.subject else None)
+
+
+def artifact_type_of(document: Manifest | Index) -> str:
+    """The artifact type as the referrers API reports it: the manifest's own, else the media type of its config."""
+    return document.artifact_type or (document.config.media_type if isinstance(document, Manifest) else "")
+
+
+def _as_oci(layer: Descriptor) -> Descriptor:
+    """The layer with OCI's media type in place of Docker's. Other tools refuse a manifest that mixes them."""
+    return replace(layer, media_type=f"{OCI_LAYER}+gzip") if layer.media_type == f"{DOCKER_LAYER}.gzip" else layer
+
+
+def _layer_digests(layers: tuple[Layer, ...]) -> list[Digest]:
+    return [digest for layer in layers for digest in (layer.descriptor.digest, layer.chain_id)]

@@ -1,0 +1,139 @@
+"""Manage the processes that unpack layers in parallel. They exist only while images are transferred."""
+
+import asyncio
+import json
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.images.errors import UnsafeLayer
+from cri_runtime.images.layers.unpack import Limits, Usage
+from cri_runtime.images.oci.digest import Digest
+from knarr.subprocesses import Process, start, wait_for_exit
+
+_COUNT_MAX = 4
+_EXIT_TIMEOUT_S = 5.0
+"""How long a process may take to exit after it has closed its socket."""
+_COMMAND = (sys.executable, "-P", "-X", "utf8", "-m", "cri_runtime.images.worker")
+
+Below = Callable[[], Awaitable[None]]
+"""Returns when the layers below are unpacked."""
+
+
+class WorkerLost(OSError):
+    """The process exited during a job."""
+
+
+@dataclass(frozen=True)
+class Job:
+    """A layer to unpack into an empty directory."""
+
+    blob: Path
+    target: Path
+    lowers: Sequence[Path]
+    """The layers below, topmost first. They need not exist yet."""
+    limits: Limits
+
+
+class Workers:
+    """A pool of processes, one per CPU but at most four. One event loop owns it."""
+
+    def __init__(self) -> None:
+        self.slots = asyncio.Semaphore(min(os.cpu_count() or 1, _COUNT_MAX))
+        """A caller of :meth:`one` must hold a slot."""
+        self._idle: list[_Worker] = []
+        self._users = 0
+
+    @asynccontextmanager
+    async def working(self) -> AsyncIterator[None]:
+        """Allow processes during the block. They are stopped when the last such block exits."""
+        self._users += 1
+        try:
+            yield
+        finally:
+            self._users -= 1
+            if not self._users:
+                idle, self._idle = self._idle, []
+                for worker in idle:
+                    await worker.end()
+
+    @property
+    def open(self) -> bool:
+        """Whether a :meth:`working` block is active."""
+        return self._users > 0
+
+    @asynccontextmanager
+    async def one(self) -> AsyncIterator["_Worker"]:
+        """Reserve a process for the block, within :meth:`working`. If the block fails, the process is killed."""
+        worker = self._idle.pop() if self._idle else await _Worker.start()
+        try:
+            yield worker
+        except BaseException:
+            await worker.end()
+            raise
+        self._idle.append(worker)
+
+
+class _Worker:
+    """One process of the pool."""
+
+    def __init__(self, process: Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._process = process
+        self._reader = reader
+        self._writer = writer
+
+    @classmethod
+    async def start(cls) -> "_Worker":
+        """Start a process. Raises OSError."""
+        parent_socket, child_socket = socket.socketpair()
+        with child_socket:
+            process = start([*_COMMAND, str(os.getpid())], stdin=child_socket)
+        return cls(process, *await asyncio.open_connection(sock=parent_socket))
+
+    async def end(self) -> None:
+        """Kill the process. The caller removes what it was writing."""
+        self._writer.close()
+        self._process.kill()
+        await wait_for_exit(self._process)
+
+    async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
+        """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
+        paths = {"blob": str(job.blob), "target": str(job.target), "lowers": [*map(str, job.lowers)]}
+        response = await self._request({**paths, "limits": asdict(job.limits)})
+        if "need" in response:
+            await below()
+            response = await self._request({"there": True})
+        if "unsafe" in response:
+            raise UnsafeLayer(response["unsafe"])
+        if "errno" in response:
+            raise OSError(response["errno"], response["text"], response["path"])
+        return Usage(response["size_bytes"], response["inodes"]), Digest(response["diff_id"])
+
+    async def _status(self) -> int:
+        """The exit code of the process, or the negative number of the signal that killed it.
+
+        Kill the process if it has closed its socket but does not exit.
+        """
+        try:
+            async with asyncio.timeout(_EXIT_TIMEOUT_S):
+                return await wait_for_exit(self._process)
+        except TimeoutError:
+            await self.end()
+            return await wait_for_exit(self._process)
+
+    async def _request(self, message: dict[str, Any]) -> dict[str, Any]:
+        self._writer.write(json.dumps(message).encode() + b"\n")
+        try:
+            line = await self._reader.readline()
+        except ConnectionError:
+            line = b""
+        if not line:
+            status = await self._status()
+            raise WorkerLost(f"the process that unpacked the layer was killed (status {status}); memory may be low")
+        response: dict[str, Any] = json.loads(line)
+        return response

@@ -1,0 +1,1 @@
+"""Moves images into and out of the store: pull, push, save and load."""

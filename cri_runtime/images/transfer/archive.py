@@ -1,0 +1,331 @@
+"""Save images to files and load them, in the formats of docker, skopeo and podman.
+
+``save`` writes an OCI image layout in a tar. For the docker format it adds a ``manifest.json``, as docker does.
+
+``load`` reads OCI layouts and docker archives of old and new versions, compressed or not, in one pass. It stores every
+file as a blob, then reads the index to find the images. A sweep removes the other blobs.
+"""
+
+import asyncio
+import posixpath
+import tarfile
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.images.content.blobs import ALGORITHMS
+from cri_runtime.images.content.graph import content_of
+from cri_runtime.images.errors import ImageError, InvalidArchive, InvalidManifest, InvalidReference, UnsafeLayer
+from cri_runtime.images.layers.layer import CHUNK_BYTES, LayerReader
+from cri_runtime.images.layers.validation import BoundedTarInfo
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import (
+    MANIFEST_BYTES_MAX,
+    OCI_CONFIG,
+    OCI_INDEX,
+    OCI_LAYER,
+    OCI_MANIFEST,
+    Descriptor,
+    Index,
+    Manifest,
+    Platform,
+    dump,
+    list_in,
+    load_json,
+    parse_descriptor,
+    parse_document,
+)
+from cri_runtime.images.oci.reference import normalize, parse
+from cri_runtime.images.storage.image import Image
+from cri_runtime.images.storage.store import ImageStore
+
+_REF_NAME = "org.opencontainers.image.ref.name"
+_FULL_NAME = "io.containerd.image.name"
+_REFERRERS_TAG_PREFIXES = tuple(f"{algorithm}-" for algorithm in ALGORITHMS)
+_LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
+_ENTRIES_MAX = 100_000
+
+
+# --- saving
+
+
+@dataclass(frozen=True)
+class _SaveEntry:
+    """An image or artifact to save, with the names to save it under (full, with tag)."""
+
+    manifest: Descriptor
+    image: Image | None
+    digests: frozenset[Digest]
+    """The blobs to save for it."""
+    names: tuple[str, ...] = ()
+
+
+def select_for_save(store: ImageStore, references: Sequence[str], referrers: bool = False) -> list[_SaveEntry]:
+    """Find what to save for these references. Raises as ``store.get``.
+
+    An image chosen by name is saved under that name only; one chosen by id is saved without a name.
+    ``referrers``: include the images' referrers, recursively.
+    """
+    chosen: dict[Digest, _SaveEntry] = {}
+    for reference in references:
+        artifact = store.maybe_artifact(reference)
+        item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
+        known = artifact.names if artifact else store.get(reference).repo_tags
+        names = tuple(name for name in known if "@" not in name and _resolves_to(reference, name))
+        existing = chosen.get(item.manifest.digest, item)
+        chosen[item.manifest.digest] = replace(item, names=tuple(sorted({*existing.names, *names})))
+    subjects = [*chosen]
+    for subject in subjects if referrers else ():
+        for descriptor in store.referrers_of(subject):
+            if descriptor.digest not in chosen:
+                chosen[descriptor.digest] = _artifact(store, descriptor)
+                subjects.append(descriptor.digest)
+    return [*chosen.values()]
+
+
+def _image(image: Image) -> _SaveEntry:
+    digests = (image.manifest.digest, image.id, *(layer.descriptor.digest for layer in image.layers))
+    return _SaveEntry(image.manifest, image, frozenset(digests))
+
+
+def _artifact(store: ImageStore, manifest: Descriptor) -> _SaveEntry:
+    return _SaveEntry(manifest, None, frozenset(content_of(store.blobs, manifest).digests))
+
+
+def _resolves_to(reference: str, name: str) -> bool:
+    try:
+        return str(normalize(reference)) == name
+    except InvalidReference:
+        return False
+
+
+def save(store: ImageStore, images: Sequence[_SaveEntry], docker: bool) -> Iterator[bytes]:
+    """Stream the archive in chunks. The same images produce the same bytes. Raises OSError."""
+    yield from _file("oci-layout", _LAYOUT)
+    yield from _file("index.json", _index(images))
+    if docker:
+        yield from _file("manifest.json", _docker_manifest(images))
+    yield from _directory("blobs")
+    yield from _directory("blobs/sha256")
+    for digest in sorted({digest for named in images for digest in named.digests}):
+        yield from _blob(store, digest)
+    yield b"\0" * tarfile.BLOCKSIZE * 2
+
+
+def _index(images: Sequence[_SaveEntry]) -> bytes:
+    entries: list[dict[str, Any]] = []
+    for named in images:
+        descriptor = named.manifest.to_json()
+        for name in named.names:
+            annotations = {**named.manifest.annotations, _FULL_NAME: name, _REF_NAME: parse(name).tag}
+            entries.append({**descriptor, "annotations": annotations})
+        if not named.names:
+            entries.append(descriptor)
+    return dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
+
+
+def _docker_manifest(images: Sequence[_SaveEntry]) -> bytes:
+    entries = [
+        {
+            "Config": _path(named.image.id),
+            "RepoTags": [parse(name).familiar for name in named.names] or None,
+            "Layers": [_path(layer.descriptor.digest) for layer in named.image.layers],
+        }
+        for named in images
+        if named.image
+    ]
+    return dump(entries)
+
+
+def _path(digest: Digest) -> str:
+    return f"blobs/{digest.algorithm}/{digest.hex}"
+
+
+def _header(name: str, size: int, kind: bytes, mode: int) -> bytes:
+    entry = tarfile.TarInfo(name)
+    entry.size, entry.type, entry.mode = size, kind, mode
+    return entry.tobuf(tarfile.PAX_FORMAT)
+
+
+def _directory(name: str) -> Iterator[bytes]:
+    yield _header(name, 0, tarfile.DIRTYPE, 0o755)
+
+
+def _file(name: str, data: bytes) -> Iterator[bytes]:
+    yield _header(name, len(data), tarfile.REGTYPE, 0o644) + data + _padding(len(data))
+
+
+def _blob(store: ImageStore, digest: Digest) -> Iterator[bytes]:
+    size = store.blobs.size(digest)
+    yield _header(_path(digest), size, tarfile.REGTYPE, 0o644)
+    with store.blobs.open(digest) as file:
+        while chunk := file.read(CHUNK_BYTES):
+            yield chunk
+    yield _padding(size)
+
+
+def _padding(size: int) -> bytes:
+    return b"\0" * (-size % tarfile.BLOCKSIZE)
+
+
+# --- loading
+
+
+async def load(store: ImageStore, archive: Path) -> list[str]:
+    """Load the images of a file into the store. Return their names, or the ids of images without a name.
+
+    Raises InvalidArchive, InvalidManifest, UnsafeLayer, ContentMismatch, OSError.
+    """
+    async with store.holding():
+        files = await asyncio.to_thread(_ingest, store, archive)
+        loaded = []
+        images = await asyncio.to_thread(_images, store, files)
+        in_archive = {manifest.digest for manifest, _ in images}
+        for manifest, names in images:
+            try:
+                document = parse_document(store.blobs.read(manifest.digest), manifest.media_type)
+                is_referrer = not names and document.subject is not None and document.subject.digest in in_archive
+                if document.artifact_type or isinstance(document, Index) or is_referrer:
+                    await store.add_artifact(manifest, dict.fromkeys(names, manifest))
+                    loaded += names or [manifest.digest]
+                    continue
+                image = await store.add(manifest, dict.fromkeys(names, manifest))
+            except ImageError as err:
+                raise InvalidArchive(f"the archive's image {names or manifest.digest}: {err}") from err
+            loaded += names or [image.id]
+        return loaded
+
+
+@dataclass(frozen=True)
+class _Files:
+    """The content of the archive: blobs of the files by path, targets of the links by path."""
+
+    blobs: Mapping[str, Digest]
+    links: Mapping[str, str]
+
+    def find(self, path: str) -> Digest | None:
+        """The blob of the file at ``path``, following links."""
+        path = posixpath.normpath(path)
+        for _ in range(8):
+            if path not in self.links:
+                break
+            path = posixpath.normpath(self.links[path])
+        return self.blobs.get(path)
+
+
+def _ingest(store: ImageStore, archive: Path) -> _Files:
+    blobs: dict[str, Digest] = {}
+    links: dict[str, str] = {}
+    with archive.open("rb") as file, LayerReader(file) as reader:
+        try:
+            with tarfile.open(fileobj=reader, mode="r|", bufsize=CHUNK_BYTES, tarinfo=BoundedTarInfo) as tar:
+                while (entry := tar.next()) is not None:
+                    name = posixpath.normpath(entry.name)
+                    if entry.issym() or entry.islnk():
+                        base = posixpath.dirname(name) if entry.issym() else ""
+                        links[name] = posixpath.join(base, entry.linkname)
+                    elif entry.isfile():
+                        blobs[name] = _ingest_file(store, tar, entry)
+                    tar.members.clear()  # type: ignore[attr-defined]
+                    if len(blobs) + len(links) > _ENTRIES_MAX:
+                        raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
+        except (tarfile.TarError, UnsafeLayer) as err:
+            raise InvalidArchive(f"this is not an image archive: {err}") from err
+    return _Files(blobs, links)
+
+
+def _ingest_file(store: ImageStore, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> Digest:
+    content = tar.extractfile(entry)
+    if content is None:
+        raise InvalidArchive(f'"{entry.name}" cannot be read')
+    with store.blobs.writer() as writer:
+        while chunk := content.read(CHUNK_BYTES):
+            writer.write(chunk)
+        return writer.commit()
+
+
+_NamedImage = tuple[Descriptor, list[str]]
+
+
+def _images(store: ImageStore, files: _Files) -> list[_NamedImage]:
+    """The images that the archive's OCI index lists, or without one docker's manifest.json."""
+    index, manifest = files.find("index.json"), files.find("manifest.json")
+    if index is not None and files.find("oci-layout") is not None:
+        images = list(_layout_images(store, _json(store, index, "index.json")))
+    elif manifest is not None:
+        images = list(_docker_images(store, files, _json(store, manifest, "manifest.json")))
+    else:
+        raise InvalidArchive("this is not an image archive: it has neither an index.json nor a manifest.json")
+    if not images:
+        raise InvalidArchive("the archive contains no images")
+    return images
+
+
+def _json(store: ImageStore, digest: Digest, name: str) -> Any:
+    if store.blobs.size(digest) > MANIFEST_BYTES_MAX:
+        raise InvalidArchive(f"the archive's {name} is larger than {MANIFEST_BYTES_MAX} bytes")
+    try:
+        return load_json(store.blobs.read(digest))
+    except (ValueError, RecursionError) as err:
+        raise InvalidArchive(f"the archive's {name} is not JSON") from err
+
+
+def _layout_images(store: ImageStore, index: Any) -> Iterator[_NamedImage]:
+    entries = index.get("manifests") if isinstance(index, dict) else None
+    by_digest: dict[Digest, _NamedImage] = {}
+    for entry in entries if isinstance(entries, list) else ():
+        listed_descriptor = parse_descriptor(entry)
+        if listed_descriptor.annotations.get(_REF_NAME, "").startswith(_REFERRERS_TAG_PREFIXES):
+            continue  # an index of the referrers tag schema: not needed, since the manifests have their subjects
+        descriptor = _manifest_of(store, listed_descriptor)
+        names = _annotated_names(parse_descriptor(entry).annotations)
+        by_digest.setdefault(descriptor.digest, (descriptor, []))[1].extend(names)
+    yield from by_digest.values()
+
+
+def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:
+    """Follow nested indexes to the image for this platform."""
+    for _ in range(3):
+        if descriptor.digest not in store.blobs:
+            raise InvalidArchive(f"the archive references {descriptor.digest}, which it does not contain")
+        document = parse_document(store.blobs.read(descriptor.digest), descriptor.media_type)
+        if isinstance(document, Manifest) or document.subject:
+            return Descriptor(document.media_type, descriptor.digest, descriptor.size)
+        descriptor = document.choose(Platform.host())
+    raise InvalidManifest("the archive's indexes are nested too deeply")
+
+
+def _annotated_names(annotations: Mapping[str, str]) -> list[str]:
+    """The image name in the annotations of an index entry: a full name, or a reference name if it is not just a tag."""
+    name = annotations.get(_FULL_NAME) or annotations.get(_REF_NAME, "")
+    if _FULL_NAME not in annotations and not (":" in name or "/" in name):
+        return []
+    return [str(normalize(name))]
+
+
+def _docker_images(store: ImageStore, files: _Files, body: Any) -> Iterator[_NamedImage]:
+    for entry in body if isinstance(body, list) else ():
+        if not isinstance(entry, dict):
+            raise InvalidArchive("the archive's manifest.json has an entry that is not an object")
+        config = _member(store, files, entry.get("Config"), OCI_CONFIG)
+        layers = [_member(store, files, path, OCI_LAYER) for path in list_in(entry, "Layers")]
+        manifest = Manifest(OCI_MANIFEST, config, tuple(_with_compression_suffix(store, layer) for layer in layers))
+        data = manifest.to_bytes()
+        digest = store.blobs.put(data)
+        names = [str(normalize(str(tag))) for tag in list_in(entry, "RepoTags")]
+        yield Descriptor(OCI_MANIFEST, digest, len(data)), names
+
+
+def _member(store: ImageStore, files: _Files, path: Any, media_type: str) -> Descriptor:
+    digest = files.find(str(path))
+    if digest is None:
+        raise InvalidArchive(f'the archive references "{path}", which it does not contain')
+    return Descriptor(media_type, digest, store.blobs.size(digest))
+
+
+def _with_compression_suffix(store: ImageStore, layer: Descriptor) -> Descriptor:
+    with store.blobs.open(layer.digest) as file:
+        magic = file.read(4)
+    suffix = "+gzip" if magic.startswith(b"\x1f\x8b") else "+zstd" if magic == b"\x28\xb5\x2f\xfd" else ""
+    return Descriptor(layer.media_type + suffix, layer.digest, layer.size)

@@ -1,0 +1,468 @@
+"""Pull images: resolve the name, choose the platform, download missing blobs, unpack the layers, add the image.
+
+A blob that several images share is downloaded once, even by concurrent pulls: the second waits for the first. Every
+byte is hashed as it arrives, and the store never refers to unverified content.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from cri_runtime.images.client.auth import basic
+from cri_runtime.images.client.hosts import Auth, Registries
+from cri_runtime.images.client.remote import ATTEMPTS, Remote, Retries, Session, read_bounded
+from cri_runtime.images.content.graph import content_of
+from cri_runtime.images.errors import (
+    ContentMismatch,
+    ImageError,
+    InvalidManifest,
+    NotAnImage,
+    NotInRegistry,
+    RegistryDenied,
+    RegistryError,
+    RegistryUnavailable,
+)
+from cri_runtime.images.gather import gather
+from cri_runtime.images.locks import KeyedLocks
+from cri_runtime.images.oci.digest import Digest
+from cri_runtime.images.oci.manifest import (
+    INDEXES,
+    MANIFEST_BYTES_MAX,
+    MANIFESTS,
+    Descriptor,
+    Index,
+    Manifest,
+    Platform,
+    chain_ids,
+    parse_config,
+    parse_document,
+)
+from cri_runtime.images.oci.reference import Reference, normalize
+from cri_runtime.images.storage.image import Artifact, Image
+from cri_runtime.images.storage.store import Hold, ImageStore
+from cri_runtime.images.transfer.download import download
+from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
+from cri_runtime.images.transfer.referrers import list_referrers
+
+_Result = TypeVar("_Result")
+_ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
+_PARALLEL = 3
+OUTAGE_S = 60.0
+"""How long a pull waits for a registry that stops responding. Docker waits for 50 seconds."""
+
+_HEAD_STATUSES = (200, 400, 404, 405, 406, 415, 501)
+"""Accepted status codes of a HEAD request for a manifest. After all but 200 a GET follows, whose error has a reason."""
+_ENTRIES_MAX = 20
+_REFERRER_DEPTH_MAX = 5
+_REFERRERS_MAX = 1000
+
+
+@dataclass(frozen=True)
+class _Resolved:
+    """The result of resolving a name at an endpoint."""
+
+    remote: Remote
+    target: Descriptor
+    """The manifest or index that has the name in the registry."""
+    manifest: Descriptor
+    document: Manifest
+
+
+class Puller:
+    """Pulls images into a store. There is one per store, so that concurrent pulls share downloads."""
+
+    def __init__(self, store: ImageStore, registries: Registries, session: Session) -> None:
+        self._store = store
+        self._registries = registries
+        self._session = session
+        self._locks = KeyedLocks()
+
+    async def pull(
+        self,
+        name: str,
+        platform: Platform | None = None,
+        auth: Auth | None = None,
+        report: Report = ignore_progress,
+        all_platforms: bool = False,
+        referrers: bool = False,
+    ) -> Image:
+        """Pull an image. Name it ``repository:tag`` and ``repository@digest``; only the latter if pulled by digest.
+
+        Args:
+            all_platforms: also download the other images of an index, without unpacking them, so that a push can send
+                the whole index.
+            referrers: also download the image's referrers, recursively.
+
+        Raises InvalidReference, NotInRegistry, RegistryDenied, RegistryUnavailable, ContentMismatch, InvalidManifest,
+        UnsafeLayer, NotAnImage, OSError. After an error, the store's names are unchanged.
+        """
+        reference = normalize(name)
+
+        async def pull_from(remote: Remote) -> Image:
+            resolved = await self._resolve_at(remote, reference, platform or Platform.host(), hold)
+            if resolved.document.artifact_type:
+                raise NotAnImage(reference.familiar, resolved.document.artifact_type)
+            return await self._pull(reference, resolved, hold, report, all_platforms, referrers)
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, pull_from, report)
+
+    async def pull_base(
+        self, name: str, platform: Platform | None = None, auth: Auth | None = None, report: Report = ignore_progress
+    ) -> Image:
+        """Like :meth:`pull`, for the base image of a build.
+
+        An index's image for another platform is named only by its own digest. The tag and the digest of the index
+        still refer to the image that runs on this host.
+        """
+        reference, host = normalize(name), Platform.host()
+
+        async def pull_from(remote: Remote) -> Image:
+            resolved = await self._resolve_at(remote, reference, platform or host, hold)
+            if resolved.document.artifact_type:
+                raise NotAnImage(reference.familiar, resolved.document.artifact_type)
+            if resolved.target == resolved.manifest or (platform or host).fits(host):
+                return await self._pull(reference, resolved, hold, report, False, False)
+            platform_image = _Resolved(remote, resolved.manifest, resolved.manifest, resolved.document)
+            return await self._pull(
+                reference.by_digest(platform_image.manifest.digest), platform_image, hold, report, False, False
+            )
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, pull_from, report)
+
+    async def fetch(
+        self,
+        name: str,
+        platform: Platform | None = None,
+        auth: Auth | None = None,
+        report: Report = ignore_progress,
+        all_platforms: bool = False,
+        referrers: bool = False,
+    ) -> Image | Artifact:
+        """Like :meth:`pull`, but also accept artifacts."""
+        reference = normalize(name)
+
+        async def fetch_from(remote: Remote) -> Image | Artifact:
+            resolved = await self._resolve_at(remote, reference, platform or Platform.host(), hold)
+            if not resolved.document.artifact_type:
+                return await self._pull(reference, resolved, hold, report, all_platforms, referrers)
+            await hold([resolved.target.digest, resolved.manifest.digest])
+            await self._fetch_below(resolved.remote, resolved.target, hold, report)
+            artifact = await self._store.add_artifact(resolved.manifest, _names(reference, resolved.target))
+            if referrers:
+                await self._fetch_referrers(resolved, hold, report)
+            report(Progress("", "done"))
+            return artifact
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, fetch_from, report)
+
+    async def _pull(
+        self,
+        reference: Reference,
+        resolved: _Resolved,
+        hold: Hold,
+        report: Report,
+        all_platforms: bool,
+        referrers: bool,
+    ) -> Image:
+        document = resolved.document
+        await hold([resolved.target.digest, resolved.manifest.digest, document.config.digest])
+        await hold(layer.digest for layer in document.layers)
+        await self._fetch_content(resolved, report)
+        if all_platforms and resolved.target != resolved.manifest:
+            await self._fetch_below(resolved.remote, resolved.target, hold, report)
+        report(Progress("", "unpacking"))
+        image = await self._store.add(resolved.manifest, _names(reference, resolved.target))
+        if referrers:
+            await self._fetch_referrers(resolved, hold, report)
+        report(Progress("", "done"))
+        return image
+
+    async def check_login(self, registry: str, auth: Auth) -> None:
+        """Verify credentials with a registry, spelled as in image names. Raises RegistryDenied if they are invalid."""
+        await check_login(self._session, self._registries, registry, auth)
+
+    async def referrers(self, name: str, artifact_type: str = "", auth: Auth | None = None) -> list[Descriptor]:
+        """List the referrers of an image or artifact in the registry. Raises as :meth:`pull`."""
+        reference = normalize(name)
+
+        async def list_at(remote: Remote) -> list[Descriptor]:
+            resolved = await self._resolve_at(remote, reference, Platform.host(), hold)
+            subjects = dict.fromkeys((resolved.target.digest, resolved.manifest.digest))
+            return [d for subject in subjects for d in await list_referrers(resolved.remote, subject, artifact_type)]
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, list_at, ignore_progress)
+
+    async def resolve(self, name: str, auth: Auth | None = None) -> tuple[Descriptor, list[Platform]]:
+        """The manifest or index that a name has in the registry, and its platforms. Raises as :meth:`pull`."""
+        reference = normalize(name)
+
+        async def resolve_at(remote: Remote) -> tuple[Descriptor, list[Platform]]:
+            target, data = await self._manifest(remote, reference.selector, reference.familiar, None)
+            document = parse_document(data, target.media_type)
+            if isinstance(document, Index):
+                return target, [entry.platform for entry in document.manifests if entry.platform]
+            if document.artifact_type:
+                return target, []
+            await hold([document.config.digest])
+            await self.blob(remote, document.config, ignore_progress)
+            return target, [parse_config(self._store.blobs.read(document.config.digest)).platform]
+
+        async with self._store.holding() as hold:
+            return await self._first(reference, auth, resolve_at, ignore_progress)
+
+    async def tags(self, name: str, auth: Auth | None = None) -> list[str]:
+        """The tags of a repository in its registry. Raises as :meth:`pull`."""
+        return await self._first(normalize(name), auth, Remote.tags, ignore_progress)
+
+    async def _fetch_referrers(self, resolved: _Resolved, hold: Hold, report: Report) -> None:
+        """Download the referrers of the image and of its index, recursively and level by level."""
+        content = await asyncio.to_thread(content_of, self._store.blobs, resolved.target)
+        subjects = {resolved.manifest.digest, *(document.digest for document in content.documents)}
+        seen: set[Digest] = set()
+        for _ in range(_REFERRER_DEPTH_MAX):
+            referrers = [d for subject in sorted(subjects) for d in await list_referrers(resolved.remote, subject)]
+            new = {d.digest: d for d in referrers if d.digest not in seen | subjects}
+            seen |= new.keys()
+            if len(seen) > _REFERRERS_MAX:
+                raise InvalidManifest(f"more than {_REFERRERS_MAX} manifests refer to this image")
+            for descriptor in new.values():
+                await hold([descriptor.digest])
+                await self._fetch_below(resolved.remote, descriptor, hold, report)
+                await self._store.add_artifact(descriptor, {})
+            if not new:
+                return
+            subjects = set(new)
+
+    async def _first(
+        self, reference: Reference, auth: Auth | None, work: Callable[[Remote], Awaitable[_Result]], report: Report
+    ) -> _Result:
+        """Run ``work`` with each mirror, then with the registry itself, until it succeeds with one of them."""
+        import aiohttp
+
+        failures: list[ImageError] = []
+        endpoints = self._registries.endpoints(reference.domain, auth)
+        for endpoint in endpoints:
+            if not (endpoint.resolves or reference.digest):
+                continue
+
+            def report_wait(text: str) -> None:
+                report(Progress("", "waiting", text=text))
+
+            remote = Remote(self._session, endpoint, reference.path, report_wait, OUTAGE_S)
+            try:
+                return await work(remote)
+            except (RegistryError, ContentMismatch) as err:
+                failures.append(err)
+            except InvalidManifest as err:  # a mirror may be another kind of server, or a login page
+                if not endpoint.is_mirror:
+                    raise
+                failures.append(err)
+            except (TimeoutError, aiohttp.ClientError) as err:  # while reading a response body
+                cause = f"registry {remote.host} interrupted the response ({err or type(err).__name__})"
+                failures.append(RegistryUnavailable(remote.host, f"{reference.familiar}: {cause}"))
+        raise _select_error(failures)
+
+    async def _resolve_at(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> _Resolved:
+        known = await self._unchanged_digest(remote, reference, hold)
+        expected = reference.digest or known
+        await hold([expected] if expected else [])
+        # Query the registry even for a digest that is in the store, because it controls access to the image.
+        target, data = await self._manifest(remote, reference.selector, reference.familiar, expected, bool(known))
+        manifest = target
+        for _ in range(3):  # an index may contain an index; deeper nesting is not legitimate
+            document = parse_document(data, manifest.media_type)
+            if isinstance(document, Manifest):
+                return _Resolved(remote, target, manifest, document)
+            manifest = await self._select_entry(remote, reference, document, platform, hold)
+            await hold([manifest.digest])
+            manifest, data = await self._manifest(remote, manifest.digest, reference.familiar, manifest.digest)
+        raise InvalidManifest(f"{reference.familiar}: its indexes are nested too deeply")
+
+    async def _unchanged_digest(self, remote: Remote, reference: Reference, hold: Hold) -> Digest | None:
+        """The digest that the name has in the store, if it has the same one in the registry; else None.
+
+        Uses HEAD, because Docker Hub limits pulls per hour and counts each GET of a manifest as one.
+        """
+        known = self._store.target(reference)
+        if known is None:
+            return None
+        await hold([known.digest])
+        url, headers = remote.url(f"manifests/{reference.selector}"), {"Accept": _ACCEPT}
+        async with remote.request(
+            "HEAD", url, reference.familiar, headers=headers, accept_status=_HEAD_STATUSES
+        ) as response:
+            same = response.status == 200 and response.headers.get("Docker-Content-Digest") == known.digest
+        return known.digest if same and known.digest in self._store.blobs else None
+
+    async def _select_entry(
+        self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
+    ) -> Descriptor:
+        """The entry of an index for a platform. For entries without a platform, read it from their image configs."""
+        chosen = index.choose(platform)
+        without_platform = [entry for entry in index.images if entry.platform is None]
+        if chosen.platform is not None or len(index.images) == 1:
+            return chosen
+        offered = []
+        for entry in without_platform[:_ENTRIES_MAX]:
+            await hold([entry.digest])
+            _, data = await self._manifest(remote, entry.digest, reference.familiar, entry.digest)
+            document = parse_document(data, entry.media_type)
+            if not isinstance(document, Manifest) or document.artifact_type:
+                continue
+            await hold([document.config.digest])
+            await self.blob(remote, document.config, ignore_progress)
+            config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
+            if config.platform.fits(platform):
+                return entry
+            offered.append(str(config.platform))
+        raise InvalidManifest(
+            f"the image has no variant for {platform}; it offers {', '.join(sorted(set(offered))) or 'none'}"
+        )
+
+    async def _manifest(
+        self, remote: Remote, selector: str, what: str, expected: Digest | None, may_reuse: bool = True
+    ) -> tuple[Descriptor, bytes]:
+        """Download a manifest or index and store it, unless the store has the ``expected`` one and ``may_reuse``."""
+        if may_reuse and expected is not None and expected in self._store.blobs:
+            data = await asyncio.to_thread(self._store.blobs.read, expected)
+            return Descriptor(_media_type(data, ""), expected, len(data)), data
+        data, content_type = await _read_manifest(remote, selector, what)
+        media_type = _media_type(data, content_type)
+        digest = Digest.of(data, expected.algorithm if expected else "sha256")
+        if expected is not None and digest != expected:
+            raise ContentMismatch(f"{what}: the registry sent the manifest {digest} for {expected}")
+        await asyncio.to_thread(self._store.blobs.put, data, digest)
+        return Descriptor(media_type, digest, len(data)), data
+
+    async def _fetch_content(self, resolved: _Resolved, report: Report) -> None:
+        """Download the config and layers. Unpack each layer once it has arrived and its parent has begun to unpack."""
+        slots = asyncio.Semaphore(_PARALLEL)
+        document = resolved.document
+        await self.blob(resolved.remote, document.config, ignore_progress)
+        config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
+        chain = chain_ids(config.diff_ids)
+        arrived, begun, done = ([asyncio.Event() for _ in document.layers] for _ in range(3))
+
+        async def fetch(number: int, layer: Descriptor) -> None:
+            async with slots:
+                await self.blob(resolved.remote, layer, report)
+            arrived[number].set()
+
+        async def unpack(number: int, layer: Descriptor) -> None:
+            async def below() -> None:
+                for event in done[:number]:
+                    await event.wait()
+
+            await arrived[number].wait()
+            if number:
+                await begun[number - 1].wait()
+            await self._store.snapshots.ensure(
+                layer.digest, config.diff_ids[number], chain[: number + 1], below, begun[number].set, verify=True
+            )
+            done[number].set()
+
+        work = [fetch(number, layer) for number, layer in enumerate(document.layers)]
+        if len(chain) == len(document.layers):  # else ``ImageStore.add`` raises the error
+            work += [unpack(number, layer) for number, layer in enumerate(document.layers)]
+        async with self._store.snapshots.workers.working():
+            await gather(work)
+
+    async def _fetch_below(self, remote: Remote, top: Descriptor, hold: Hold, report: Report) -> None:
+        """Download everything that a stored document refers to, level by level."""
+        while missing := (await asyncio.to_thread(content_of, self._store.blobs, top)).missing:
+            await hold(descriptor.digest for descriptor in missing)
+            slots = asyncio.Semaphore(_PARALLEL)
+            await gather([self._fetch_one(remote, descriptor, slots, report) for descriptor in missing])
+
+    async def _fetch_one(
+        self, remote: Remote, descriptor: Descriptor, slots: asyncio.Semaphore, report: Report
+    ) -> None:
+        async with slots:
+            if descriptor.media_type in (*INDEXES, *MANIFESTS):
+                await self._manifest(remote, descriptor.digest, descriptor.digest, descriptor.digest)
+            else:
+                await self.blob(remote, descriptor, report)
+
+    async def blob(self, remote: Remote, descriptor: Descriptor, report: Report) -> None:
+        """Download a blob unless the store has it. Raises as :meth:`pull`."""
+        async with self._locks(descriptor.digest):
+            if descriptor.digest in self._store.blobs:
+                report(Progress(descriptor.digest, "exists", descriptor.size, descriptor.size))
+                return
+            try:
+                await download(self._store.blobs, remote, remote.url(f"blobs/{descriptor.digest}"), descriptor, report)
+            except NotInRegistry:
+                if not descriptor.urls:
+                    raise
+                await self._download_foreign(descriptor, report)
+            report(Progress(descriptor.digest, "done", descriptor.size, descriptor.size))
+
+    async def _download_foreign(self, blob: Descriptor, report: Report) -> None:
+        """Download a blob that the registry does not have from the URLs in its descriptor."""
+        for number, url in enumerate(blob.urls):
+            server = Remote(self._session, self._registries.upstream(url), "", outage_s=OUTAGE_S)
+            try:
+                return await download(self._store.blobs, server, url, blob, report)
+            except (RegistryError, ContentMismatch):
+                if number + 1 == len(blob.urls):
+                    raise
+
+
+async def _read_manifest(remote: Remote, selector: str, what: str) -> tuple[bytes, str]:
+    """The body and content type of a manifest or index. Requests it again if the connection is lost."""
+    import aiohttp
+
+    url, retries = remote.url(f"manifests/{selector}"), Retries(ATTEMPTS)
+    while True:
+        try:
+            async with remote.request("GET", url, what, headers={"Accept": _ACCEPT}) as response:
+                return await read_bounded(response, MANIFEST_BYTES_MAX), response.content_type
+        except (TimeoutError, aiohttp.ClientError):
+            if (wait_s := retries.next_wait_s()) is None:
+                raise
+            await remote.wait(wait_s, "interrupted the download")
+
+
+def _media_type(data: bytes, content_type: str) -> str:
+    return parse_document(data, content_type).media_type
+
+
+def _names(reference: Reference, target: Descriptor) -> dict[str, Descriptor]:
+    names = {str(reference.by_digest(target.digest)): target}
+    if reference.tag and not reference.digest:
+        names[str(reference)] = target
+    return names
+
+
+def _select_error(failures: Sequence[ImageError]) -> ImageError:
+    """The error to raise when all endpoints failed: normally that of the registry itself, which was tried last.
+
+    If the registry does not respond but a mirror reported that the image does not exist, raise the mirror's error:
+    without internet access the mirror may be the only server there is.
+    """
+    mirror_denials = [failure for failure in failures[:-1] if isinstance(failure, NotInRegistry)]
+    return mirror_denials[0] if mirror_denials and isinstance(failures[-1], RegistryUnavailable) else failures[-1]
+
+
+async def check_login(session: Session, registries: Registries, registry: str, auth: Auth) -> None:
+    """Verify credentials with ``registry``, which is spelled as in image names.
+
+    Raises RegistryDenied if they are invalid, and RegistryUnavailable, RegistryError, RegistriesFileError.
+    """
+    endpoint = replace(registries.endpoints(registry, auth)[-1], auth=auth)
+    remote = Remote(session, endpoint, "")
+    try:
+        async with remote.request("GET", remote.url("") + "/", "login", accept_status=(200, 404)) as response:
+            was_challenged = "Authorization" in response.request_info.headers
+        if not was_challenged and auth.username:  # anonymous access worked, so the credentials are unchecked
+            headers = {"Authorization": basic(auth)}
+            async with remote.request("GET", remote.url("") + "/", "login", headers=headers, accept_status=(200, 404)):
+                pass
+    except RegistryDenied as err:
+        user = f"user {auth.username}" if auth.username else "this token"
+        raise RegistryDenied(remote.host, f"{registry} rejected the credentials of {user}: {err}") from err

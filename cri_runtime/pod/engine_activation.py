@@ -1,0 +1,147 @@
+"""Starts the container engine on demand: when a client has connected, or a container has exited.
+
+CRI leaves it to the client what happens after a container exits, and an idle engine has exited by then. So the engine
+registers its own command when it creates a pod (``extensions.AFTERCARE``). The daemon activates that program when a
+container of such a pod has exited and the pod has not been stopped since, and after every start of the daemon. The
+daemon also holds the sockets of the node's engine, and activates it when a connection is pending (socket activation).
+
+One process of a program runs at a time. Its standard input is a pipe: a byte in it means that there is work. The
+process may exit when it finds no work; unread bytes start the next process.
+"""
+
+import asyncio
+import logging
+import os
+import select
+import socket
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+
+from cri_runtime.pod.events import Kind, Lagging
+from cri_runtime.pod.socket_activation import LISTEN_FDS
+from cri_runtime.pod.state import RuntimeState
+from knarr.subprocesses import start, wait_for_exit, wait_readable
+
+log = logging.getLogger(__name__)
+
+ACTIVATION_DELAY_S = 0.1
+"""Delay before the program is activated, seconds: a client that waits for the container can clean up itself."""
+BACKOFF_S_MAX = 60.0
+
+
+class EngineActivator:
+    """Activates the programs of all pods. ``engine``: the program that serves ``sockets``."""
+
+    def __init__(
+        self, runtime: RuntimeState, engine: tuple[str, ...] = (), sockets: Sequence[socket.socket] = ()
+    ) -> None:
+        self._runtime = runtime
+        self._programs = {engine: _Program(engine, sockets)} if sockets else {}
+
+    async def serve(self) -> None:
+        """Activate programs until cancelled. Start this once the daemon is serving, since the programs call it."""
+        loop = asyncio.get_running_loop()
+        async with asyncio.TaskGroup() as tasks:
+            for program in self._programs.values():
+                program.listen(tasks)
+            while True:
+                for sandbox in self._runtime.sandboxes.values():
+                    self._call(sandbox.record.aftercare, tasks)
+                with suppress(Lagging):  # events were lost: activate all programs again
+                    async for event in self._runtime.events.subscribe():
+                        if event.kind is Kind.STOPPED and event.id != event.sandbox_id:
+                            loop.call_later(ACTIVATION_DELAY_S, self._activate_if_needed, event.sandbox_id, tasks)
+
+    def _activate_if_needed(self, sandbox_id: str, tasks: asyncio.TaskGroup) -> None:
+        """Activate a pod's program, unless the pod was stopped on request since its container exited."""
+        sandbox = self._runtime.sandboxes.get(sandbox_id)
+        if sandbox is None:
+            return
+        has_died = any(
+            container.record.status.reason == "Unknown" for container in self._runtime.containers_of(sandbox_id)
+        )
+        if sandbox.record.ready or has_died:
+            self._call(sandbox.record.aftercare, tasks)
+
+    def _call(self, args: tuple[str, ...], tasks: asyncio.TaskGroup) -> None:
+        if not args:
+            return
+        program = self._programs.get(args)
+        if program is None:
+            program = self._programs[args] = _Program(args)
+        program.call(tasks)
+
+
+class _Program:
+    """One program, and the pipe that all its processes read from."""
+
+    def __init__(self, args: tuple[str, ...], sockets: Sequence[socket.socket] = ()) -> None:
+        self._command = [sys.executable, "-P", *args]
+        self._sockets = sockets
+        self._calls, self._caller = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._is_idle = asyncio.Event()
+        self._is_idle.set()
+
+    def listen(self, tasks: asyncio.TaskGroup) -> None:
+        """From now on, activate the program when it is not running and a connection is pending on its sockets."""
+
+        async def watch(listener: socket.socket) -> None:
+            while await self._is_idle.wait():
+                await wait_readable(listener.fileno())
+                if self._is_idle.is_set():
+                    self.call(tasks)
+
+        for listener in self._sockets:
+            tasks.create_task(watch(listener), name="engine")
+
+    def call(self, tasks: asyncio.TaskGroup) -> None:
+        """Notify the program that there is work; start it if it is not running."""
+        with suppress(BlockingIOError):  # the pipe is full of unread calls: one more adds nothing
+            os.write(self._caller, b"\n")
+        if self._is_idle.is_set():
+            self._is_idle.clear()
+            tasks.create_task(self._run(), name="aftercare")
+
+    async def _run(self) -> None:
+        failures = 0
+        try:
+            while failures or self._has_work():
+                code = await self._process()
+                failures = failures + 1 if code else 0
+                if code:
+                    log.warning("engine process failed", extra={"program": " ".join(self._command), "exit_code": code})
+                if code < 0:  # it was killed, so the next one may well work
+                    failures = 1
+                if failures > 1:
+                    self._refuse_waiting()
+                    await asyncio.sleep(min(2.0 ** (failures - 2), BACKOFF_S_MAX))
+        finally:
+            self._is_idle.set()
+
+    def _refuse_waiting(self) -> None:
+        """Close the connections that wait for a program that has failed, so that their clients do not hang."""
+        for listener in self._sockets:
+            listener.setblocking(False)
+            with suppress(OSError):
+                while True:
+                    listener.accept()[0].close()
+
+    def _has_work(self) -> bool:
+        unread = select.poll()
+        unread.register(self._calls, select.POLLIN)
+        return bool(unread.poll(0))
+
+    async def _process(self) -> int:
+        """Run the program once; returns its exit code."""
+        fds = [listener.fileno() for listener in self._sockets]
+        env = {**os.environ, LISTEN_FDS: " ".join(map(str, fds))}
+        try:
+            process = start(self._command, stdin=self._calls, cwd="/", env=env, pass_fds=fds, start_new_session=True)
+        except OSError as err:
+            log.warning("cannot start the engine process", extra={"cause": str(err)})
+            return 1
+        try:
+            return await wait_for_exit(process)
+        finally:
+            process.terminate()  # the daemon is stopping; this has no effect on a process that has exited

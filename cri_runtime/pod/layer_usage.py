@@ -1,0 +1,39 @@
+"""Measures how much containers have written to their layers, in threads, since a layer may have millions of files."""
+
+import asyncio
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from cri_runtime.pod.state import Container, RuntimeState
+from knarr.linux.trees import disk_usage
+
+TIMEOUT_S = 1.0
+"""How long a caller waits for a measurement, seconds; then it uses the result of the last one."""
+MEASUREMENTS_MAX = 4
+"""Parallel measurements. They have threads of their own, so that they do not delay other work of the daemon."""
+
+
+class LayerUsage:
+    """Measures writable layers and stores the results in ``Container.layer``. Close it after use."""
+
+    def __init__(self, runtime: RuntimeState) -> None:
+        self._runtime = runtime
+        self._threads = ThreadPoolExecutor(MEASUREMENTS_MAX, thread_name_prefix="disk-usage")
+
+    async def look(self, container: Container) -> None:
+        """Start a measurement, unless one is in progress, and wait for it for at most TIMEOUT_S."""
+        if container.looking is None:
+            upper = self._runtime.container_home(container.record.id) / "upper"
+            container.looking = asyncio.get_running_loop().run_in_executor(self._threads, disk_usage, upper)
+            container.looking.add_done_callback(lambda measurement: _store_result(container, measurement))
+        await asyncio.wait({container.looking}, timeout=TIMEOUT_S)
+
+    def close(self) -> None:
+        """Start no further measurements."""
+        self._threads.shutdown(wait=False, cancel_futures=True)
+
+
+def _store_result(container: Container, measurement: "asyncio.Future[tuple[int, int]]") -> None:
+    container.looking = None
+    if not measurement.cancelled() and measurement.exception() is None:
+        container.layer = (time.time_ns(), *measurement.result())

@@ -1,0 +1,290 @@
+"""The daemon's side of the shim's protocol: the zygote (fork server), and one connection per supervisor."""
+
+import asyncio
+import logging
+import os
+import secrets
+import signal
+import socket
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.linux.sockets import bind_unix, connect_unix
+from cri_runtime.pod import files, interpreter
+from cri_runtime.pod.errors import ShimFailed, SupervisorGone
+from cri_runtime.shim import messages
+from cri_runtime.shim.supervisor import SOCKET, SPARE, name_of
+from knarr.linux import compat
+from knarr.linux.rights import NO_CONTAINERS, may_isolate
+from knarr.subprocesses import wait_readable
+
+log = logging.getLogger(__name__)
+
+Response = tuple[dict[str, Any], list[int]]
+Kind = dict[str, Any]
+KIND = ("network", "uts", "join", "ipc", "pid", "userns")
+"""The fields of a pod that its supervisor needs to create the namespaces."""
+
+STOP_TIMEOUT_S = 30.0
+"""How long a supervisor may take to kill its containers before the daemon terminates it, seconds."""
+RECONNECT_TIMEOUT_S = 30.0
+"""How long a supervisor may take to respond to a restarted daemon before it is killed: a hung one must not block it."""
+PID = "supervisor.pid"
+"""The file in the state directory with the supervisor's process id, to kill one that does not respond."""
+QUIT_TIMEOUT_S = 10.0
+"""How long a supervisor may take to unmount and exit before it is killed, seconds. The caller then unmounts."""
+
+
+class Connection:
+    """Requests, responses and events over one socket. Calls ``on_event(message)``, and ``on_end()`` when it closes."""
+
+    def __init__(
+        self, sock: socket.socket, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
+    ) -> None:
+        sock.setblocking(False)
+        self._socket, self._on_event, self._on_end = sock, on_event, on_end
+        self._reader = messages.Reader(sock)
+        self._waiting: dict[int, asyncio.Future[Response]] = {}
+        self._sequence = secrets.randbits(48)  # random, so that responses to an earlier daemon match no request
+        self._sending = asyncio.Lock()
+        self._loop = asyncio.get_running_loop()
+        self._loop.add_reader(sock.fileno(), self._readable)
+
+    async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Response:
+        """Send a request and wait for its response. The caller keeps ``fds``. Raises ShimFailed, SupervisorGone."""
+        self._sequence += 1
+        sequence = self._sequence  # concurrent requests change self._sequence
+        response: asyncio.Future[Response] = self._loop.create_future()
+        self._waiting[sequence] = response
+        try:
+            await self._send({"op": op, "seq": sequence, **fields}, fds)
+            return await response
+        finally:
+            self._waiting.pop(sequence, None)
+
+    async def tell(self, op: str, fds: Sequence[int] = (), **fields: Any) -> None:
+        """Send a request that has no response. The caller keeps ``fds``. Raises SupervisorGone."""
+        await self._send({"op": op, "seq": 0, **fields}, fds)
+
+    async def _send(self, message: dict[str, Any], fds: Sequence[int]) -> None:
+        data = messages.encode({**message, "fds": len(fds)} if fds else message)
+        async with self._sending:
+            try:
+                sent = socket.send_fds(self._socket, [data], list(fds)) if fds else self._socket.send(data)
+                if sent < len(data):
+                    await self._loop.sock_sendall(self._socket, data[sent:])
+            except OSError as err:
+                self.close()
+                raise SupervisorGone from err
+
+    @property
+    def closed(self) -> bool:
+        """True once either side has closed the connection."""
+        return self._socket.fileno() < 0
+
+    def close(self) -> None:
+        """Close the connection. Pending requests raise SupervisorGone. Idempotent."""
+        if self.closed:
+            return
+        self._loop.remove_reader(self._socket.fileno())
+        self._socket.close()
+        self._reader.close()
+        for future in self._waiting.values():
+            if not future.done():
+                future.set_exception(SupervisorGone())
+                future.exception()  # mark as retrieved: a cancelled request never does
+
+    def _readable(self) -> None:
+        try:
+            received = self._reader.receive()
+        except BlockingIOError:
+            return
+        except (EOFError, OSError, ValueError, messages.ProtocolError):
+            self.close()
+            self._on_end()
+            return
+        for message, fds in received:
+            self._dispatch(message, fds)
+
+    def _dispatch(self, message: dict[str, Any], fds: list[int]) -> None:
+        if "event" in message:
+            self._on_event(message)
+            return
+        future = self._waiting.get(message["seq"])
+        if future is None or future.done():
+            for fd in fds:
+                os.close(fd)
+        elif "error" in message:
+            future.set_exception(ShimFailed(**message["error"]))
+        else:
+            future.set_result((message["ok"], fds))
+
+
+class Zygote:
+    """The fork server for supervisors. Start it before any thread exists. If it has died it is started again."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+        self._socket: socket.socket | None = None
+
+    def start(self) -> None:
+        """Start the process, unless it would not be allowed to create namespaces. Raises OSError."""
+        if not may_isolate():
+            return
+        self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with child_end:
+            executable, command = interpreter.command()
+            self._process = subprocess.Popen(command, executable=executable, stdin=child_end.fileno(), cwd="/", env={})
+
+    def supervisor(self, kind: Kind) -> socket.socket:
+        """Fork a supervisor without a pod; returns the connection to it, which the caller closes. Raises OSError."""
+        if self._socket is None and not may_isolate():
+            raise PermissionError(NO_CONTAINERS)
+        daemon_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+        with child_end:
+            try:
+                self._request_fork(kind, child_end)
+            except OSError:  # the zygote has died
+                self.close()
+                self.start()
+                self._request_fork(kind, child_end)
+        return daemon_end
+
+    def _request_fork(self, kind: Kind, connection: socket.socket) -> None:
+        if self._socket is None:
+            raise BrokenPipeError
+        messages.send(self._socket, {"op": "fork", "kind": kind}, (connection.fileno(),))
+
+    def close(self) -> None:
+        """Stop the zygote. Supervisors keep running."""
+        if self._socket:
+            self._socket.close()
+            self._socket = None
+        if self._process:
+            self._process.wait()
+            self._process = None
+
+
+class Supervisor:
+    """One pod's supervisor."""
+
+    def __init__(self, connection: Connection, state: Path, pid: int = 0) -> None:
+        self.connection = connection
+        self.pid = pid
+        self.forks = True
+        """False for a supervisor of an older version, which needs a program for each process."""
+        self._state = state
+
+    @staticmethod
+    async def start(
+        zygote: Zygote,
+        pod: dict[str, Any],
+        state: Path,
+        on_event: Callable[[dict[str, Any]], None],
+        on_end: Callable[[], None],
+    ) -> "Supervisor":
+        """Start the supervisor of a pod; its namespaces exist on return. Raises ShimFailed, OSError."""
+        kind = {name: pod.get(name) or None for name in KIND}
+        with bind_unix(str(state), SOCKET) as listener:
+            connection = Connection(zygote.supervisor(kind), on_event, on_end)
+            try:
+                ok, _ = await connection.request("pod", (listener.fileno(),), pod=pod)
+                files.write(state / PID, str(ok["pid"]))
+            except BaseException:
+                connection.close()
+                raise
+        return Supervisor(connection, state, int(ok["pid"]))
+
+    @staticmethod
+    async def find(
+        state: Path, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
+    ) -> "tuple[Supervisor, dict[str, Any]] | None":
+        """The supervisor that an earlier daemon started, and its containers' reports. None if it is dead; one that does
+        not respond is killed."""
+        try:
+            sock = connect_unix(str(state), SOCKET)
+        except OSError:
+            return None
+        supervisor = Supervisor(Connection(sock, on_event, on_end), state)
+        try:
+            async with asyncio.timeout(RECONNECT_TIMEOUT_S):
+                ok, _ = await supervisor.connection.request("state")
+        except ShimFailed:
+            return None
+        except TimeoutError:
+            log.error("supervisor is not responding; killing it", extra={"state": str(state)})
+            supervisor.connection.close()
+            await _kill_hung(state)
+            return None
+        supervisor.pid, supervisor.forks = int(ok["pid"]), "forks" in ok
+        return supervisor, ok["containers"]
+
+    async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Response:
+        """See :meth:`Connection.request`."""
+        if self.forks or op not in ("start", "exec"):
+            return await self.connection.request(op, fds, **fields)
+        with interpreter.program_for(fields) as program:
+            return await self.connection.request(op, (program, *fds) if op == "exec" else (*fds, program), **fields)
+
+    async def kill_containers(self) -> None:
+        """Make the supervisor kill all its containers, and wait until they exit, for at most STOP_TIMEOUT_S."""
+        try:
+            async with asyncio.timeout(STOP_TIMEOUT_S):
+                await self.request("stop")
+        except (ShimFailed, TimeoutError) as err:
+            log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
+
+    async def quit(self) -> None:
+        """Make the supervisor unmount and exit; kill it if it does not. Returns when it is gone."""
+        try:
+            pidfd = compat.pidfd_open(self.pid)
+        except ProcessLookupError:
+            self.connection.close()
+            return
+        try:
+            try:
+                async with asyncio.timeout(QUIT_TIMEOUT_S):
+                    await self.request("quit")
+            except (ShimFailed, TimeoutError):
+                if not _is_supervisor(self.pid, self._state):
+                    return  # it was dead already, and another process has its pid
+                _kill(pidfd)
+            finally:
+                self.connection.close()
+            await wait_readable(pidfd)
+        finally:
+            os.close(pidfd)
+
+
+def _is_supervisor(pid: int, state: Path) -> bool:
+    """True if the process is the pod's supervisor, and not a later process with the same pid."""
+    try:
+        return Path(f"/proc/{pid}/comm").read_text().strip() in (name_of(state.name), SPARE)
+    except OSError:
+        return False
+
+
+async def _kill_hung(state: Path) -> None:
+    """Kill the supervisor with this state directory, and wait for it to exit."""
+    try:
+        pid = int((state / PID).read_text())
+        pidfd = compat.pidfd_open(pid)
+    except (OSError, ValueError):
+        return
+    try:
+        if _is_supervisor(pid, state):
+            _kill(pidfd)
+            await wait_readable(pidfd)
+    except OSError:
+        pass
+    finally:
+        os.close(pidfd)
+
+
+def _kill(pidfd: int) -> None:
+    try:
+        compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+    except ProcessLookupError:
+        pass

@@ -1,0 +1,236 @@
+"""The shared state of this package: the tables of sandboxes and containers, and access to disk, kernel and network."""
+
+import asyncio
+import hashlib
+import logging
+import os
+from collections.abc import Coroutine, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Protocol, TypeVar
+
+from cri_runtime.cgroups import Cgroups
+from cri_runtime.images.oci.manifest import ImageConfig
+from cri_runtime.linux.process import bounding_set
+from cri_runtime.network.errors import NetworkError
+from cri_runtime.network.types import HostNetwork, Network
+from cri_runtime.pod.apparmor import AppArmor
+from cri_runtime.pod.cgroup_parents import CgroupParents
+from cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorGone
+from cri_runtime.pod.events import Events
+from cri_runtime.pod.hooks import Hooks
+from cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
+from cri_runtime.pod.shim_client import Supervisor, Zygote
+from knarr.linux.trees import remove_tree
+
+log = logging.getLogger(__name__)
+
+
+REMOVALS_MAX = 64
+
+
+class ImageLike(Protocol):
+    """The part of an image that a container needs."""
+
+    @property
+    def id(self) -> str:
+        """The digest of the image's config."""
+
+    @property
+    def repo_digests(self) -> Sequence[str]:
+        """The image's names with digest."""
+
+    @property
+    def config(self) -> ImageConfig:
+        """Entrypoint, environment, user and the like."""
+
+
+class Images(Protocol):
+    """The part of :class:`cri_runtime.images.storage.store.ImageStore` that this package needs; see there."""
+
+    def get(self, reference: str, removed: bool = False) -> Any:
+        """An :class:`ImageLike`. ``removed``: also a removed one that is pinned, by its id. Raises ImageNotFound."""
+
+    async def lower_dirs(self, image_id: str) -> Sequence[Path]:
+        """The directories of the image's layers, topmost first."""
+
+    def pin(self, image_id: str, holder: str) -> None:
+        """Keep the image while container ``holder`` uses it."""
+
+    def unpin(self, image_id: str, holder: str) -> None:
+        """Undo :meth:`pin`."""
+
+
+@dataclass(eq=False)
+class Container:
+    """A container in memory. ``lock`` serialises changes; ``exited`` is set once the container is EXITED."""
+
+    record: ContainerRecord
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    exited: asyncio.Event = field(default_factory=asyncio.Event)
+    cpu_sample: tuple[int, int] = (0, 0)
+    """The last sample (time, CPU usage), nanoseconds: two samples give the rate."""
+    layer: tuple[int, int, int] | None = None
+    """The last measured size of the writable layer: time in nanoseconds, bytes, inodes."""
+    looking: "asyncio.Future[tuple[int, int]] | None" = None
+    """A measurement of the writable layer that is in progress."""
+    early: dict[str, int] = field(default_factory=dict)
+    """While CREATED: the pipes of a client that attached before the start, by stream."""
+
+    def close_early(self) -> None:
+        """Close the pipes of a client that attached before the start. Idempotent."""
+        for fd in self.early.values():
+            os.close(fd)
+        self.early = {}
+
+    def set(self, record: ContainerRecord) -> None:
+        """Replace the record."""
+        self.record = record
+        if record.status.state == "exited":
+            self.exited.set()
+
+
+@dataclass(eq=False)
+class Sandbox:
+    """A pod sandbox in memory. ``supervisor`` is None once that process is gone."""
+
+    record: SandboxRecord
+    supervisor: Supervisor | None = None
+    ended: bool = False
+    """True once it is NOTREADY and only its record and its containers' files are left."""
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    execs: dict[str, "asyncio.Future[int]"] = field(default_factory=dict)
+    cpu_sample: tuple[int, int] = (0, 0)
+    cpu_ns: dict[str, int] = field(default_factory=dict)
+    """The last CPU usage of each container, removed ones included, so that the sum never decreases."""
+
+    def require_supervisor(self) -> Supervisor:
+        """Raises SupervisorGone."""
+        if self.supervisor is None:
+            raise SupervisorGone
+        return self.supervisor
+
+
+@dataclass
+class RuntimeState:
+    """All pods of a node, and what operations on them need."""
+
+    root: Path
+    state: Path
+    records: Records
+    cgroups: Cgroups
+    images: Images
+    network: Network
+    zygote: Zygote
+    cgroup_parent: str = field(init=False)
+    """The cgroup parent of pods that name none. Only this ``root`` uses it, so it can be removed with the last pod."""
+    ancestors: CgroupParents = field(init=False)
+    events: Events = field(default_factory=Events)
+    hooks: Hooks = field(default_factory=Hooks)
+    sandboxes: dict[str, Sandbox] = field(default_factory=dict)
+    containers: dict[str, Container] = field(default_factory=dict)
+    names: set[tuple[Any, ...]] = field(default_factory=set)
+    """Names in use, also those of objects that are being created."""
+    available_capabilities: int = field(default_factory=bounding_set)
+    apparmor: AppArmor = field(default_factory=AppArmor)
+    cdi_directories: Sequence[Path] = ()
+    """The directories with CDI device specs."""
+    host_network: HostNetwork | None = None
+    """The network of hostNetwork pods, if it is not the host's."""
+    unreadable: list[Path] = field(default_factory=list)
+    """The damaged records that recovery has kept, with the files of their containers."""
+
+    removals: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(REMOVALS_MAX))
+    """Limits how many directories are removed at the same time."""
+    tasks: asyncio.TaskGroup | None = None
+    """The parent of background tasks; set while the daemon runs."""
+
+    def __post_init__(self) -> None:
+        self.cgroup_parent = f"/knarr-{hashlib.sha256(os.fsencode(self.root)).hexdigest()[:8]}"
+        self.state = self.state.resolve()  # the shim follows no links
+        self.ancestors = CgroupParents(self.state, self.cgroups)
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None] | None":
+        """Run ``work`` in the background; returns None, without running it, if the daemon does not run. Errors are
+        logged: a failure in one pod must not stop the daemon."""
+        if self.tasks is None:
+            work.close()
+            return None
+        return self.tasks.create_task(_log_errors(work))
+
+    async def erase(self, *records: Record) -> None:
+        """Remove records, and then, in the background, their directories. If the daemon crashes before, its next start
+        removes them. Waits while too many removals are in progress. Raises OSError."""
+        await self.records.delete(*records)
+        for record in records:
+            is_sandbox = isinstance(record, SandboxRecord)
+            directory = self.sandbox_state(record.id) if is_sandbox else self.container_home(record.id)
+            await self.removals.acquire()
+            removal = self._remove_tree(directory)
+            if self.tasks is None:
+                await removal
+            else:
+                self.spawn(removal)
+
+    async def _remove_tree(self, directory: Path) -> None:
+        try:
+            # Not in the records' threads: a large tree takes long, and would delay other records.
+            await asyncio.to_thread(remove_tree, directory)
+        finally:
+            self.removals.release()
+
+    def sandbox(self, name: str) -> Sandbox:
+        """Find a sandbox by id or unique prefix. Raises NotFound, AmbiguousId."""
+        return _find(self.sandboxes, name, "pod sandbox")
+
+    def container(self, name: str) -> Container:
+        """Find a container by id or unique prefix. Raises NotFound, AmbiguousId."""
+        return _find(self.containers, name, "container")
+
+    def containers_of(self, sandbox_id: str) -> list[Container]:
+        """The sandbox's containers, oldest first."""
+        return [container for container in self.containers.values() if container.record.sandbox_id == sandbox_id]
+
+    def sandbox_state(self, sandbox_id: str) -> Path:
+        """The directory of a sandbox's socket, pinned namespace and small files. It is gone after a reboot."""
+        return self.state / "pods" / sandbox_id
+
+    def container_home(self, container_id: str) -> Path:
+        """The directory of a container's spec, status and writable layer."""
+        return self.root / "containers" / container_id
+
+
+T = TypeVar("T")
+
+
+async def _log_errors(work: Coroutine[Any, Any, None]) -> None:
+    try:
+        await work
+    except (PodError, NetworkError, OSError) as err:
+        log.error("background task failed", extra={"cause": str(err)})
+    except Exception:
+        log.exception("background task failed")
+
+
+def _find(table: dict[str, T], name: str, kind: str) -> T:
+    entry = table.get(name)
+    if entry is not None:
+        return entry
+    matches = [key for key in table if key.startswith(name)] if name else []
+    if len(matches) > 1:
+        raise AmbiguousId(f'"{name}" matches {len(matches)} {kind} ids; use a longer prefix')
+    if not matches:
+        raise NotFound(kind, name)
+    return table[matches[0]]
+
+
+def sandbox_name(record: SandboxRecord) -> tuple[Any, ...]:
+    """The name that must be unique among sandboxes."""
+    meta = record.message.metadata
+    return ("sandbox", meta.name, meta.namespace, meta.uid, meta.attempt)
+
+
+def container_name(record: ContainerRecord) -> tuple[Any, ...]:
+    """The name that must be unique among containers."""
+    meta = record.message.metadata
+    return ("container", record.sandbox_id, meta.name, meta.attempt)

@@ -1,0 +1,504 @@
+"""``knarr.images.v1.Images``: Docker's image commands as RPCs. Only translates messages."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from datetime import datetime
+from ipaddress import ip_address
+from pathlib import Path
+
+import grpc
+
+from cri_runtime.build.commit import NewImage, commit, import_archive
+from cri_runtime.build.execute import Builder, BuildRequest
+from cri_runtime.build.instructions import NETWORKS
+from cri_runtime.build.runner import OpenShell, Shell
+from cri_runtime.images.client.hosts import Auth
+from cri_runtime.images.errors import ImageInputError, InvalidReference
+from cri_runtime.images.host.pack import from_host
+from cri_runtime.images.layers.export import export
+from cri_runtime.images.oci.manifest import Descriptor, Platform
+from cri_runtime.images.oci.reference import parse
+from cri_runtime.images.storage.image import Artifact, Image
+from cri_runtime.images.storage.store import ImageStore
+from cri_runtime.images.storage.workloads import WorkloadImages
+from cri_runtime.images.transfer import archive
+from cri_runtime.images.transfer.progress import Progress
+from cri_runtime.images.transfer.pull import Puller
+from cri_runtime.images.transfer.push import Pusher
+from cri_runtime.service.image_errors import translate_image_errors
+from cri_runtime.service.progress import Offer, stream_progress
+from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
+from protos.knarr import images_pb2 as pb
+from protos.knarr import images_pb2_grpc
+
+_CHUNK_BYTES = 1 << 20
+_CREATED = "org.opencontainers.image.created"
+
+
+class Images(images_pb2_grpc.ImagesServicer):
+    """See images.proto for each rpc."""
+
+    def __init__(
+        self,
+        store: ImageStore,
+        puller: Puller,
+        pusher: Pusher,
+        builder: Builder,
+        streaming: StreamingServer | None = None,
+        workloads: WorkloadImages | None = None,
+    ) -> None:
+        self._workloads = workloads or WorkloadImages(store)
+        self._store = store
+        self._puller = puller
+        self._pusher = pusher
+        self._builder = builder
+        self._streaming = streaming
+
+    @translate_image_errors
+    async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
+        """List images, newest first; with a reference only those of that repository, tag or digest."""
+        images = [self._message(image) for image in self._store.images()]
+        images += [artifact_message(artifact) for artifact in self._store.artifacts()]
+        if request.reference:
+            images = [narrowed for image in images if (narrowed := _narrow(image, request.reference))]
+        return pb.ListResponse(images=images)
+
+    @translate_image_errors
+    async def Inspect(self, request: pb.InspectRequest, context: grpc.aio.ServicerContext) -> pb.InspectResponse:
+        """Return an image's stored config and manifest."""
+        artifact = self._store.maybe_artifact(request.image)
+        if artifact is not None:
+            body = self._store.blobs.read(artifact.manifest.digest)
+            return pb.InspectResponse(image=artifact_message(artifact), manifest=body)
+        image = self._store.get(request.image)
+        config, manifest = self._store.blobs.read(image.id), self._store.blobs.read(image.manifest.digest)
+        top = self._store.top(request.image, image.manifest)
+        return pb.InspectResponse(
+            image=self._message(image),
+            config=config,
+            manifest=manifest,
+            target_digest=top.digest,
+            target_size_bytes=top.size,
+        )
+
+    @translate_image_errors
+    async def History(self, request: pb.HistoryRequest, context: grpc.aio.ServicerContext) -> pb.HistoryResponse:
+        """Return the command that created each layer, newest first."""
+        image = self._store.get(request.image)
+        entries = list(_history(self._store, image))
+        for other in self._store.images():  # an image with the beginning of this history is an ancestor
+            steps, layers = other.config.history, other.config.diff_ids
+            if steps and (steps, layers) == (image.config.history[: len(steps)], image.config.diff_ids[: len(layers)]):
+                entries[len(steps) - 1].id = other.id
+        if entries:
+            entries[-1].id = image.id
+        return pb.HistoryResponse(entries=reversed(entries))
+
+    @translate_image_errors
+    async def Tag(self, request: pb.TagRequest, context: grpc.aio.ServicerContext) -> pb.TagResponse:
+        """Add a name to an image."""
+        await self._store.tag(request.source, request.target)
+        return pb.TagResponse()
+
+    @translate_image_errors
+    async def Remove(self, request: pb.RemoveRequest, context: grpc.aio.ServicerContext) -> pb.RemoveResponse:
+        """Remove a name, and with the last name the image."""
+        store = self._store
+        removal = await (store.untag(request.image) if request.untag else store.remove(request.image, request.force))
+        if removal.deleted:  # its layers may now belong to the build cache alone
+            await self._builder.cache_limit.enforce()
+        return pb.RemoveResponse(untagged=removal.untagged, deleted=removal.deleted)
+
+    @translate_image_errors
+    async def Prune(self, request: pb.PruneRequest, context: grpc.aio.ServicerContext) -> pb.PruneResponse:
+        """Remove nameless or unused images, the build cache, and unreferenced content."""
+        mounts, entries = 0, frozenset(request.cache_entries)
+        if entries or not request.images:
+            await asyncio.to_thread(self._builder.cache.clear, entries)
+            mounts = await asyncio.to_thread(self._builder.cache_mounts.clear, entries)
+        if entries:
+            return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
+        await self._workloads.refresh()
+        among = set(request.images or (image.id for image in self._store.images())) - self._workloads.ids()
+        if not among:  # which would mean all
+            return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
+        removal = await self._store.prune(request.all, among)
+        freed = removal.freed_bytes + mounts + await self._builder.cache_limit.enforce()
+        return pb.PruneResponse(deleted=[*removal.untagged, *removal.deleted], freed_bytes=freed)
+
+    @translate_image_errors
+    async def Keep(self, request: pb.KeepRequest, context: grpc.aio.ServicerContext) -> pb.KeepResponse:
+        """Record which images the cluster's workloads name."""
+        await self._workloads.report(request.images, request.prune)
+        return pb.KeepResponse()
+
+    @translate_image_errors
+    async def WatchPrunes(self, request: pb.WatchPrunesRequest, context: grpc.aio.ServicerContext) -> None:
+        """Ask the kubelet for a call of Keep before each prune."""
+        async with aclosing(self._workloads.prunes()) as prunes:
+            async for number in prunes:
+                await context.write(pb.PendingPrune(number=number))
+
+    @translate_image_errors
+    async def ListBuildCache(
+        self, request: pb.ListBuildCacheRequest, context: grpc.aio.ServicerContext
+    ) -> pb.ListBuildCacheResponse:
+        """List the records of the build cache, and the cache mounts."""
+        shared = {None, *(layer.chain_id for image in self._store.images() for layer in image.layers)}
+        response = pb.ListBuildCacheResponse()
+        for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
+            snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None
+            size = snapshot.size_bytes if snapshot else 0
+            response.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=int(used_s))
+        for name, size, used_s in await asyncio.to_thread(self._builder.cache_mounts.sizes):
+            response.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
+        return response
+
+    @translate_image_errors
+    async def Pull(self, request: pb.PullRequest, context: grpc.aio.ServicerContext) -> None:
+        """Pull an image. Streams the progress per layer; the last message has the id."""
+        platform = Platform.parse(request.platform) if request.platform else None
+
+        async def operation(offer: Offer) -> str:
+            if request.is_base:
+                auth = _auth(request)
+                return (await self._puller.pull_base(request.image, platform, auth, lambda p: offer(_progress(p)))).id
+            pulled = await self._puller.fetch(
+                request.image,
+                platform,
+                _auth(request),
+                lambda p: offer(_progress(p)),
+                request.all_platforms,
+                request.referrers,
+            )
+            return pulled.id if isinstance(pulled, Image) else pulled.manifest.digest
+
+        await stream_progress(context, operation)
+
+    @translate_image_errors
+    async def Push(self, request: pb.PushRequest, context: grpc.aio.ServicerContext) -> None:
+        """Push an image. Streams the progress per layer; the last message has the manifest's digest."""
+
+        async def operation(offer: Offer) -> str:
+            return await self._pusher.push(
+                request.image, request.target, _auth(request), lambda p: offer(_progress(p)), request.referrers
+            )
+
+        await stream_progress(context, operation)
+
+    @translate_image_errors
+    async def CheckLogin(
+        self, request: pb.CheckLoginRequest, context: grpc.aio.ServicerContext
+    ) -> pb.CheckLoginResponse:
+        """Check credentials with a registry."""
+        await self._puller.check_login(request.registry, _login(request.auth))
+        return pb.CheckLoginResponse()
+
+    @translate_image_errors
+    async def Referrers(self, request: pb.ReferrersRequest, context: grpc.aio.ServicerContext) -> pb.ReferrersResponse:
+        """List the referrers of an image or artifact (signatures, SBOMs) on this node or in the registry."""
+        if request.remote:
+            descriptors = await self._puller.referrers(request.image, request.artifact_type, _auth(request))
+        else:
+            descriptors = self._store.referrers(request.image, request.artifact_type)
+        return pb.ReferrersResponse(referrers=map(_referrer, descriptors))
+
+    @translate_image_errors
+    async def Build(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:
+        """Build an image. Streams a line per step; the last message has the id."""
+        first = await anext(aiter(requests), pb.BuildRequest())
+        if first.WhichOneof("message") != "start":
+            raise ImageInputError("the first message of Build must be start")
+        scratch = self._store.blobs.scratch()
+        try:
+            await _spool(scratch, (message.context async for message in requests))
+            request = _build_request(first.start, scratch)
+
+            async def operation(offer: Offer) -> str:
+                image = await self._builder.build(
+                    self._with_shell(request, offer) if first.start.shell_on_error else request,
+                    lambda step, status, text, **more: offer(pb.Progress(id=step, status=status, text=text, **more)),
+                )
+                return image.id
+
+            await stream_progress(context, operation)
+        finally:
+            scratch.unlink(missing_ok=True)
+
+    def _with_shell(self, request: BuildRequest, offer: Offer) -> BuildRequest:
+        """The request with a handler for failing commands: it opens a shell and sends its URL to the client."""
+        streaming = self._streaming
+        if streaming is None:
+            raise ImageInputError("this runtime serves images only: it cannot open shells")
+
+        async def on_error(open_shell: OpenShell) -> None:
+            shell, taken = await open_shell(), asyncio.Event()
+
+            async def opener() -> Shell:
+                taken.set()
+                return shell
+
+            try:
+                url = streaming.exec_url(opener, tty=True, stdin=True, stdout=True, stderr=False)
+                offer(pb.Progress(status="shell", text=url))
+                async with asyncio.timeout(TOKEN_TTL_S):
+                    await taken.wait()
+                await shell.closed()
+            except TimeoutError:
+                pass  # no client connected
+            finally:
+                shell.close()
+
+        return replace(request, on_error=on_error)
+
+    @translate_image_errors
+    async def FromHost(self, request: pb.FromHostRequest, context: grpc.aio.ServicerContext) -> None:
+        """Create an image from programs of this host. The last message has the id."""
+
+        async def operation(offer: Offer) -> str:
+            image = await from_host(
+                self._store,
+                request.programs,
+                request.tag,
+                request.include,
+                request.path,
+                lambda text: offer(pb.Progress(status="packing", text=text)),
+            )
+            return image.id
+
+        await stream_progress(context, operation)
+
+    @translate_image_errors
+    async def Save(self, request: pb.SaveRequest, context: grpc.aio.ServicerContext) -> None:
+        """Save images as an archive, sent in chunks."""
+        if not request.images:
+            raise ImageInputError("specify at least one image to save")
+        docker = request.format == pb.SaveRequest.DOCKER_ARCHIVE
+        if docker and request.referrers:
+            raise ImageInputError("a docker archive cannot hold referrers: save an OCI archive or layout")
+        selected = archive.select_for_save(self._store, request.images, request.referrers)
+        async with self._store.holding(digest for named in selected for digest in named.digests):
+            chunks = archive.save(self._store, selected, docker)
+            while data := await asyncio.to_thread(_read_batch, chunks):
+                await context.write(pb.Chunk(data=data))
+
+    @translate_image_errors
+    async def Export(self, request: pb.ExportRequest, context: grpc.aio.ServicerContext) -> None:
+        """Export an image's merged root file system, sent in chunks."""
+        image = self._store.get(request.image)
+        async with self._store.holding(layer.chain_id for layer in image.layers):
+            chunks = export(await self._store.lower_dirs(image.id))
+            while data := await asyncio.to_thread(_read_batch, chunks):
+                await context.write(pb.Chunk(data=data))
+
+    @translate_image_errors
+    async def Load(self, requests: AsyncIterator[pb.Chunk], context: grpc.aio.ServicerContext) -> pb.LoadResponse:
+        """Load an archive, and return the names of its images."""
+        scratch = self._store.blobs.scratch()
+        try:
+            await _spool(scratch, (message.data async for message in requests))
+            return pb.LoadResponse(images=await archive.load(self._store, scratch))
+        finally:
+            scratch.unlink(missing_ok=True)
+
+    @translate_image_errors
+    async def Commit(self, request: pb.CommitRequest, context: grpc.aio.ServicerContext) -> pb.Image:
+        """Create an image from the changes of a container."""
+        upper, new = Path(request.upper), _new_image(request.image)
+        if not upper.is_absolute():
+            raise ImageInputError("upper must be the absolute path of a container's upper directory")
+        return self._message(await commit(self._store, request.base, upper, request.mount_points, request.config, new))
+
+    @translate_image_errors
+    async def Import(self, requests: AsyncIterator[pb.ImportRequest], context: grpc.aio.ServicerContext) -> pb.Image:
+        """Create an image from an archive of files."""
+        first = await anext(aiter(requests), pb.ImportRequest())
+        if first.WhichOneof("message") != "start":
+            raise ImageInputError("the first message of Import must be start")
+        start, blobs = first.start, self._store.blobs
+        scratch = blobs.scratch()
+        try:
+            await _spool(scratch, (message.archive async for message in requests))
+            platform = Platform.parse(start.platform) if start.platform else Platform.host()
+            async with self._store.holding():
+                source = blobs.path((await self._builder.download(start.url)).digest) if start.url else scratch
+                return self._message(await import_archive(self._store, source, platform, _new_image(start.image)))
+        finally:
+            scratch.unlink(missing_ok=True)
+
+    @translate_image_errors
+    async def Resolve(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ResolveResponse:
+        """Ask a registry what a name refers to."""
+        target, platforms = await self._puller.resolve(request.image, _auth(request))
+        return pb.ResolveResponse(
+            media_type=target.media_type, digest=target.digest, size_bytes=target.size, platforms=map(str, platforms)
+        )
+
+    @translate_image_errors
+    async def ListTags(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ListTagsResponse:
+        """List the tags of a repository in its registry."""
+        return pb.ListTagsResponse(tags=await self._puller.tags(request.image, _auth(request)))
+
+    def _message(self, image: Image) -> pb.Image:
+        return pb.Image(
+            id=image.id,
+            repo_tags=image.repo_tags,
+            repo_digests=image.repo_digests,
+            created_s=_seconds(image.config.created),
+            size_bytes=image.size_bytes,
+            labels=image.config.labels,
+            layers=_layers(self._store, image),
+        )
+
+
+def _new_image(new: pb.NewImage) -> NewImage:
+    return NewImage(new.tag, new.author, new.comment, [*new.changes])
+
+
+def _layers(store: ImageStore, image: Image) -> Iterator[pb.Layer]:
+    for layer in image.layers:
+        snapshot = store.snapshots.get(layer.chain_id)
+        yield pb.Layer(chain_id=layer.chain_id, size_bytes=snapshot.size_bytes if snapshot else 0)
+
+
+async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:
+    """Write a client's stream to a file."""
+    with path.open("xb") as file:
+        async for chunk in chunks:
+            await asyncio.to_thread(file.write, chunk)
+
+
+def _read_batch(chunks: Iterator[bytes]) -> bytes:
+    """Join the next chunks to about a megabyte; empty at the end."""
+    data = bytearray()
+    for chunk in chunks:
+        data += chunk
+        if len(data) >= _CHUNK_BYTES:
+            break
+    return bytes(data)
+
+
+def _build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
+    return BuildRequest(
+        dockerfile=start.dockerfile or None,
+        context=context if context.stat().st_size else None,
+        dockerfile_path=start.dockerfile_path or "Dockerfile",
+        tags=[*start.tags],
+        build_args=dict(start.build_args),
+        labels=dict(start.labels),
+        target=start.target,
+        platform=start.platform,
+        use_cache=not start.no_cache,
+        pull=start.pull,
+        secrets=dict(start.secrets),
+        agents={name: Path(path) for name, path in start.agents.items()},
+        network=_network(start.network),
+        logins={host: _login(auth) for host, auth in start.logins.items()},
+        contexts=dict(start.contexts),
+        hosts=[_host(text) for text in start.hosts],
+        shm_bytes=max(start.shm_bytes, 0),
+        no_cache_stages=[name.lower() for name in start.no_cache_stages],
+        hide_ignored=start.hide_ignored,
+    )
+
+
+def _host(text: str) -> tuple[str, str]:
+    name, _, address = text.partition("=" if "=" in text else ":")
+    with suppress(ValueError):
+        if name.split() == [name] and text.isprintable() and "%" not in address:
+            return name, str(ip_address(address.removeprefix("[").removesuffix("]")))
+    raise ImageInputError(f"invalid host {json.dumps(text)}: use NAME=ADDRESS, such as db=10.0.0.5")
+
+
+def _network(text: str) -> str:
+    if text not in ("", *NETWORKS):
+        raise ImageInputError(f'a build\'s network must be one of {", ".join(NETWORKS)}, not "{text}"')
+    return text or "default"
+
+
+def artifact_message(artifact: Artifact) -> pb.Image:
+    """An artifact as a message of this service."""
+    return pb.Image(
+        id=artifact.manifest.digest,
+        repo_tags=[name for name in artifact.names if "@" not in name],
+        repo_digests=[name for name in artifact.names if "@" in name],
+        created_s=_seconds(artifact.manifest.annotations.get(_CREATED, "")),
+        size_bytes=artifact.size_bytes,
+        artifact_type=artifact.manifest.artifact_type,
+    )
+
+
+def _referrer(descriptor: Descriptor) -> pb.Referrer:
+    return pb.Referrer(
+        digest=descriptor.digest,
+        artifact_type=descriptor.artifact_type,
+        media_type=descriptor.media_type,
+        size_bytes=descriptor.size,
+        annotations=descriptor.annotations,
+    )
+
+
+def _narrow(image: pb.Image, text: str) -> pb.Image | None:
+    """The image with only the names that match ``text``; None if there are none."""
+    try:
+        reference = parse(text)
+    except InvalidReference:
+        return None
+    exact = reference.tag or reference.digest
+
+    def matches(name: str) -> bool:
+        return name == str(reference) if exact else parse(name).name == reference.name
+
+    tags, digests = [*filter(matches, image.repo_tags)], [*filter(matches, image.repo_digests)]
+    if not tags and not digests:
+        return None
+    narrowed = pb.Image()
+    narrowed.CopyFrom(image)
+    narrowed.ClearField("repo_tags")
+    narrowed.ClearField("repo_digests")
+    narrowed.repo_tags.extend(tags)
+    narrowed.repo_digests.extend(digests)
+    return narrowed
+
+
+def _history(store: ImageStore, image: Image) -> Iterator[pb.HistoryEntry]:
+    """The history, oldest first. Layers without a history entry come last, with only their size."""
+    sizes = (layer.size_bytes for layer in _layers(store, image))
+    for entry in image.config.history:
+        yield pb.HistoryEntry(
+            created_s=_seconds(entry.created),
+            created_by=entry.created_by,
+            size_bytes=0 if entry.empty_layer else next(sizes, 0),
+            comment=entry.comment,
+            empty_layer=entry.empty_layer,
+        )
+    for size in sizes:
+        yield pb.HistoryEntry(size_bytes=size)
+
+
+def _seconds(created: str) -> int:
+    try:
+        return int(datetime.fromisoformat(created).timestamp())
+    except ValueError:
+        return 0
+
+
+def _progress(progress: Progress) -> pb.Progress:
+    return pb.Progress(
+        id=progress.id,
+        status=progress.status,
+        current_bytes=progress.current_bytes,
+        total_bytes=progress.total_bytes,
+        text=progress.text,
+    )
+
+
+def _auth(request: pb.PullRequest | pb.PushRequest | pb.ReferrersRequest | pb.RemoteRequest) -> Auth | None:
+    return _login(request.auth) if request.HasField("auth") else None
+
+
+def _login(auth: pb.Auth) -> Auth:
+    return Auth(auth.username, auth.password, auth.registry_token, auth.identity_token)

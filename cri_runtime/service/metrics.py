@@ -1,0 +1,69 @@
+"""The runtime's own metrics, with containerd's names. Those of containers are in ``pod/metrics.py``."""
+
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import grpc
+
+from knarr.metrics import Histogram, Text
+from knarr.rpc import http2
+from knarr.rpc.metrics_server import add_call_metrics, methods_of
+from protos.cri import runtime_pb2 as cri
+
+TIMED = {
+    "RunPodSandbox": ("sandbox_runtime_create", "Time to create a sandbox in the runtime."),
+    "StopPodSandbox": ("sandbox_runtime_stop", "Time to stop a sandbox."),
+    "RemovePodSandbox": ("sandbox_remove", "Time to remove a sandbox."),
+    "ListPodSandbox": ("sandbox_list", "Time to list sandboxes."),
+    "CreateContainer": ("container_create", "Time to create a container."),
+    "StartContainer": ("container_start", "Time to start a container."),
+    "StopContainer": ("container_stop", "Time to stop a container."),
+    "RemoveContainer": ("container_remove", "Time to remove a container."),
+    "ListContainers": ("container_list", "Time to list containers."),
+}
+"""The calls that are timed, and the names and help texts of their metrics."""
+LISTS = ("ListPodSandbox", "ListContainers")
+"""Their metrics have no label for the runtime."""
+BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+PULL = "/runtime.v1.ImageService/PullImage"
+
+Call = Callable[[Any, Any], Awaitable[Any]]
+
+
+class RuntimeMetrics:
+    """Durations of successful calls. The gRPC server counts all calls."""
+
+    def __init__(self) -> None:
+        self._durations = {name: Histogram(BUCKETS_S) for name in TIMED}
+        self._methods = methods_of(cri)
+
+    def timed(self, service: Any) -> Any:
+        """Measure the calls of a service from now on. Returns it."""
+        for name, durations in self._durations.items():
+            setattr(service, name, _timed(getattr(service, name), durations))
+        return service
+
+    async def describe(self, text: Text, server: http2.Server) -> None:
+        """Add the metrics to a page."""
+        for call, (name, help_text) in TIMED.items():
+            label = "" if call in LISTS else 'runtime="knarr"'
+            text.histogram(f"containerd_cri_{name}_seconds", help_text, self._durations[call], label)
+        pulls = server.handled[PULL]
+        succeeded = pulls[grpc.StatusCode.OK.value[0]]
+        help_text = "Image pulls by their outcome."
+        text.counter("containerd_cri_image_pulls_total", help_text, succeeded, status="success")
+        text.counter("containerd_cri_image_pulls_total", help_text, sum(pulls) - succeeded, status="failure")
+        in_flight = server.in_flight()[PULL]
+        text.gauge("containerd_cri_in_progress_image_pulls_total", "Image pulls in progress.", in_flight)
+        add_call_metrics(text, server, self._methods)
+
+
+def _timed(call: Call, durations: Histogram) -> Call:
+    async def timed(request: Any, context: Any) -> Any:
+        start = time.perf_counter()
+        response = await call(request, context)
+        durations.observe(time.perf_counter() - start)
+        return response
+
+    return timed

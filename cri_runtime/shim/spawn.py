@@ -1,0 +1,274 @@
+"""The supervisor's side of a container's start: open what the first process needs, fork it, and watch it until it
+waits for the start request. ``init.py`` is what that process does."""
+
+import errno
+import fcntl
+import json
+import os
+import signal
+import socket
+import struct
+import time
+from collections.abc import Callable
+
+from cri_runtime.linux.namespace import clone3, setns
+from cri_runtime.shim import hooks, init, messages, reaper, userns, volumes
+from cri_runtime.shim.failures import Failure, Steps, complete_error
+from knarr.linux import compat
+from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
+from knarr.linux.paths import Held
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from cri_runtime.shim.spec import Spec
+
+SETUP_TIMEOUT_S = 10
+"""How long a first process may take to reach its wait. The supervisor can do nothing else meanwhile."""
+POLL_INTERVAL_US = 100_000
+"""How often the supervisor checks meanwhile whether another process has stopped it."""
+STOPPED = "somebody stopped the first process before its program ran"
+
+
+def read_spec(directory: str, process: "dict | None" = None, tty: bool = False) -> "Spec":
+    """The specification in a container's directory. For an exec, ``process`` has the fields that differ, and further
+    variables. Raises OSError, ValueError."""
+    with open(f"{directory}/spec.json", "rb", 0) as file:
+        spec = json.loads(file.read().decode())
+    if process is not None:
+        spec["process"] |= {**process, "env": spec["process"]["env"] + process["env"]}
+        spec["tty"] = tty
+    return spec
+
+
+def fork(spec: "Spec", fds: init.InitDescriptors, flags: int = 0) -> tuple:
+    """Start a process that runs ``init.py``, in the container's cgroup if that is of v2, and in new namespaces for each
+    ``CLONE_NEW*`` in ``flags``. Returns its pid and pidfd. Raises OSError."""
+    directory = spec["cgroup"]["directory"]
+    with Held(os.open(directory or "/", os.O_RDONLY | os.O_DIRECTORY)) as cgroup:
+        pid, pidfd = clone3(flags, cgroup if directory else -1)
+        if pid == 0:
+            init.main(spec, fds)
+    return pid, pidfd
+
+
+class InitProcess:
+    """The first process of a container, before its program runs.
+
+    ``socket`` is the supervisor's end of the status socket, on which the process reports failures and waits for its
+    start. ``ends`` are the supervisor's ends of stdin, stdout and stderr: -1 for none, and an empty list with a
+    terminal. ``terminal`` is the master side of its terminal, or -1.
+    """
+
+    def __init__(self) -> None:
+        self.pid = self.pidfd = self.terminal = -1
+        self.ends: list = []
+        self.warnings: list = []
+        self.socket, self.theirs = status_socket()
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, POLL_INTERVAL_US))
+        # Read no more than one BORN message at a time: later reports of the process are for :class:`StatusPipe`.
+        self._reader = messages.Reader(self.socket, len(messages.BORN), messages.CREDENTIALS_BYTES)
+
+    def wait_for_mounts(self) -> None:
+        """Wait until the process has set up its root file system. Raises Failure."""
+        self.warnings = self._receive()["warnings"]
+
+    def wait_for_pid_namespace(self) -> None:
+        """Wait until the process has entered an existing process namespace. From then on a child continues in its
+        place (see ``init.py``), so track that child. Raises Failure, OSError."""
+        self._receive()
+        child_pid = self._reader.sender
+        # Fails unless it is a child: another process may have sent BORN.
+        os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        os.close(self.pidfd)
+        self.pid, self.pidfd = child_pid, -1
+        self.pidfd = compat.pidfd_open(child_pid)
+
+    def _receive(self) -> dict:
+        deadline = time.monotonic() + SETUP_TIMEOUT_S
+        while True:
+            try:
+                for message, _ in self._reader.receive():
+                    if "error" in message:
+                        self._fail(message["error"])
+                    return message
+            except (EOFError, ConnectionResetError) as err:
+                text = "the first process was killed; its memory limit may be too low"
+                raise Failure("begin", errno.ESRCH, "", text) from err
+            except BlockingIOError:
+                if was_stopped(self.pid):
+                    raise Failure("begin", errno.EINTR, "", STOPPED) from None
+                if time.monotonic() > deadline:
+                    text = f"the first process does nothing for {SETUP_TIMEOUT_S} s"
+                    raise Failure("begin", errno.ETIMEDOUT, "", text) from None
+
+    def _fail(self, error: dict) -> None:
+        _, status = os.waitpid(self.pid, os.WUNTRACED)
+        if os.WIFSTOPPED(status):
+            raise Failure("begin", errno.EINTR, "", STOPPED)
+        self.pid = -1
+        raise Failure(**complete_error(error, os.waitstatus_to_exitcode(status)))
+
+    def proceed(self) -> None:
+        """Let the process continue, unless it has been killed."""
+        try:
+            self.socket.send(b".")
+        except BrokenPipeError:
+            pass
+
+    def discard(self) -> None:
+        """Kill the process, unless it has exited, and close the supervisor's descriptors."""
+        if self.pid > 0:
+            kill(self.pid)  # not by cgroup.kill: Linux 6.18 would then kill at once whatever starts in that cgroup next
+            kill(self.pid, os.killpg)
+        self.pid = -1
+        self.socket.close()
+        self.theirs.close()
+        for fd in (self.pidfd, self.terminal, *self.ends):
+            if fd >= 0:
+                os.close(fd)
+
+
+def status_socket() -> tuple:
+    """A socket pair: the supervisor's end, which reports the sender of each message, and the new process's end."""
+    supervisor_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    supervisor_end.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+    return supervisor_end, child_end
+
+
+class HostNamespaces:
+    """The namespaces in which this object was created."""
+
+    def __init__(self) -> None:
+        self.mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY)
+        self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY) for kind in userns.KINDS]
+
+    def enter(self) -> None:
+        """Leave the pod's namespaces permanently. Raises OSError."""
+        for fd in (self.mounts, *self._others):
+            setns(fd)
+
+    def close(self) -> None:
+        """Close the descriptors."""
+        for fd in (self.mounts, *self._others):
+            os.close(fd)
+
+
+def spawn_init(host_namespaces: HostNamespaces, spec: "Spec", user_namespace: int, others: tuple = ()) -> InitProcess:
+    """Start the first process of a container, which then continues by itself until it waits for the start request.
+
+    ``others``: for a container that joins an existing process namespace, that namespace and its ``/proc``. Raises
+    Failure.
+    """
+    step, process = Steps(), InitProcess()
+    streams: list = []
+    fds = init.InitDescriptors(streams, process.theirs.fileno())
+    fds.users, fds.processes = user_namespace, others[0] if others else -1
+    fds.volumes = volumes.plan(spec, *others[1:])
+    try:
+        step("open mount sources")
+        for volume in fds.volumes:
+            volume.prepare(user_namespace)
+        require_null()
+        step("make the streams")
+        if spec["tty"]:
+            _terminal(process, streams, fds.volumes)
+        else:
+            _pipes(process, streams, spec["stdin"])
+        userns.chown_streams(spec, tuple(streams))
+        step("begin")
+        if spec["init"]:
+            fds.keeper = reaper.executable(spec["process"])
+        own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
+        process.pid, process.pidfd = fork(spec, fds, own)
+        process.theirs.close()
+        process.wait_for_mounts()
+        step("run hooks")
+        hooks.run(spec, "prestart", process.pid, host_namespaces.enter)
+        hooks.run(spec, "createRuntime", process.pid, host_namespaces.enter)
+        hooks.run(spec, "createContainer", process.pid, lambda: setns(process.pidfd, CLONE_NEWNS))
+        process.proceed()
+        if others:
+            process.wait_for_pid_namespace()
+    except BaseException as err:
+        process.discard()
+        raise step.failure(err) from err
+    finally:
+        for fd in {*streams, fds.keeper} - {-1}:
+            os.close(fd)
+        for volume in fds.volumes:
+            volume.close()
+    return process
+
+
+def require_null() -> None:
+    """Check the node's /dev/null, which is mounted over masked files. Raises OSError if it is another file."""
+    if os.stat("/dev/null").st_rdev != os.makedev(1, 3):
+        raise OSError(errno.ENODEV, "the node's is another device", "/dev/null")
+
+
+def kill(pid: int, send: Callable = os.kill, number: int = signal.SIGKILL) -> None:
+    """Signal the process, or with ``os.killpg`` the process group that it leads. If it is gone, do nothing."""
+    try:
+        send(pid, number)
+    except ProcessLookupError:
+        pass
+
+
+def was_stopped(pid: int) -> bool:
+    """Whether this child, or another child in its process group, was stopped. It may be running again by now."""
+    options = os.WSTOPPED | os.WCONTINUED | os.WNOHANG | os.WNOWAIT
+    for id_type in (os.P_PID, os.P_PGID):
+        try:
+            if os.waitid(id_type, pid, options):
+                return True
+        except ChildProcessError:  # the child has exited, or leads no group yet
+            pass
+    return False
+
+
+def _pipes(process: InitProcess, child_ends: list, stdin: bool) -> None:
+    """Create pipes for the streams; ``child_ends`` gets the container's stdin, stdout, stderr. Raises OSError."""
+    for number in range(3):
+        if number == 0 and not stdin:
+            child_ends.append(os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC))
+            process.ends.append(-1)
+            continue
+        read, write = os.pipe2(os.O_CLOEXEC)
+        child_ends.append(write if number else read)
+        process.ends.append(read if number else write)
+
+
+def _terminal(process: InitProcess, child_ends: list, operations: list) -> None:
+    """Create a terminal for the streams: from the container's own devpts, or from the node's if a volume of the
+    container replaces ``/dev/pts``. Raises OSError."""
+    own = next((operation for operation in operations if isinstance(operation, volumes.DevptsMount)), None)
+    if own is not None:
+        multiplexer = os.open("ptmx", os.O_PATH | os.O_CLOEXEC, dir_fd=own.tree)
+    else:
+        multiplexer = os.open("/dev/pts/ptmx", os.O_PATH | os.O_CLOEXEC)
+    with Held(multiplexer):
+        process.terminal, slave = open_terminal(multiplexer)
+    child_ends += [slave] * 3
+    operations.append(volumes.Console(slave))
+    if own is None:
+        operations[-1].prepare(-1)
+
+
+def set_size(terminal: int, size: "list | tuple | None") -> None:
+    """Set a terminal's (width, height), if there is a terminal and a size. Raises OSError."""
+    if terminal >= 0 and size:
+        fcntl.ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", size[1], size[0], 0, 0))
+
+
+def open_terminal(multiplexer: int) -> tuple:
+    """Open a new terminal, (master, slave), from the devpts whose ``ptmx`` the descriptor (O_PATH) refers to. Raises
+    OSError."""
+    if os.stat(multiplexer).st_rdev != os.makedev(5, 2):
+        raise OSError(errno.ENOTTY, "not a terminal multiplexer", "/dev/pts/ptmx")
+    master = os.open(f"/proc/self/fd/{multiplexer}", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    try:
+        fcntl.ioctl(master, TIOCSPTLCK, b"\0\0\0\0")
+        return master, fcntl.ioctl(master, TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC)
+    except OSError:
+        os.close(master)
+        raise

@@ -1,0 +1,155 @@
+"""Applies a new address of this host, or a new range for load balancers, while pods keep running.
+
+``resolve_settings`` chooses new settings. This module stops the components with the old ones, and notifies the nodes of
+their control plane's new address. The supervisor triggers this through ``ctl.admin.service`` when it detects a change.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Any
+
+from control.api.cluster import apiservers
+from control.api.cluster.nodes import host_address
+from control.api.errors import ApiError, NotFound
+from control.api.meta import condition_is
+from ctl.local.host import processes, supervisor_client
+from ctl.local.host.clients import api_servers, client_of, kubelet_of, other_nodes
+from ctl.local.host.converge import Reporter, missing
+from ctl.local.membership.members import IF_MOVED
+from ctl.local.state import addresses
+from ctl.local.state.components import components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings, resolve_settings
+from knarr.files import replace_file
+
+TIMEOUT_S = 10.0
+"""How long a node may take to respond."""
+GRACE_S = 2.0
+"""How long a component may take to exit. Its connections from the old address would never drain."""
+
+
+def stop_outdated_components(layout: Layout, settings: Settings, report: Reporter) -> None:
+    """Stop the components that run with another address or range than ``settings`` have.
+
+    Raises LabError before it stops any, if the host has no address or other settings also differ.
+    """
+    if not addresses.is_local(settings.node_ip):
+        raise LabError(
+            f"this host has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "
+            "interface, or choose the address of another with 'ctl up --node-ip ADDRESS'"
+        )
+    stored = read_settings(layout) if layout.settings.exists() else settings
+    followed = replace(stored, node_ip=settings.node_ip, members=settings.members, lan=settings.lan)
+    before = components(layout, stored)
+    changed = {old.name for old, new in zip(before, components(layout, followed), strict=True) if old != new}
+    if not changed:
+        return
+    missing(layout, [component for component in components(layout, settings) if component.name not in changed])
+    if stored.node_ip != settings.node_ip:
+        report(f"this host's address changed from {stored.node_ip} to {settings.node_ip}")
+    running = [(component, process) for component in before if (process := processes.find(component, layout))]
+    if supervisor_client.running(layout):  # otherwise it would restart them with the old settings
+        supervisor_client.supervise(
+            layout, stored, [component for component, _ in running if component.name not in changed]
+        )
+        supervisor_client.expect(layout, stored, is_due=True)  # it starts them again if this command does not
+    asyncio.run(_stop([process for component, process in running if component.name in changed]))
+
+
+async def _stop(running: Iterable[processes.Process]) -> None:
+    await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
+
+
+def check_own_node(layout: Layout, settings: Settings, report: Reporter) -> None:
+    """Before a joined host starts, check the state of its node. Raises LabError if another host has taken it over."""
+    from protos.k8s.core_v1_pb2 import Node
+
+    async def own_node() -> Node:
+        async with client_of(layout, settings, timeout_s=TIMEOUT_S) as client:
+            return await client.get(Node, settings.node_name)
+
+    if not addresses.reachable(servers := api_servers(layout, settings)):
+        report(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
+        return
+    try:
+        node = asyncio.run(own_node())
+    except NotFound:  # it gets a new range of pod addresses; without a bridge, no pod has one of the recorded range
+        if not Path("/sys/class/net", settings.bridge).exists():
+            (layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
+        return
+    except ApiError:
+        return
+    if host_address(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
+        raise LabError(
+            f"the host at {host_address(node)} has replaced this one as node {settings.node_name}: run what "
+            "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
+        )
+
+
+def add_control_plane(layout: Layout, host: str) -> None:
+    """Put ``host`` first among the known API servers. Raises LabError."""
+    settings = read_settings(layout)
+    if settings.is_guest or not (settings.joined or settings.members):
+        raise LabError("--control-plane-ip is for a host of a knarr cluster with a control plane on another host")
+    known = api_servers(layout, settings)
+    servers = dict.fromkeys([*(f"{host}:{server.rpartition(':')[2]}" for server in known), *known])
+    replace_file(layout.servers, "".join(f"{server}\n" for server in servers), shared=True)
+
+
+async def notify_nodes(layout: Layout, settings: Settings) -> list[str]:
+    """Notify the kubelets of all other hosts that this control plane has moved, since they may know no other.
+
+    Returns the nodes that did not respond. Raises ApiError.
+    """
+    import grpc
+
+    from knarr.rpc.serving import open_channel
+    from protos.knarr.node_pb2 import MovedRequest
+    from protos.knarr.node_pb2_grpc import NodeStub
+
+    request = MovedRequest(
+        before=[settings.at(host, "apiserver") for host in settings.moved_from.split(",")],
+        now=settings.at(settings.node_ip, "apiserver"),
+    )
+
+    async def notify(node: Any) -> bool:
+        try:
+            async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
+                await NodeStub(channel).Moved(request, timeout=TIMEOUT_S)
+        except grpc.aio.AioRpcError:
+            return False
+        return True
+
+    others = await other_nodes(layout, settings)
+    results = await asyncio.gather(*map(notify, others))
+    return [node.metadata.name for node, has_responded in zip(others, results, strict=True) if not has_responded]
+
+
+def lan_range_error(layout: Layout, settings: Settings) -> str:
+    """Why services of type LoadBalancer cannot have the addresses of ``settings.lan``; empty if they can."""
+    if settings.joined:
+        is_shared = settings.lan == resolve_settings(layout).lan
+        return "" if is_shared else "--load-balancer-range is for the whole cluster: set it on a control plane"
+    if not settings.lan:
+        return ""
+    taken = {route.gateway: "a router" for route in addresses.routes() if route.gateway}
+    for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
+        with suppress(ValueError):  # an IPv6 address
+            taken[IPv4Address(host)] = "a control plane"
+    reason = addresses.range_error(IPv4Network(settings.lan), addresses.interfaces(), taken)
+    return reason and f"--load-balancer-range {settings.lan} {reason}"
+
+
+async def publish_lan_range(layout: Layout, settings: Settings) -> None:
+    """Publish the range for load balancers, which the cluster's other hosts then apply. Raises ApiError."""
+    from protos.k8s.core_v1_pb2 import ConfigMap
+
+    async with client_of(layout, settings) as client:
+        with suppress(NotFound):  # the cluster has no other hosts
+            patch = {"data": {apiservers.LAN: settings.lan}}
+            await client.patch(ConfigMap, apiservers.NAME, patch, apiservers.NAMESPACE)

@@ -1,0 +1,279 @@
+"""``ctl down``: stops the cluster, and removes everything except its state directory."""
+
+import asyncio
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass
+
+from ctl.client import cluster_kubeconfig
+from ctl.client.context import Context
+from ctl.client.docker.activation import ensure_engine
+from ctl.client.docker.engine import Client
+from ctl.lib.directories import remove_tree
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.local.host import cleanup, docker_socket, firewall, processes, supervisor_client, systemd
+from ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
+from ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
+from ctl.local.host.rootless.namespaces import as_root
+from ctl.local.state import owned_files
+from ctl.local.state.components import Component, components, runtime
+from ctl.local.state.errors import LabError, Leftovers
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.reservations import release
+from ctl.local.state.settings import Settings, read_settings
+
+STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store", "registry")
+"""The kubelets stop before these, so that they do not restart pods; the runtimes stop last, because they remove the
+pods."""
+DELETE_HOLLOW_TIMEOUT_S = 120.0
+GRACE_S_MAX = 300
+"""The longest grace period of a container, even if it requests an unlimited one (``--stop-timeout -1``)."""
+
+
+@cli.command()
+@cli.option("--purge", is_flag=True, help="Also remove the state directory: objects, images, certificates, logs.")
+@as_root("ctl down")
+def down(context: Context, purge: bool) -> None:
+    """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
+
+    The state directory is kept, so that the next 'ctl up' has every object and image; --purge removes it, except for
+    files that knarr did not create. Objects in an external etcd cluster ('ctl up --store-endpoints') are always kept.
+    Containers of 'ctl container' are stopped, and keep their data: 'ctl container start' starts them again, and the
+    next 'ctl up' starts those with a restart policy. --purge removes them and their volumes.
+    """
+    layout = context.layout
+    context.note_other_state_dir()
+    stopped, lost = False, _containers_and_volumes(layout) if purge else ""
+    if layout.settings.exists():
+        if purge:
+            _check_purge(layout)
+        supervisor_client.interrupt(layout)
+        with exclusive(layout):
+            stopped = bring_down(layout, cli.echo, keep=not purge)
+    for warning in cluster_kubeconfig.release_context(layout, is_purged=purge):
+        cli.echo(f"warning: {warning}", err=True)
+    if purge and layout.state_dir.exists():
+        etcd_note = _objects_in_etcd(layout)
+        if others := purge_state(layout):
+            cli.echo(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
+        else:
+            cli.echo(f"removed {layout.state_dir}{lost}")
+        if etcd_note:
+            cli.echo(etcd_note)
+    elif purge and systemd.remove(layout):  # the user has removed the directory by hand
+        cli.echo(f"removed {systemd.unit_name(layout)}")
+    elif not stopped:
+        cli.echo(f"nothing is running ({layout.state_dir})")
+    else:
+        cli.echo(f"down; the state is kept in {layout.state_dir}")
+
+
+def _check_purge(layout: Layout) -> None:
+    """Raise LabError if the cluster is still running on other hosts. Its store would wait for this host's member."""
+    settings = read_settings(layout)
+    if not settings.members:
+        return
+    from ctl.local.membership import controlplane  # imported late: a single-host cluster does not need it
+
+    if names := controlplane.others(layout, settings):
+        raise LabError(
+            f"the cluster is still running on {' and '.join(names)}: 'ctl leave' removes this host from it, and "
+            f"deletes the same files"
+        )
+
+
+def _containers_and_volumes(layout: Layout) -> str:
+    """The data that the user loses with the state directory besides the cluster: containers and volumes of ``ctl
+    container``."""
+    counts = []
+    for directory, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
+        count = len(list(directory.iterdir())) if directory.is_dir() else 0
+        counts += [f"{count} {kind}{'s' if count > 1 else ''}"] if count else []
+    return f", with {' and '.join(counts)} of 'ctl container'" if counts else ""
+
+
+def _objects_in_etcd(layout: Layout) -> str:
+    """The note about objects in an external etcd cluster, which knarr never removes."""
+    if not layout.settings.exists() or not (settings := read_settings(layout)).store:
+        return ""
+    from ctl.local.external_etcd.ownership import removal_command
+
+    return f"its objects remain in etcd: '{removal_command(settings)}' removes them"
+
+
+@dataclass(frozen=True)
+class _Running:
+    component: Component
+    process: processes.Process
+
+
+def bring_down(layout: Layout, report: Reporter, keep: bool = True) -> bool:
+    """Stop the cluster of ``layout``. ``keep``: stop the containers of ``ctl container``, but do not remove them as
+    pods are. Returns whether there was anything to stop. Raises Leftovers, NetworkTaken, LabError."""
+    settings = read_settings(layout)
+    supervisor_client.stop(layout)  # first, because it restarts components that stop
+    running = [
+        _Running(component, process)
+        for component in components(layout, settings)
+        if (process := processes.find(component, layout))
+    ]
+    if not running and not layout.run.exists() and not any(cleanup.leftovers(layout, settings)):
+        return False
+    if not running:  # otherwise another cluster's network could be mistaken for this one's
+        check_network(runtime(layout, settings, nodes(settings)[0]))
+    asyncio.run(_stop_all(layout, settings, running, report, keep))
+    _sweep(layout, settings)
+    return True
+
+
+def _sweep(layout: Layout, settings: Settings) -> None:
+    """Remove what no running process owns any more, and check that nothing is left. Raises Leftovers."""
+    docker_socket.unlink(layout)
+    cleanup.remove_routes(settings)
+    firewall.remove(settings)
+    node_layouts = [node.files(layout) for node in nodes(settings)]
+    for files in node_layouts:
+        cleanup.remove_pod_cgroups(files)
+        cleanup.unmount_volumes(files)
+    for files in node_layouts:
+        if files.run.exists() and not cleanup.mounts_below(layout):
+            shutil.rmtree(files.run)
+    if left := list(cleanup.leftovers(layout, settings)):
+        raise Leftovers(left)
+
+
+async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], report: Reporter, keep: bool) -> None:
+    by_name = {entry.component.name: entry for entry in running}
+    all_nodes = nodes(settings)
+    for name in (*(node.kubelet for node in all_nodes), *STOP_ORDER):
+        if name in by_name:
+            await _stop(by_name[name], report)
+        if name == "hollow" and settings.hollow and "apiserver" in by_name:
+            await delete_hollow_nodes(layout, settings)
+    if settings.runtime and layout.foreign_socket.is_symlink():
+        from ctl.local.host.external_runtime import remove_pods
+
+        if count := await remove_pods(layout, settings):
+            report(f"removed {count} pod{'s' if count > 1 else ''} from {settings.runtime}")
+    for node in reversed(all_nodes):
+        node_runtime = runtime(layout, settings, node)
+        await _remove_pods(layout, node.files(layout), node_runtime, report, keep)
+        if (process := processes.find(node_runtime, layout)) is not None:
+            await _stop(_Running(node_runtime, process), report)
+        await _teardown(layout, node_runtime, report)
+
+
+async def _stop(running: _Running, report: Reporter) -> None:
+    drained = await processes.stop(running.process, STOP_GRACE_S)
+    report(f"stopped {running.component.name}" + ("" if drained else " (killed because it did not exit in time)"))
+
+
+async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, report: Reporter, keep: bool) -> None:
+    """Stop and remove every pod sandbox of a node. ``keep``: only stop those of ``ctl container``. If the runtime was
+    killed, start it once more for this."""
+    if not (files.run / "cri").exists():
+        return
+    await converge(layout, [node_runtime], lambda line: None)
+    from cri_runtime.pod.extensions import is_restartable
+    from knarr.rpc.serving import open_channel
+    from protos.cri import runtime_pb2 as cri
+    from protos.cri import runtime_pb2_grpc
+
+    async with open_channel(files.runtime_endpoint) as channel:
+        stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
+        sandboxes = (await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items
+        if containers := [sandbox for sandbox in sandboxes if is_restartable(sandbox)]:
+            await asyncio.to_thread(_stop_containers, files, report, keep)
+            sandboxes = [sandbox for sandbox in sandboxes if not (keep and sandbox in containers)]
+        async with asyncio.TaskGroup() as tasks:
+            for sandbox in sandboxes:
+                tasks.create_task(_remove_sandbox(stub, sandbox.id))
+    if sandboxes:
+        report(f"removed {len(sandboxes)} pod{'s' if len(sandboxes) > 1 else ''}")
+
+
+def _stop_containers(files: Layout, report: Reporter, keep: bool) -> None:
+    """Have the engine stop its containers, immediately unless they are kept. If it fails, the teardown kills them."""
+    try:
+        engine = Client(str(ensure_engine(files, files.runtime_endpoint)))
+        count = engine.post("/knarr/shutdown", t=GRACE_S_MAX if keep else 0)["Containers"]
+    except CtlError as err:
+        report(f"cannot stop the containers gracefully: {err}")
+        return
+    if count and keep:
+        report(f"stopped {count} container{'s' if count > 1 else ''}, which 'ctl container start' starts again")
+
+
+async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
+    from protos.cri import runtime_pb2 as cri
+
+    request = {"pod_sandbox_id": sandbox_id}
+    await stub.StopPodSandbox(cri.StopPodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
+    await stub.RemovePodSandbox(cri.RemovePodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
+
+
+async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -> None:
+    """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
+    argv = [*node_runtime.argv, "--teardown"]
+    with layout.log(node_runtime.name).open("ab") as log:
+        cleaner = await asyncio.create_subprocess_exec(*argv, stdout=log, stderr=log, cwd="/")
+        try:
+            async with asyncio.timeout(TEARDOWN_DEADLINE_S):
+                code = await cleaner.wait()
+        except TimeoutError:
+            with suppress(ProcessLookupError):
+                cleaner.kill()
+            code = await cleaner.wait()
+    if code:
+        report(
+            f"{node_runtime.name} could not remove everything (exit code {code}): see {layout.log(node_runtime.name)}"
+        )
+
+
+def purge_state(layout: Layout) -> list[str]:
+    """Remove knarr's files, and the state directory if that leaves it empty. Returns the names of the other files.
+
+    Raises LabError if it never had a cluster, and Leftovers if something is still mounted there. Nothing is removed
+    then.
+    """
+    entries = set(layout.state_dir.iterdir())
+    rootless_paths = {layout.rootless, layout.logs} if layout.rootless in entries else set()
+    if layout.settings not in entries and entries - {layout.lock, layout.upgrade_notes, *rootless_paths}:
+        raise LabError(
+            f"no cluster was ever up in {layout.state_dir}, but it is not empty: nothing was removed; "
+            "is this the right --state-dir (or KNARR_STATE_DIR)?"
+        )
+    if points := cleanup.mounts_below(layout):
+        raise Leftovers([f"mount {point}" for point in points])
+    for node in nodes(read_settings(layout)) if layout.settings in entries else ():
+        cleanup.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
+    systemd.remove(layout)
+    docker_socket.remove(layout)
+    own_paths = set(filter(owned_files.is_ours, layout.state_dir.iterdir()))
+    last = (layout.settings, layout.rootless)  # so that a failed removal can be repeated
+    for path in (layout.run, *own_paths.difference(last), *last):
+        remove_tree(path)
+    release(layout.settings)
+    if not (others := sorted(path.name for path in layout.state_dir.iterdir())):
+        with suppress(OSError):  # a mount point, or a link to the directory
+            layout.state_dir.rmdir()
+    return others
+
+
+async def delete_hollow_nodes(layout: Layout, settings: Settings) -> None:
+    """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
+    from control.api.cluster.nodes import HOLLOW
+    from control.client import Client as ClusterClient
+    from control.client import errors
+    from protos.k8s import core_v1_pb2 as core
+
+    try:
+        async with ClusterClient(
+            settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=DELETE_HOLLOW_TIMEOUT_S
+        ) as client:
+            await client.delete_collection(core.Node, label_selector=HOLLOW)
+    except (errors.ApiError, OSError):
+        return

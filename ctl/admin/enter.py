@@ -1,0 +1,31 @@
+"""``ctl enter``: runs a command or a shell in the namespaces of a rootless cluster."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Sequence
+
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.local.host.rootless.namespaces import as_root
+
+
+@cli.command(options_first=True)
+@cli.argument("words", nargs=-1, metavar="[-- COMMAND [ARG...]]")
+@as_root("ctl enter", begins=True)
+def enter(context: Context, words: Sequence[str]) -> int:
+    """Run a command, or a shell, in the namespaces of a rootless cluster: 'ctl enter curl 10.244.0.2:8080'.
+
+    There you are root: you can reach the addresses of pods and services, and own the files of all containers. Exits
+    with the command's exit code. For root, this only runs the command.
+    """
+    command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
+    command = command or [os.environ.get("SHELL") or "sh"]
+    for number in (signal.SIGINT, signal.SIGQUIT):  # the terminal sends them to the command, too
+        signal.signal(number, lambda *_: None)
+    try:
+        code = subprocess.call(command)
+    except OSError as err:
+        raise CtlError(f"cannot run {command[0]}: {err.strerror}") from err
+    return code if code >= 0 else 128 - code

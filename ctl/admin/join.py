@@ -1,0 +1,251 @@
+"""``ctl join``: adds this host to an existing cluster, as a node or as a control plane."""
+
+import os
+import time
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import ip_address, ip_network
+
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from control.api.security import jointokens, nodecertificates
+from ctl.admin.down import bring_down, purge_state
+from ctl.admin.up import bring_up
+from ctl.client import cluster_kubeconfig
+from ctl.client.context import Context
+from ctl.lib.directories import set_aside
+from ctl.lib.parsing import cli
+from ctl.local.host import external_runtime, supervisor_client
+from ctl.local.host.clients import peer_of
+from ctl.local.host.firewall import firewall_warnings
+from ctl.local.host.ports import check_available
+from ctl.local.host.rootless.namespaces import as_root
+from ctl.local.membership import controlplane, discovery, kubeadm
+from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
+from ctl.local.membership.discovery import DiscoveredCluster, Refused
+from ctl.local.state.addresses import interface_of, reachable, source_for
+from ctl.local.state.components import SERVING, components
+from ctl.local.state.errors import LabError, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, check, flag, node_address, node_name_of, read_settings, write_settings
+from knarr.files import replace_file
+from knarr.rpc.tls import default_context
+
+
+@cli.command()
+@cli.argument("address")
+@cli.option("--token", required=True, metavar="TOKEN", help="Token from 'ctl token create' on a control plane.")
+@cli.option(
+    "--ca-hash",
+    "--discovery-token-ca-cert-hash",
+    "ca_hash",
+    required=True,
+    metavar="HASH",
+    help="Hash of the cluster's CA, also printed by that command.",
+)
+@flag("node_name")
+@flag("node_ip", help="Address at which other hosts reach this one; defaults to the one from which it reaches ADDRESS.")
+@flag("port_offset", default=0, help="Add N to every port of this host.")
+@cli.option("--control-plane", is_flag=True, help="Join as a control plane, with a copy of the store.")
+@cli.option(
+    "--certificate-key",
+    metavar="KEY",
+    help="Key from 'ctl token create --control-plane' that decrypts the cluster's keys.",
+)
+@cli.option(
+    "--again", is_flag=True, help="Rejoin a host that was in the cluster before, keeping its volumes and images."
+)
+@cluster_kubeconfig.options
+@as_root("ctl join", begins=True)
+def join(
+    context: Context,
+    address: str,
+    token: str,
+    ca_hash: str,
+    node_name: str | None,
+    node_ip: str | None,
+    port_offset: int,
+    control_plane: bool = False,
+    certificate_key: str | None = None,
+    again: bool = False,
+    kubeconfig: bool | None = None,
+    keep_context: bool | None = None,
+) -> None:
+    """Join this host to the cluster at ADDRESS as a node. 'ctl token create' there prints the whole command.
+
+    To join a cluster that was set up by kubeadm, run the command that 'kubeadm token create --print-join-command'
+    prints there, with 'ctl' in place of 'kubeadm'.
+
+    With three control planes ('ctl token create --control-plane'), the cluster survives the loss of any one.
+
+    A failed join is rolled back. 'ctl leave' undoes a join; 'ctl up' starts the node again after 'ctl down'.
+    """
+    started, layout = time.monotonic(), context.layout
+    before: Settings | None = None
+    if layout.settings.exists():
+        before = read_settings(layout)
+        node_name, port_offset = node_name or before.node_name, port_offset or before.port_offset
+    if before and not (again and (before.joined or before.members)):
+        raise LabError(_already_joined_message(before))
+    if (parsed := jointokens.parse(token)) is None:
+        raise LabError(f"{token!r} is not a valid token: copy the whole command that 'ctl token create' prints")
+    name = node_name or node_name_of(os.uname().nodename)
+    cluster = discovery.find(address, parsed, ca_hash)
+    local = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
+    local = replace(local, card=interface_of(local.node_ip))
+    published: kubeadm.KubeadmConfig | None = None
+    if shared := _fetch_shared_settings(cluster, local):
+        settings = check(shared)
+    else:
+        published = kubeadm.fetch_config(cluster.api)
+        settings = check(kubeadm.settings_of(local, cluster.server, published))
+    if control_plane and published:
+        raise LabError("this host can join a cluster that does not run knarr only as a node: omit --control-plane")
+    if runtime := external_runtime.choose_runtime(layout, context.runtime_flag):
+        external_runtime.check(runtime)
+        settings = replace(settings, runtime=runtime)
+    bundle = controlplane.fetch(cluster, parsed, certificate_key) if control_plane else None
+    if shared:
+        _check_network(settings, needs_store=bundle is not None and not bundle.settings.get("store"))
+    if bundle is not None:
+        settings = controlplane.settings_of(settings, bundle)
+    supervisor_client.interrupt(layout)
+    with firewall_warnings(layout), exclusive(layout):
+        _check_name_is_free(cluster, settings)
+        if before:
+            _reset_membership(layout)
+        check_available(components(layout, settings))
+        write_settings(layout, settings)  # first, because the rollback reads them to find what to remove
+        try:
+            if bundle is None:
+                _get_certificates(layout, settings, cluster, published)
+            else:
+                controlplane.add_member(layout, settings, bundle)
+            bring_up(layout, settings, cli.echo)
+        except BaseException:
+            if bundle is not None:
+                controlplane.roll_back_join(layout, settings)
+            with suppress(LabError, OSError):
+                bring_down(layout, lambda line: None, keep=bool(before))
+            if not before:
+                purge_state(layout)
+            raise
+    cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
+    if bundle is not None:
+        for line in cluster_kubeconfig.add_cluster(layout, settings, kubeconfig, keep_context):
+            cli.echo(line)
+        cli.echo(controlplane.describe_fault_tolerance(layout, settings))
+    for line in kubeadm.next_steps(published) if published else ():
+        cli.echo(line)
+
+
+def _already_joined_message(before: Settings) -> str:
+    """Why a host with these settings cannot join, and what to do. Pure."""
+    if before.began_here:
+        return (
+            "this host has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
+            "volumes and images ('ctl down --purge')"
+        )
+    cluster = f"the cluster of {before.joined}" if before.joined else "a cluster"
+    return f"this host has joined {cluster}: add --again, or run 'ctl leave' first, or choose another --state-dir"
+
+
+def _address_for(server: str) -> str:
+    """This host's address in the cluster: the one from which it reaches ``server``, unless that is on loopback."""
+    address = source_for(server)
+    return node_address() if ip_address(address).is_loopback else address
+
+
+def _check_network(node: Settings, needs_store: bool) -> None:
+    """Raise LabError if this host cannot reach the ports of the control planes, or its address is a service's."""
+    if node.lan and ip_address(node.node_ip) in ip_network(node.lan):
+        raise LabError(
+            f"the cluster reserves {node.lan} for load balancers: this host needs an address outside that range"
+        )
+    servers = node.joined.split(",")
+    if not (running := reachable(servers)):
+        raise LabError(f"the gRPC API does not respond at {' or '.join(servers)}: open this port in the firewall")
+    peers = [peer_of(server).removeprefix("https://") for server in running] if needs_store else []
+    if closed := sorted({*peers} - {*reachable(peers)}):
+        raise LabError(f"the store does not respond at {' and '.join(closed)}: open this port in the firewall")
+
+
+def _reset_membership(layout: Layout) -> None:
+    """Stop this host's components, and move its keys and its copy of the store aside. Raises LabError."""
+    bring_down(layout, cli.echo)
+    try:
+        set_aside(layout.state_dir / "store")
+        set_aside(layout.pki)
+        layout.servers.unlink(missing_ok=True)
+        layout.lan.unlink(missing_ok=True)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+
+
+def _fetch_shared_settings(cluster: DiscoveredCluster, local: Settings) -> Settings | None:
+    """``local`` with the cluster's shared settings. None if it is not a knarr cluster. Raises LabError."""
+    path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
+    try:
+        return read_shared(local, cluster.api.call("GET", path)["data"])
+    except Refused as err:
+        if err.code in (403, 404):  # without a role, Kubernetes does not reveal whether the object exists
+            return None
+        raise
+    except (KeyError, ValueError, TypeError) as err:
+        raise LabError(f"the cluster's settings cannot be read: does it run another version of knarr? ({err})") from err
+
+
+def _check_name_is_free(cluster: DiscoveredCluster, settings: Settings) -> None:
+    """Raise LabError if the cluster has a node of this name."""
+    try:
+        cluster.api.call("GET", f"/api/v1/nodes/{settings.node_name}")
+    except Refused as err:
+        if err.code == 404:
+            return
+        raise
+    program = "kubectl" if settings.is_guest else "ctl"
+    raise LabError(
+        f"the cluster already has a node {settings.node_name}: choose another --node-name, "
+        f"or delete it there with '{program} delete node {settings.node_name}' if it belongs to this host"
+    )
+
+
+def _get_certificates(
+    layout: Layout, settings: Settings, cluster: DiscoveredCluster, published: kubeadm.KubeadmConfig | None
+) -> None:
+    """Get the certificates of this node. Raises LabError, NotWritable."""
+    node = nodes(settings)[0]
+    keys = {node.kubelet: nodecertificates.generate_key(), SERVING: nodecertificates.generate_key()}
+    client_certificate = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
+    try:
+        layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
+        _write(layout, "ca.crt", cluster.ca)
+        _write_pair(layout, node.kubelet, keys[node.kubelet], client_certificate)
+        for suffix in ("crt", "key"):  # commands on this host have the permissions of its node
+            (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
+        tls = default_context(cadata=cluster.ca.decode())
+        tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
+        api = discovery.ClusterApi(cluster.api.host, cluster.api.port, tls)
+        if published is not None:
+            if settings.proxy:
+                kubeadm.check_permissions(api)
+            served = kubeadm.serving_certificate(settings, keys[SERVING], published)
+            _write_pair(layout, SERVING, keys[SERVING], served)
+            _write(layout, "ca.crt", cluster.ca + served)  # commands on this host verify the kubelet's certificate
+            return
+        hosts = (node.name, node.ip, "localhost", "127.0.0.1")
+        served = discovery.certificate(api, nodecertificates.SERVING, keys[SERVING], node.name, hosts)
+        _write_pair(layout, SERVING, keys[SERVING], served)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+
+
+def _write_pair(layout: Layout, name: str, key: ec.EllipticCurvePrivateKey, cert: bytes) -> None:
+    _write(layout, f"{name}.key", nodecertificates.to_pem(key))
+    _write(layout, f"{name}.crt", cert)
+
+
+def _write(layout: Layout, name: str, content: bytes) -> None:
+    replace_file(layout.pki / name, content, 0o600, shared=True)

@@ -1,0 +1,161 @@
+"""``ctl leave``: removes this host from its cluster, and deletes its files."""
+
+import asyncio
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from control.api.cluster.nodes import LEFT, admin_taints, host_address
+from control.api.kinds import by_message
+from control.api.storage import claims
+from control.client import Client, errors
+from ctl.admin.down import bring_down, purge_state
+from ctl.client import cluster_kubeconfig
+from ctl.client.context import Context
+from ctl.client.objects.deletion import wait_until_gone
+from ctl.client.objects.nodes import force_drain
+from ctl.client.objects.targets import Target
+from ctl.lib.parsing import cli
+from ctl.local.host import processes, supervisor_client
+from ctl.local.host.converge import STOP_GRACE_S
+from ctl.local.host.readiness import waiting_for
+from ctl.local.host.rootless.namespaces import as_root
+from ctl.local.membership import controlplane
+from ctl.local.state.components import kubelet
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.settings import Settings, read_settings
+from protos.k8s import core_v1_pb2 as core
+
+DELETION_S = 25.0
+"""How long a leaving host waits for the controller to delete its node, in seconds."""
+CLAIM_LOOKUP_S = 10.0
+"""The timeout for looking up the names of claims."""
+
+
+@cli.command()
+@cli.option("--force", is_flag=True, help="Leave even if the cluster does not respond, or would lose quorum.")
+@cli.option("--delete-volumes", is_flag=True, help="Leave even if this host has volumes. Their data is lost.")
+@as_root("ctl leave")
+def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
+    """Remove this host from its cluster: its pods are evicted, and its files are deleted.
+
+    A control plane also removes its member from the store, unless the other members would lose quorum.
+    """
+    layout = context.layout
+    settings = read_settings(layout)
+    if not settings.joined and not settings.members:
+        raise LabError("this host has not joined a cluster: 'ctl down' stops its own, and --purge removes all its data")
+    is_member = bool(settings.members) and controlplane.check_departure(layout, settings, force)
+    volumes = asyncio.run(_volumes(context, settings))
+    if volumes and not delete_volumes:
+        raise LabError(
+            "only this host has the data of these volumes:"
+            + "".join(f"\n  {label} in {path}" for path, label in volumes.items())
+            + "\ncopy what you need, and leave with --delete-volumes"
+        )
+    is_deleted = False
+    supervisor_client.interrupt(layout)
+    with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
+        is_deleted = asyncio.run(_drain_and_delete(context, settings))
+        if is_member:
+            controlplane.remove_member(layout, settings, settings.node_name)
+    with exclusive(layout):
+        bring_down(layout, cli.echo, keep=False)
+        for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
+            cli.echo(f"warning: {warning}", err=True)
+        purge_state(layout)
+    cli.echo(f"left the cluster; removed all files of node {settings.node_name}")
+    if not is_deleted:
+        program = "kubectl" if settings.is_guest else "ctl"
+        name = settings.node_name
+        cli.echo(
+            f"if the cluster still has a node {name} at {settings.node_ip}, run '{program} delete node {name}' there"
+        )
+    if lost := [label for label in volumes.values() if label.startswith("claim ")]:
+        cli.echo(f"deleted the data of {', '.join(lost)}: their pods start elsewhere once you delete claim and pod")
+
+
+@contextmanager
+def _ignore_errors_if(force: bool) -> Iterator[None]:
+    """Ignore a failure of the block if ``force``, else raise LabError."""
+    try:
+        yield
+    except Exception as err:
+        if isinstance(err, LabError) and not force:
+            raise
+        if not force:
+            raise LabError(
+                f"cannot remove the node from the cluster ({err}): try again, or leave with --force"
+            ) from err
+
+
+async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
+    """The directories of this host's volumes, each with its display name.
+
+    The list comes from the disk, because the cluster may not respond.
+    """
+    volumes: dict[str, str] = {}
+    for node in nodes(settings):
+        files = node.files(context.layout)
+        volumes |= {str(path): f"volume {path.name} of 'ctl container'" for path in files.volumes.glob("*/")}
+        if provisioned := {str(path): f"volume {path.name}" for path in files.kubelet.absolute().glob("claims/*")}:
+            named = await _claims(context, node.name)
+            volumes |= {path: named.get(path, label) for path, label in provisioned.items()}
+    return volumes
+
+
+async def _claims(context: Context, node: str) -> dict[str, str]:
+    """The claims that have local volumes on a node, by volume path. Empty if the cluster does not respond."""
+    try:
+        async with asyncio.timeout(CLAIM_LOOKUP_S), context.client() as client:
+            volumes = (await client.list(core.PersistentVolume, field_selector=f"{claims.NODE_FIELD}={node}")).items
+    except (errors.ApiError, TimeoutError):
+        return {}
+    return {
+        spec.persistentVolumeSource.local.path: f"claim {spec.claimRef.namespace}/{spec.claimRef.name}"
+        for spec in (volume.spec for volume in volumes)
+        if spec.claimRef.name
+    }
+
+
+async def _drain_and_delete(context: Context, settings: Settings) -> bool:
+    """Cordon this host's node, evict its pods, and delete the node. Returns whether it is deleted.
+
+    A node of this name at another address is kept. It belongs to the host that has replaced this one.
+    """
+    is_deleted = True
+    async with context.client() as client:
+        for node in nodes(settings):
+            with suppress(errors.NotFound):
+                if host_address(await client.get(core.Node, node.name)) in ("", *settings.addresses):
+                    await force_drain(client, node.name)
+                    await _stop_kubelet(context.layout, settings, node)
+                    is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
+    return is_deleted
+
+
+async def _delete_node(client: Client, name: str) -> bool:
+    """Delete a node, or ask the node controller to, since a node may not delete itself. Returns whether it is gone."""
+    with suppress(errors.Forbidden):
+        await client.delete(core.Node, name)
+        return True
+    node = await client.patch(core.Node, name, {"metadata": {"annotations": {LEFT: "true"}}})
+    if admin_taints(node):
+        return False
+    try:
+        await wait_until_gone(
+            client, Target(by_message(node), name, ""), node.metadata.uid, time.monotonic() + DELETION_S
+        )
+    except TimeoutError:
+        return False
+    return True
+
+
+async def _stop_kubelet(layout: Layout, settings: Settings, node: Node) -> None:
+    """Stop the kubelet, which would register its node again, and first the supervisor, which would start it again."""
+    supervisor_client.stop(layout)
+    if (process := processes.find(kubelet(layout, settings, node), layout)) is not None:
+        await processes.stop(process, STOP_GRACE_S)

@@ -1,0 +1,134 @@
+"""``ctl recover``: makes this host the only control plane, keeping its volumes and images."""
+
+import asyncio
+import tempfile
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from control.api import errors
+from control.api.cluster.nodes import CONTROL_PLANE, HOLLOW
+from control.api.security import jointokens
+from ctl.admin.backup import initialize_store
+from ctl.admin.down import bring_down
+from ctl.admin.up import bring_up
+from ctl.client import cluster_kubeconfig
+from ctl.client.context import Context
+from ctl.lib.directories import set_aside
+from ctl.lib.parsing import cli
+from ctl.local.host import supervisor_client
+from ctl.local.host.clients import client_of
+from ctl.local.host.rootless.namespaces import as_root
+from ctl.local.membership import controlplane, members
+from ctl.local.membership.join_bundle import CA_FILES
+from ctl.local.state.errors import LabError, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.owned_files import SCRATCH_PREFIX
+from ctl.local.state.settings import Settings, read_settings, resolve_settings, write_settings
+from knarr.files import sync_directory
+from protos.k8s import core_v1_pb2 as core
+from raftstore.errors import EtcdError, StorageError
+from raftstore.peerclient import leader_of
+from raftstore.snapshot import salvage
+
+
+@cli.command()
+@cli.option(
+    "--new-keys",
+    is_flag=True,
+    help="Also replace the CAs and the token signing key: existing certificates, kubeconfigs and tokens stop working.",
+)
+@as_root("ctl recover")
+def recover(context: Context, new_keys: bool) -> None:
+    """Make this host the only control plane, after the others were lost, or after keys have leaked.
+
+    Objects, volumes and images are kept. The pods of this host restart. The nodes of the other control planes are
+    deleted, and with --new-keys those of all other hosts; 'ctl join --again' brings such a host back.
+
+    First make sure that the lost hosts are powered off. If they are only partitioned, you end up with two clusters.
+    """
+    layout = context.layout
+    if read_settings(layout).joined:
+        raise LabError("this host has no copy of the store: run 'ctl recover' on a control plane")
+    supervisor_client.interrupt(layout)
+    with exclusive(layout):
+        if not new_keys:
+            _check_recovery_needed(layout, read_settings(layout))
+        bring_down(layout, cli.echo)
+        settings = resolve_settings(layout)
+        try:
+            if settings.has_members:
+                settings = _force_new_cluster(layout, settings)
+            if new_keys:
+                _remove_keys(layout)
+            layout.servers.unlink(missing_ok=True)
+        except StorageError as err:
+            raise LabError(f"this host's copy of the store cannot be used: {err}") from err
+        except OSError as err:
+            raise NotWritable(layout.state_dir, err) from err
+        bring_up(layout, settings, cli.echo)
+        others = asyncio.run(_delete_other_nodes(layout, settings, new_keys))
+        for name in others if settings.store and settings.members else ():
+            controlplane.remove_member(layout, settings, name)
+    for line in cluster_kubeconfig.add_cluster(layout, settings, None, None):
+        cli.echo(line)
+    cli.echo(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
+    if others:
+        remedy = "run what 'ctl token create' prints there, with --again"
+        cli.echo(f"deleted the nodes {', '.join(others)}; to bring a host back with its volumes, {remedy}")
+
+
+def _check_recovery_needed(layout: Layout, settings: Settings) -> None:
+    """Raise LabError if the cluster can continue without this command."""
+
+    async def has_leader() -> bool:
+        async with members.own_members(layout, settings) as store:
+            try:
+                return leader_of(await store.reports()) is not None
+            except EtcdError:
+                return False
+
+    if not settings.has_members:
+        raise LabError("the store needs no other control plane: 'ctl up' starts what is missing")
+    if asyncio.run(has_leader()):
+        raise LabError("the store has a leader, so the cluster works: 'ctl delete node NAME' removes a lost host")
+
+
+def _force_new_cluster(layout: Layout, settings: Settings) -> Settings:
+    """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
+    own = f"{settings.node_name}={settings.store_peer}"
+    changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
+        snapshot, database, fresh = (Path(scratch, name) for name in ("snapshot", "database", "store"))
+        database.mkdir()
+        salvage(layout.state_dir / "store", snapshot, database)
+        initialize_store(snapshot, fresh, changed)
+        set_aside(layout.state_dir / "store")
+        fresh.rename(layout.state_dir / "store")
+    write_settings(layout, changed)
+    return changed
+
+
+def _remove_keys(layout: Layout) -> None:
+    """Remove the signing keys and users' certificates. The next start generates new keys and renews the rest."""
+    for path in (*(layout.pki / name for name in CA_FILES), layout.signing_key, *layout.pki.glob("user-*")):
+        path.unlink(missing_ok=True)
+    sync_directory(layout.pki)
+
+
+async def _delete_other_nodes(layout: Layout, settings: Settings, new_keys: bool) -> list[str]:
+    """Delete the nodes that cannot continue, and return their names. With ``new_keys``, also the join tokens."""
+    local_nodes, dropped = {node.name for node in nodes(settings)}, []
+    async with client_of(layout, settings) as client:
+        if new_keys:
+            tokens = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
+            for secret in tokens.items:
+                await client.delete(core.Secret, secret.metadata.name, jointokens.NAMESPACE)
+        for node in (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items:
+            if node.metadata.name not in local_nodes and (new_keys or CONTROL_PLANE in node.metadata.labels):
+                with suppress(errors.NotFound):
+                    await client.delete(core.Node, node.metadata.name)
+                dropped.append(node.metadata.name)
+    return dropped

@@ -1,0 +1,80 @@
+"""The program that systemd and the supervisor run: ``python -m ctl.local.service ACTION DIR``.
+
+systemd passes the pid of the unit's main process, the supervisor, in MAINPID. A user's unit has no such process.
+The action ``runtime`` starts the node runtime alone, and ``docker`` serves Docker's socket for systemd.
+"""
+
+import asyncio
+import os
+import sys
+from pathlib import Path
+
+from ctl.admin.certificate_renewal import renew_certificates
+from ctl.admin.down import bring_down
+from ctl.admin.up import bring_up
+from ctl.lib.errors import report
+from ctl.local.host import docker_socket, http_api, supervisor_client
+from ctl.local.host.processes import identify
+from ctl.local.host.rootless.namespaces import inside
+from ctl.local.host.runtime import ACTION, ensure_runtime
+from ctl.local.host.systemd import IS_USER_UNIT, read_environment
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.settings import resolve_settings
+
+
+def start(layout: Layout) -> None:
+    """Start the cluster when the host boots, or when systemd has restarted the supervisor.
+
+    Do nothing if the supervisor was stopped meanwhile, for example by ``ctl down``. Do nothing either if it already has
+    components: then a command started it through systemd, perhaps only for the runtime, as ``ctl image build`` does.
+    """
+    for name, value in read_environment(layout).items():
+        os.environ.setdefault(name, value)
+    with exclusive(layout):
+        if IS_USER_UNIT or (_is_supervisor_alive() and not supervisor_client.history(layout)):
+            bring_up(layout, http_api.decide(layout, resolve_settings(layout), None)[0], print)
+
+
+def stop(layout: Layout) -> None:
+    """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has exited; then do
+    nothing."""
+    if IS_USER_UNIT or _is_supervisor_alive():
+        with exclusive(layout):
+            bring_down(layout, print)
+
+
+def follow(layout: Layout) -> None:
+    """Apply the host's new address, or the cluster's new range for load balancers."""
+    with exclusive(layout):
+        if supervisor_client.running(layout):  # otherwise 'ctl down' had the lock
+            bring_up(layout, resolve_settings(layout), print)
+
+
+def renew(layout: Layout) -> None:
+    """Renew the certificates that are due."""
+    with exclusive(layout):
+        if supervisor_client.running(layout):  # otherwise 'ctl down' had the lock
+            renew_certificates(layout)
+
+
+def _is_supervisor_alive() -> bool:
+    pid = os.environ.get("MAINPID", "")
+    return pid.isdigit() and identify(int(pid)) is not None
+
+
+def main() -> None:
+    """Run one of the commands."""
+    action, state_dir = sys.argv[1:]
+    try:
+        if action == "docker":
+            return asyncio.run(docker_socket.serve_socket(Layout(Path(state_dir))))
+        with inside(layout := Layout(Path(state_dir)), ACTION):
+            actions = {"start": start, "stop": stop, "follow": follow, "renew": renew, "runtime": ensure_runtime}
+            actions[action](layout)
+    except BaseException as err:  # top level: every failure becomes one line and an exit code
+        sys.exit(report(err))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,132 @@
+"""``ctl store snapshot``: saves, checks and restores snapshots of the store."""
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import aclosing, contextmanager
+from pathlib import Path
+
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing.table import render
+from knarr.files import sync_directory
+
+
+@cli.command()
+@cli.argument("file", type=cli.PATH)
+def save(context: Context, file: Path) -> None:
+    """Write a snapshot of the running store to FILE."""
+    with partial_file(file) as partial:
+        size = asyncio.run(save_to(context, partial))
+    cli.echo(f"saved {size} bytes to {file}")
+
+
+@contextmanager
+def partial_file(file: Path) -> Iterator[Path]:
+    """A temporary path next to ``file`` that is renamed to it if the block succeeds. Raises CtlError."""
+    if file.exists() and not file.is_file():  # do not replace /dev/null and the like
+        raise CtlError(f"cannot write {file}: it is not a regular file")
+    partial = file.with_name(file.name + ".part")
+    try:
+        yield partial
+        partial.rename(file)
+        sync_directory(file.parent)
+    except OSError as err:
+        raise CtlError(f"cannot write {file}: {err.strerror or err}") from err
+    finally:
+        partial.unlink(missing_ok=True)
+
+
+async def save_to(context: Context, file: Path) -> int:
+    """Write a snapshot of the running store, and return its size. Raises CtlError, OSError."""
+    from raftstore.client import Client, errors
+
+    endpoints, tls = context.store()
+    try:
+        async with Client(endpoints, tls=tls) as client:
+            with file.open("wb") as target:
+                os.chmod(target.fileno(), 0o600)  # it contains all secrets  # noqa: PTH101
+                async with aclosing(client.snapshot()) as pieces:
+                    async for piece in pieces:
+                        target.write(piece)
+                target.flush()
+                os.fsync(target.fileno())
+                return target.tell()
+    except errors.EtcdError as err:
+        raise CtlError(str(err)) from err
+
+
+@cli.command()
+@cli.argument("file", type=cli.PATH)
+def status(context: Context, file: Path) -> None:
+    """Check FILE and show what is in it."""
+    from raftstore.errors import StorageError
+    from raftstore.snapshot import status as read_status
+
+    try:
+        with tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
+            summary = read_status(file, Path(scratch))
+    except (StorageError, OSError) as err:
+        raise CtlError(str(err)) from err
+    row = (f"{summary.hash:08x}", str(summary.revision), str(summary.keys), f"{summary.size_bytes / (1 << 20):.1f}Mi")
+    cli.echo(render(("HASH", "REVISION", "VERSIONS", "SIZE"), [row]), nl=False)
+
+
+@cli.command()
+@cli.argument("file", type=cli.PATH)
+@cli.option("--data-dir", type=cli.PATH, required=True, help="The new member's directory.")
+@cli.option("--name", default="default", show_default=True, help="The new member's name.")
+@cli.option("--initial-cluster", default="", help="NAME=PEER_URL of every member of the new cluster.")
+@cli.option(
+    "--initial-cluster-token", default="etcd-cluster", show_default=True, help="Distinguishes this cluster from others."
+)
+@cli.option(
+    "--initial-advertise-peer-urls", default="http://127.0.0.1:2380", show_default=True, help="The member's peer URLs."
+)
+@cli.option(
+    "--bump-revision",
+    type=cli.at_least(0),
+    default=1_000_000_000,
+    show_default=True,
+    metavar="N",
+    help="Advance the revision by N and mark all earlier ones as compacted, so that caches and watches of the old "
+    "store notice; 0 leaves revisions unchanged.",
+)
+@cli.option("--skip-hash-check", is_flag=True, help="FILE is a plain copy of a database, without checksum.")
+def restore(
+    context: Context,
+    file: Path,
+    data_dir: Path,
+    name: str,
+    initial_cluster: str,
+    initial_cluster_token: str,
+    initial_advertise_peer_urls: str,
+    bump_revision: int,
+    skip_hash_check: bool,
+) -> None:
+    """Create a new store from FILE. Give every member of a new cluster the same FILE and flags."""
+    from raftstore.config import Config, split_urls
+    from raftstore.errors import StorageError
+    from raftstore.snapshot import restore as restore_snapshot
+
+    peer_urls = split_urls(initial_advertise_peer_urls)
+    config = Config(
+        data_dir=data_dir,
+        name=name,
+        initial_cluster=initial_cluster,
+        initial_cluster_token=initial_cluster_token,
+        initial_advertise_peer_urls=peer_urls,
+        listen_peer_urls=peer_urls,
+    )
+    try:
+        revision = restore_snapshot(file, config, bump_revision, not skip_hash_check)
+    except (ValueError, StorageError, OSError) as err:
+        raise CtlError(str(err)) from err
+    cli.echo(f"restored to {data_dir}, at revision {revision}")
+
+
+snapshot = cli.Group(
+    "Save and restore the contents of the store.", {command.name: command for command in (save, status, restore)}
+)

@@ -1,0 +1,361 @@
+"""``ctl up``: starts the cluster of the state directory, or any of its components that are stopped."""
+
+import asyncio
+import json
+import os
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from control.client.config import read_config
+from control.client.kubeconfig import extension
+from ctl.admin import address_change
+from ctl.admin.certificate_renewal import renew_logins
+from ctl.admin.doctor import warn
+from ctl.client import cluster_kubeconfig
+from ctl.client.config import merge_config, render_config
+from ctl.client.context import Context, is_listening
+from ctl.client.images.replication import sync_images
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.local.external_etcd import flags as etcd
+from ctl.local.external_etcd import ownership
+from ctl.local.external_etcd.control_planes import register
+from ctl.local.host import external_runtime, http_api, supervisor_client, systemd
+from ctl.local.host.certificates import overdue_files
+from ctl.local.host.clients import client_of
+from ctl.local.host.converge import HEALTH_DEADLINE_S, Reporter, converge, missing, prepare
+from ctl.local.host.firewall import firewall_warnings
+from ctl.local.host.ports import check_available, check_network
+from ctl.local.host.processes import find, log_tail
+from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from ctl.local.host.restart import find_outdated, restart_components
+from ctl.local.host.rootless.namespaces import as_root, print_limitations
+from ctl.local.membership import kubeadm, members
+from ctl.local.membership.pod_ranges import check_ranges
+from ctl.local.membership.upgrade_lock import upgrade_lock
+from ctl.local.membership.worker_certificates import renew_worker
+from ctl.local.state import upgrade_notes, wireguard
+from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
+from ctl.local.state.encryption import write_encryption
+from ctl.local.state.errors import LabError, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.pki import ensure_key, ensure_pki, protect
+from ctl.local.state.settings import Settings, flags, resolve_settings, write_settings
+from knarr.files import replace_file
+from knarr.linux.rights import NO_CONTAINERS
+from raftstore.errors import EtcdError
+
+if TYPE_CHECKING:
+    from control.client import Client
+
+
+@cli.command()
+@flags("port_offset", "hollow")
+@flags("node_name", "node_ip")
+@cli.option(
+    "--control-plane-ip",
+    type=IPv4Address,
+    metavar="ADDRESS",
+    help="New address of a control plane, if none is reachable at its previous address.",
+)
+@flags("lan", "encrypt")
+@etcd.options
+@cluster_kubeconfig.options
+@flags("restart")
+@cli.option(
+    "--boot/--no-boot",
+    "at_boot",
+    default=None,
+    help="Also start the cluster when this host boots, using systemd (default off).",
+)
+@as_root("ctl up", begins=True)
+def up(
+    context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **requested: Any
+) -> None:
+    """Start the cluster, or any of its components that are stopped, and wait until it is healthy.
+
+    Running it again is safe: it starts only what is not running. Flags are remembered for the next time.
+    """
+    started_at = time.monotonic()
+    layout = context.layout
+    files = etcd.pop_tls_files(requested)
+    control_plane_ip = requested.pop("control_plane_ip")
+    requested["runtime"] = external_runtime.choose_runtime(layout, context.runtime_flag)
+    etcd.check_choice(layout, requested["store"])
+    chosen = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
+    if reason := address_change.lan_range_error(layout, chosen):
+        if requested["lan"] is not None:
+            raise LabError(reason)
+        cli.echo(f"warning: {reason}", err=True)  # the host is in another network now
+    if control_plane_ip:
+        address_change.add_control_plane(layout, str(control_plane_ip))
+    if chosen.runtime:
+        external_runtime.check(chosen.runtime)
+    if chosen.store:
+        ownership.check(layout, chosen, files)
+    supervisor_client.interrupt(layout)
+    with firewall_warnings(layout), exclusive(layout):
+        settings, obstacle = http_api.decide(layout, resolve_settings(layout, **requested), requested["rest"])
+        check_ranges(layout, settings)
+        if settings.store:
+            etcd.install_tls_files(layout.pki, settings, files)
+        with upgrade_notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
+            if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
+                asyncio.run(restart_components(layout, settings, [api], cli.echo))
+            changed = bring_up(layout, settings, cli.echo)
+        if requested["lan"] is not None and not settings.joined:
+            asyncio.run(address_change.publish_lan_range(layout, settings))
+    if changed:
+        _print_summary(layout, settings, time.monotonic() - started_at)
+    else:
+        cli.echo(f"already up ({layout.state_dir})")
+    if obstacle:
+        cli.echo(f"warning: Kubernetes' HTTP API is off: {obstacle}", err=True)
+    for line in cluster_kubeconfig.add_cluster(layout, settings, kubeconfig, keep_context, is_new=changed):
+        cli.echo(line)
+
+
+def _print_summary(layout: Layout, settings: Settings, took_s: float) -> None:
+    names = ", ".join(node.name for node in nodes(settings))
+    ready = f"node {names} is Ready" if settings.nodes == 1 else f"nodes {names} are Ready"
+    if not settings.has_node:
+        ready = "the API is ready"
+        cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
+    cli.echo(f"up in {took_s:.1f} s; {ready}")
+    cli.echo(f"logs   {layout.logs}/COMPONENT.log")
+    cli.echo(f"config {layout.config} (ctl finds it automatically)")
+
+
+@contextmanager
+def configure_boot(layout: Layout, enable: bool | None) -> Iterator[None]:
+    """Install or remove the systemd unit, as ``enable`` requests; None changes nothing. Raises LabError.
+
+    If a cluster does not come up the first time, remove the unit again.
+    """
+    was_installed = systemd.is_installed(layout)
+    program = supervisor_client.supervisor(layout).argv
+    if enable or (was_installed and enable is None and not systemd.is_current(layout, program)):
+        systemd.install(layout, program)
+        if enable:
+            systemd.write_environment(layout, os.environ)
+        if enable and systemd.IS_USER_UNIT:
+            cli.echo("note: the cluster starts when you log in; after 'loginctl enable-linger', at boot", err=True)
+    elif enable is False and was_installed:
+        supervisor_client.stop(layout)  # a supervisor without systemd replaces it
+        systemd.remove(layout)
+    try:
+        yield
+    except BaseException:
+        if enable and not was_installed:
+            supervisor_client.stop(layout)
+            systemd.remove(layout)
+        raise
+
+
+def bring_up(layout: Layout, settings: Settings, report: Reporter, old: Sequence[Component] | None = None) -> bool:
+    """Start what is missing, and restart what is ``old``: by default the components with flags of another version.
+
+    Returns False if everything was up already. Raises LabError, and then leaves what ran before unchanged.
+    """
+    if settings.wireguard and layout.rootless.exists():
+        raise LabError("a rootless host cannot encrypt traffic: use root here, or a cluster without --encrypt")
+    if settings.wireguard:
+        wireguard.check_kernel()
+    address_change.stop_outdated_components(layout, settings, report)
+    desired = components(layout, settings)
+    absent = missing(layout, desired)
+    if old is None and (old := find_outdated(layout, desired)):
+        with upgrade_lock(layout, settings):
+            return bring_up(layout, settings, report, old)
+    check_available(absent)
+    if settings.runtime:
+        check_network(runtime(layout, settings, nodes(settings)[0]))
+    if absent and settings.has_node:
+        warn(layout, settings)
+    if not layout.config.exists():
+        print_limitations(layout)
+    overdue = overdue_files(layout, settings)
+    if settings.joined and not settings.is_guest:
+        _renew_worker(layout, settings)
+    if settings.joined and absent and not settings.is_guest:
+        address_change.check_own_node(layout, settings, report)
+    try:
+        prepare(layout, settings)
+        with supervisor_client.ensure_running(layout):
+            if not settings.joined:  # otherwise the joined cluster has signed the certificates
+                ensure_pki(layout.pki, settings)
+            if renewed := overdue.keys() - overdue_files(layout, settings).keys():
+                report(f"renewed {len(renewed)} certificate{'s' if len(renewed) > 1 else ''}")
+            if keys := protect(layout.pki):
+                report(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
+            if settings.wireguard:
+                wireguard.ensure_key(layout.wireguard_key)
+            if settings.tokens:
+                ensure_key(layout.signing_key)
+            if settings.encrypt is not None and absent:  # a running apiserver keeps the order that it has read
+                write_encryption(layout.encryption, settings.encrypt)
+            if settings.store:
+                asyncio.run(register(layout, settings))
+            if old:
+                report(
+                    "another version of knarr is running here: restarting its components one by one; pods keep running"
+                )
+            if settings.is_guest:
+                kubeadm.certify_address(layout, settings)
+                write_configs(layout, settings)  # its components read the config
+            supervisor_client.warm(layout, [*absent, *old])
+            asyncio.run(_converge(layout, settings, report, old))
+            for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them
+                (layout.pki / name).unlink(missing_ok=True)
+            write_configs(layout, settings)
+            for problem in () if settings.joined else renew_logins(layout, settings):
+                report(f"warning: {problem}")
+            supervisor_client.supervise(layout, settings, desired)
+            supervisor_client.expect(layout, settings, is_due=not _announce_address(layout, settings, report))
+    except* LabError as group:
+        text = "; ".join(str(err) for err in group.exceptions)
+        raise LabError(members.DELETED if members.REMOVED in text else text) from group
+    except* OSError as group:
+        cause = group.exceptions[0]
+        assert isinstance(cause, OSError)
+        raise NotWritable(layout.state_dir, cause) from group
+    return bool(absent or old)
+
+
+def _renew_worker(layout: Layout, settings: Settings) -> None:
+    """Replace certificates that expired while this worker was off. Raises LabError."""
+    try:
+        renew_worker(layout, settings, HEALTH_DEADLINE_S)
+    except OSError as err:
+        raise LabError(f"cannot renew the certificates of this node: {err}") from err
+
+
+def _announce_address(layout: Layout, settings: Settings, report: Reporter) -> bool:
+    """Notify the other hosts of this one's new address. Returns whether all know it, and then drops the former ones."""
+    if not settings.moved_from:
+        return True
+    if not settings.joined and (unreachable := asyncio.run(address_change.notify_nodes(layout, settings))):
+        report(
+            f"no response from {' and '.join(unreachable)}: the supervisor keeps sending them this host's new address"
+        )
+        return False
+    write_settings(layout, replace(settings, moved_from=""))
+    return True
+
+
+def write_configs(layout: Layout, settings: Settings) -> None:
+    """Write the admin's config. Do this when the cluster is up, because it would be of no use before.
+
+    Also write kubectl's config if the HTTP API is served.
+    """
+    _write_config(layout, layout.config, settings.address("apiserver"))
+    if settings.rest:
+        extensions = extension(settings.address("apiserver"), layout.state_dir)
+        _write_config(layout, layout.kubeconfig, f"https://{settings.address('rest')}", extensions)
+    elif settings.is_guest:
+        _write_config(layout, layout.kubeconfig, settings.joined)
+    else:
+        layout.kubeconfig.unlink(missing_ok=True)
+
+
+def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] = ()) -> None:
+    tls = layout.admin_tls()
+    config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
+    with suppress(FileNotFoundError, ValueError):  # there is none yet, or it is damaged
+        config = merge_config(config, read_config(path))
+    replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
+
+
+async def _converge(layout: Layout, settings: Settings, report: Reporter, old: Sequence[Component]) -> None:
+    started_at = int(time.time())
+    await restart_components(layout, settings, old, report)
+    renewed = [component.name for component in old]
+
+    async def nodes_are_ready(started: Sequence[str]) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            for node in nodes(settings) if settings.has_node else ():
+                since_s = started_at if node.kubelet in (*started, *renewed) else 0
+                tasks.create_task(wait_for_node(layout, settings, node, since_s))
+
+        if not settings.joined:
+            await members.announce(layout, settings)
+
+    async def start_remaining(started: Sequence[str]) -> None:
+        is_new = settings.has_members and await members.reconcile_own_member(layout, settings, report)
+        if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
+            runtimes = [node.files(layout).runtime_endpoint for node in all_nodes]
+            await sync_images(runtimes[0], runtimes[1:], layout.kubelet / "pulled-images")
+        try:
+            await converge(
+                layout, components(layout, settings), report, nodes_are_ready, supervisor_client.launch_when_ready
+            )
+        except BaseException:
+            if is_new:  # remove the member while it runs: a cluster of two cannot do so without its vote
+                with suppress(EtcdError):
+                    async with members.connect(layout, settings) as others:
+                        await members.remove(others, settings.node_name, settings.store_peer)
+            raise
+
+    all_nodes = nodes(settings)
+    several = len(all_nodes) > 1
+    if settings.runtime and is_listening(str(layout.runtime_socket)):  # 'ctl image' was used before
+        try:
+            await sync_images(layout.runtime_endpoint, [settings.runtime])
+        except CtlError as err:  # the cluster works without these images
+            report(f"warning: {err}")
+    first = [runtime(layout, settings, node) for node in all_nodes] if several else []
+    first += [store(layout, settings)] if settings.has_members else []  # the API server needs a member that may vote
+    if first:
+        await converge(layout, first, report, start_remaining, supervisor_client.launch_when_ready)
+    else:
+        await start_remaining(())
+
+
+async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s: int) -> None:
+    """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
+
+    Raises LabError after the deadline.
+    """
+    from control.client import errors
+
+    async with client_of(layout, settings) as client:
+        try:
+            agent = kubelet(layout, settings, node)
+            ready = _until_ready(client, node.name, since_s)
+            with waiting_for(f"node {node.name} to become Ready", layout.log(node.kubelet)):
+                await wait_adjusted_for_load(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
+        except (TimeoutError, errors.ApiError) as err:
+            reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
+            log = layout.log(node.kubelet)
+            tail = "".join(f"\n  | {line}" for line in log_tail(log))
+            raise LabError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
+
+
+async def _until_ready(client: "Client", node: str, since_s: int) -> None:
+    while not await _watch_until_ready(client, node, since_s):
+        pass
+
+
+async def _watch_until_ready(client: "Client", node: str, since_s: int) -> bool:
+    """Watch the node until it is Ready. Returns False if the server closes the watch first."""
+    from protos.k8s import core_v1_pb2 as core
+
+    async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node}")) as events:
+        async for event in events:
+            if event.type in ("ADDED", "MODIFIED") and _is_ready(event.object, since_s):
+                return True
+    return False
+
+
+def _is_ready(node: Any, since_s: int) -> bool:
+    return any(
+        condition.type == "Ready" and condition.status == "True" and condition.lastHeartbeatTime.seconds >= since_s
+        for condition in node.status.conditions
+    )

@@ -1,0 +1,140 @@
+"""``ctl upgrade``: this host's part of a rolling upgrade. It restarts the components with the installed version."""
+
+import asyncio
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+
+from control.api.cluster.nodes import release_of
+from ctl.admin.status import machines
+from ctl.admin.up import bring_up, configure_boot
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+from ctl.local.host import processes, supervisor_client
+from ctl.local.host.converge import prepare
+from ctl.local.host.firewall import firewall_warnings
+from ctl.local.host.restart import find_superseded, restart_components
+from ctl.local.host.rootless.namespaces import as_root
+from ctl.local.membership.overview import Machine
+from ctl.local.membership.upgrade_lock import upgrade_lock
+from ctl.local.membership.upgrade_order import upgrade_blockers
+from ctl.local.state import upgrade_notes
+from ctl.local.state.components import Component, components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, read_settings, resolve_settings
+from knarr import ours
+from knarr.release import release
+
+TRIES = 5
+"""How many times an unresponsive control plane is queried."""
+
+
+@cli.command()
+@cli.option(
+    "--force",
+    is_flag=True,
+    help="Upgrade even if other hosts should come first, are being upgraded, or do not respond.",
+)
+@as_root("ctl upgrade")
+def upgrade(context: Context, force: bool) -> None:
+    """Restart this host's components with the installed version of knarr. Pods and containers keep running.
+
+    Install the new version first. Upgrade one host at a time, the control planes before the other nodes. While one
+    host is being upgraded, the others refuse to.
+
+    Components restart one by one, each after the previous one is healthy. If one fails, the upgrade stops; run it
+    again to continue. On a host that runs only containers, only the runtime is replaced. At the end, the changes that
+    may affect you are listed.
+    """
+    started, layout = time.monotonic(), context.layout
+    if stale := ours.stale_code_error():
+        raise LabError(stale)
+    read_settings(layout)  # reports that there is no cluster
+    with firewall_warnings(layout), exclusive(layout):
+        settings = resolve_settings(layout)
+        running = [component for component in components(layout, settings) if processes.find(component, layout)]
+        if not running:
+            raise LabError("no component is running here: 'ctl up' starts the cluster with the installed version")
+        hosts: list[Machine] = []
+        with upgrade_notes.report_after(layout, cli.echo):
+            if not (old := find_superseded(layout, running)):
+                return cli.echo(f"nothing to do: all components run knarr {release()}")
+            if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
+                _replace_runtimes(layout, settings, running, old)
+            else:
+                hosts = _replace_cluster(layout, settings, running, old, force)
+            cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - started:.1f} s")
+    for sentence in next_steps(settings, hosts):
+        cli.echo(sentence)
+    return None
+
+
+def _replace_cluster(
+    layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component], force: bool
+) -> list[Machine]:
+    """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
+    with upgrade_lock(layout, settings, force):
+        hosts = _list_hosts(layout)
+        if not force and (reason := "; ".join(upgrade_blockers(release(), settings.node_name, hosts))):
+            raise LabError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")
+        try:
+            with _new_supervisor(layout, settings, running):
+                bring_up(layout, settings, cli.echo, old)
+        except LabError as err:
+            raise LabError(f"{err}\n{_rollback_advice(settings, hosts)}") from err
+    return hosts
+
+
+def _replace_runtimes(
+    layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component]
+) -> None:
+    """Upgrade a host that runs only containers. No other host depends on it, and its cluster stays stopped."""
+    prepare(layout, settings)
+    try:
+        with _new_supervisor(layout, settings, running):
+            asyncio.run(restart_components(layout, settings, old, cli.echo))
+            supervisor_client.supervise(layout, settings, running)
+    except* LabError as group:
+        raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_rollback_advice(settings, [])}") from group
+
+
+def _list_hosts(layout: Layout) -> list[Machine]:
+    """All hosts of the cluster. Unresponsive control planes are queried again, because they may be busy."""
+    for _ in range(TRIES):
+        hosts = asyncio.run(machines(layout))
+        if all(host.member for host in hosts if host.is_control_plane):
+            break
+    return hosts
+
+
+@contextmanager
+def _new_supervisor(layout: Layout, settings: Settings, running: Sequence[Component]) -> Iterator[None]:
+    """Replace the supervisor, for a block that replaces the components."""
+    with configure_boot(layout, None):
+        supervisor_client.stop(layout)
+        supervisor_client.ensure(layout)
+        supervisor_client.supervise(layout, settings, running)
+        yield
+
+
+def _rollback_advice(settings: Settings, hosts: Sequence[Machine]) -> str:
+    """The advice for when the new version does not come up."""
+    previous = next((release_of(host.node) for host in hosts if host.name == settings.node_name and host.node), "")
+    return (
+        f"The other components are running. Fix the cause and run 'ctl upgrade' to continue; to roll back, install "
+        f"knarr {previous or 'in its previous version'} and run 'ctl upgrade --force'."
+    )
+
+
+def next_steps(settings: Settings, hosts: Sequence[Machine]) -> list[str]:
+    """The next steps, if other hosts have an older version: the control planes first."""
+    local_nodes = {node.name for node in nodes(settings)}  # with 'ctl up --nodes', one host has several
+    left = [
+        host
+        for host in sorted(hosts, key=lambda host: not host.is_control_plane)
+        if host.node is not None and host.name not in local_nodes and release_of(host.node) != release()
+    ]
+    return [f"next: install it on {left[0].name}, and run 'ctl upgrade' there"] if left else []

@@ -1,0 +1,1 @@
+"""Clients for commands: which cluster, runtime and store a command uses, and how it reaches them."""

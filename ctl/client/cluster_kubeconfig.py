@@ -1,0 +1,356 @@
+"""Adds the cluster to kubectl's own config at ``ctl up``, and removes it at ``ctl down --purge``.
+
+As with minikube, the cluster becomes the current context. ``down`` keeps the entries, but restores the previous
+context. X/kubectl.json lists the files that were changed. Each file is changed with the permissions of the invoking
+user, so that ``sudo ctl up`` does not leave root-owned files in a user's home directory.
+"""
+
+import base64
+import json
+import os
+import pwd
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field, replace
+from itertools import chain, count
+from pathlib import Path
+
+from control.client.config import read_config
+from control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
+from ctl.client.config_source import kubeconfig_env_files
+from ctl.client.context import KUBECONFIG_VARIABLE
+from ctl.client.kubeconfig import Config, change, put
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.sudo import caller
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
+from knarr.files import replace_file
+from knarr.rpc.tls import TLS
+from knarr.stored_records import from_stored
+
+EMBEDDED = ("certificate-authority-data", "client-certificate-data", "client-key-data")
+
+
+@dataclass(frozen=True)
+class File:
+    """A kubeconfig file with the cluster's entries, and the user whose permissions are needed to change it."""
+
+    path: str
+    uid: int
+
+
+@dataclass(frozen=True)
+class Record:
+    """The content of X/kubectl.json: the choices made at ``ctl up``, and the changed files."""
+
+    is_told: bool = True
+    is_current: bool = True
+    files: tuple[File, ...] = field(default=())
+
+
+options = cli.options(
+    cli.option(
+        "--kubeconfig/--no-kubeconfig",
+        default=None,
+        envvar=KUBECONFIG_VARIABLE,
+        help="Add the cluster to kubectl's config (default), or leave that file alone.",
+    ),
+    cli.option(
+        "--keep-context/--switch-context",
+        default=None,
+        help="In kubectl's config, keep the current context, or switch to the cluster's (default).",
+    ),
+)
+"""The flags of ``ctl up`` for kubectl's config."""
+
+
+# --- the rules, pure -----------------------------------------------------------------------------------------------
+
+
+def names_of(layout: Layout) -> list[str]:
+    """Candidate names for the cluster in kubectl's config, the best first: ``knarr`` for the default cluster, otherwise
+    names built from the last components of its directory."""
+    parts = layout.state_dir.absolute().parts[1:]
+    return ["knarr"] if layout.is_default else ["-".join(("knarr", *parts[-length:])) for length in (1, 2)]
+
+
+def free_name(names: Sequence[str], *configs: Config) -> str:
+    """The first of ``names`` that no entry of ``configs`` has; else the last one with a number."""
+    taken = {name for config in configs for section in SECTIONS for name in entries(config, section)}
+    return next(name for name in chain(names, (f"{names[-1]}-{number}" for number in count(2))) if name not in taken)
+
+
+def belongs_to(entry: Config, state_dir: str) -> bool:
+    """Whether a cluster, user or context was added for the cluster in ``state_dir``."""
+    return mark_of(entry).get("state-dir") == state_dir
+
+
+def own_name(config: Config, section: str, state_dir: str, user: str | None = None) -> str:
+    """The name of the cluster's entry for one of its users, by default the admin; empty if there is none."""
+    own = ((name, entry) for name, entry in entries(config, section).items() if belongs_to(entry, state_dir))
+    return next((name for name, entry in own if mark_of(entry).get("user") == user), "")
+
+
+def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, Config], is_current: bool) -> str:
+    """Put our cluster, user and context into ``config``, replacing those of an earlier ``ctl up``. Returns the
+    context's name.
+
+    ``new_entries`` has the entry for each section. ``others`` are the other files that kubectl merges with this one.
+    Names that other entries use are avoided. If the user has renamed the context or changed its namespace, keep that.
+    """
+    state_dir = str(layout.state_dir.absolute())
+    names = {section: own_name(config, section, state_dir) for section in SECTIONS}
+    free = names["clusters"] if not names["contexts"] and names["clusters"] not in entries(config, "contexts") else ""
+    free = free or free_name(names_of(layout), config, others)
+    names = {section: key or free for section, key in names.items()}
+    old, current = entries(config, "contexts").get(names["contexts"], {}), str(config.get("current-context") or "")
+    context = {**old, **new_entries["contexts"], "cluster": names["clusters"], "user": names["users"]}
+    context["namespace"] = old.get("namespace") or context["namespace"]
+    for key, value in (("apiVersion", "v1"), ("kind", "Config")):
+        config.setdefault(key, value)
+    if is_current or not (current or others.get("current-context")):
+        config["current-context"] = names["contexts"]
+        was_own = belongs_to(entries(config, "contexts").get(current, {}), state_dir)
+        if before := mark_of(old).get("before") if was_own else current:
+            context = _with_extension(context, before=before)
+    for section, entry in {**new_entries, "contexts": context}.items():
+        put(config, section, names[section], entry)
+    return names["contexts"]
+
+
+def _with_extension(entry: Config, **fields: str) -> Config:
+    """One of the cluster's entries, with additional fields in its extension."""
+    return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
+
+
+def unset(config: Config, others: Config, state_dir: str) -> str:
+    """If the current context is one of the cluster's, go back to the one before it. Returns that one's name, or ""."""
+    contexts = entries(others, "contexts") | entries(config, "contexts")
+    if not belongs_to(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
+        return ""
+    before = mark_of(contexts.get(own_name(config, "contexts", state_dir), {})).get("before")
+    config["current-context"] = (
+        str(before) if before in contexts and not belongs_to(contexts[before], state_dir) else ""
+    )
+    return str(config["current-context"])
+
+
+def remove(config: Config, state_dir: str) -> None:
+    """Remove all entries of the cluster."""
+    for section, member in SECTIONS.items():
+        if config.get(section):
+            config[section] = [entry for entry in config[section] if not belongs_to(entry.get(member) or {}, state_dir)]
+
+
+# --- the files -----------------------------------------------------------------------------------------------------
+
+
+def add_cluster(
+    layout: Layout, settings: Settings, kubeconfig: bool | None, keep_context: bool | None, is_new: bool = True
+) -> Iterator[str]:
+    """Add the running cluster of ``layout`` to kubectl's config; yields messages for the user.
+
+    ``kubeconfig`` and ``keep_context`` are the flags; None means the choice of the last time. ``is_new``: something was
+    started. Only the default cluster replaces another current context, because ctl uses it, too, if no cluster is
+    named. Errors are only reported, because the cluster is up anyway.
+    """
+    record = _read(layout)
+    record = replace(record, is_told=record.is_told if kubeconfig is None else kubeconfig)
+    record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
+    if settings.rest and record.is_told:
+        file = _caller_file()
+        messages: list[str] = []
+
+        def edit(config: Config) -> None:
+            others = _merge_other_files(file)
+            before = str(config.get("current-context") or others["current-context"])
+            context_name = add(config, others, layout, new_entries, record.is_current and layout.is_default)
+            messages.append(
+                _context_message(merge([(Path(), config), (Path(), others)]), before, context_name, file.path)
+            )
+
+        new_entries = _build_entries(layout, settings, layout.admin_tls())
+        try:
+            with _as_user(file.uid):
+                change(Path(file.path), edit)
+        except (CtlError, OSError) as err:
+            yield f"kubectl {_kubeconfig_flag(layout)} get pods ({file.path} was left alone: {err})"
+        else:
+            record = replace(record, files=tuple(dict.fromkeys((*record.files, file))))
+            yield from messages
+    elif settings.rest and is_new:
+        yield f"kubectl {_kubeconfig_flag(layout)} get pods"
+    elif is_new and not settings.joined:  # a worker node has no HTTP API to turn on
+        yield "kubectl cannot reach it: Kubernetes' HTTP API is off ('ctl down' and 'ctl up --rest' turn it on)"
+    _write(layout, record)
+
+
+def _context_message(config: Config, before: str, context_name: str, path: str) -> str:
+    if (now := config["current-context"]) != context_name:
+        state_dir = mark_of(entries(config, "contexts").get(now, {})).get("state-dir")
+        suffix = f", the cluster in {state_dir}" if state_dir else ""
+        return f"kubectl --context={context_name} get pods (the current context is still {now}{suffix})"
+    was = f"; previously {before}" if before not in ("", context_name) else ""
+    return f"kubectl get pods (context {context_name} in {path}{was})"
+
+
+def _kubeconfig_flag(layout: Layout) -> str:
+    return f"--kubeconfig={layout.kubeconfig}"
+
+
+def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
+    """Switch away from the cluster's context where it is the current one; if ``is_purged``, remove all its entries.
+    Yields warnings, and prints which context is current again."""
+    state_dir = str(layout.state_dir.absolute())
+
+    def edit(config: Config, others: Config) -> str:
+        before = unset(config, others, state_dir)
+        if is_purged:
+            remove(config, state_dir)
+        return before and f"kubectl's current context is {before} again"
+
+    return _change_all(layout, edit, "still refers to the cluster")
+
+
+def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
+    """Give a user of the cluster a context in each file that has the cluster. Yields warnings, and prints the
+    contexts' names."""
+    state_dir = str(layout.state_dir.absolute())
+
+    def edit(config: Config, others: Config) -> str:
+        if not (cluster := own_name(config, "clusters", state_dir)):
+            return ""
+        name = own_name(config, "contexts", state_dir, user) or free_name((user, f"{cluster}-{user}"), config, others)
+        new_entries["contexts"].update(cluster=cluster, user=own_name(config, "users", state_dir, user) or name)
+        put(config, "users", new_entries["contexts"]["user"], _with_extension(new_entries["users"], user=user))
+        put(config, "contexts", name, _with_extension(new_entries["contexts"], user=user))
+        return f"kubectl --context={name} get pods"
+
+    new_entries = _build_entries(layout, read_settings(layout), tls)
+    return _change_all(layout, edit, "lacks the user")
+
+
+def update_certificates(layout: Layout) -> Iterator[str]:
+    """Copy renewed certificates into the cluster's entries. Yields warnings.
+
+    A file that is up to date is not rewritten, since that would drop its comments.
+    """
+    state_dir = str(layout.state_dir.absolute())
+
+    def update(config: Config) -> bool:
+        is_changed = False
+        for section in ("clusters", "users"):
+            for entry in (entry for entry in entries(config, section).values() if belongs_to(entry, state_dir)):
+                user = mark_of(entry).get("user")
+                tls = layout.tls(f"user-{user}") if user else layout.admin_tls()
+                for key, path in zip(EMBEDDED, (tls.ca, tls.cert, tls.key), strict=True):
+                    if key in entry and path in current and entry[key] != current[path]:
+                        entry[key], is_changed = current[path], True
+        return is_changed
+
+    def edit(config: Config) -> None:
+        update(config)
+
+    logins = (path for pattern in ("ca.crt", "admin.*", "user-*") for path in layout.pki.glob(pattern))
+    current = {path: base64.b64encode(path.read_bytes()).decode() for path in logins}
+    for file in _read(layout).files:
+        path = Path(file.path)
+        try:
+            with _as_user(file.uid):
+                if path.exists() and update(read_config(path)):
+                    change(path, edit)
+        except (CtlError, OSError, ValueError) as err:
+            yield f"the certificates in kubectl's config {path} cannot be updated: {err}"
+
+
+def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise: str) -> Iterator[str]:
+    """Edit the files that ``ctl up`` has changed. ``edit`` also gets the other files, and returns a message or ""."""
+    for file in _read(layout).files:
+        messages: list[str] = []
+        try:
+            with _as_user(file.uid):
+                if Path(file.path).exists():
+                    others = _merge_other_files(file)
+                    change(Path(file.path), lambda config: messages.append(edit(config, others)))  # noqa: B023
+        except (CtlError, OSError) as err:
+            yield f"kubectl's config {file.path} {otherwise}: {err}"
+        else:
+            for message in filter(None, messages):
+                cli.echo(message)
+
+
+def _merge_other_files(file: File) -> Config:
+    """The other files of $KUBECONFIG, merged. kubectl itself reports those that cannot be read."""
+    configs = []
+    for path in kubeconfig_env_files():
+        if path.absolute() != Path(file.path):
+            with suppress(OSError, ValueError):
+                configs.append((path, read_config(path)))
+    return merge(configs)
+
+
+def _build_entries(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Config]:
+    """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
+    ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
+    mark = {"extensions": extension(settings.address("apiserver"), layout.state_dir)}
+    server = f"https://{settings.address('rest')}"
+    return {
+        "clusters": {"certificate-authority-data": ca, **mark, "server": server},
+        "users": {"client-certificate-data": cert, "client-key-data": key, **mark},
+        "contexts": {"cluster": "", **mark, "namespace": "default", "user": ""},
+    }
+
+
+def _caller_file() -> File:
+    """The file that kubectl would change for the user who called ctl."""
+    uid = os.geteuid()
+    home = os.environ.get("HOME") or "/"
+    if uid == 0 and (user := caller()) is not None:
+        with suppress(KeyError):
+            uid, home = user, pwd.getpwuid(user).pw_dir
+    return File(str(default_file(home)), uid)
+
+
+def default_file(home: str) -> Path:
+    """The file that kubectl changes: the first in $KUBECONFIG that exists, else the last one there, else
+    ~/.kube/config."""
+    named = [path.absolute() for path in kubeconfig_env_files()]
+    return next((path for path in named if path.exists()), named[-1] if named else Path(home, ".kube/config"))
+
+
+@contextmanager
+def _as_user(uid: int) -> Iterator[None]:
+    """Run the block as a user, who could have replaced the file with a link to one that they may not write."""
+    if os.geteuid() != 0 or uid == 0:
+        yield
+        return
+    try:
+        user, groups = pwd.getpwuid(uid), os.getgroups()
+    except KeyError:
+        raise CtlError(f"its user {uid} no longer exists") from None
+    try:
+        os.initgroups(user.pw_name, user.pw_gid)
+        os.setegid(user.pw_gid)
+        os.seteuid(uid)
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(0)
+        os.setgroups(groups)
+
+
+def _read(layout: Layout) -> Record:
+    try:
+        record = json.loads(_record_path(layout).read_text())
+        return from_stored(Record, {**record, "files": tuple(from_stored(File, file) for file in record["files"])})
+    except (OSError, ValueError, TypeError, KeyError):
+        return Record()
+
+
+def _write(layout: Layout, record: Record) -> None:
+    replace_file(_record_path(layout), json.dumps(asdict(record), indent=2) + "\n")
+
+
+def _record_path(layout: Layout) -> Path:
+    return layout.state_dir / "kubectl.json"

@@ -1,0 +1,110 @@
+"""Shared support for commands that use the API server: a client, an event loop and common flags."""
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import Any
+
+from control.api import errors
+from control.commands.listing import page_size
+from ctl.client.context import Context
+from ctl.client.objects.discovery import KindDiscovery
+from ctl.lib.errors import CtlError, Failure, explain
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import (
+    all_namespaces,
+    dry_run,
+    filenames,
+    output,
+    save_config,
+    selectors,
+    validation,
+    warn_ignored,
+)
+from knarr.rpc.blocking_client import run_blocking
+
+__all__ = [
+    "all_namespaces",
+    "cluster_command",
+    "dry_run",
+    "filenames",
+    "for_each",
+    "output",
+    "resolve_files",
+    "run_in_loop",
+    "save_config",
+    "selectors",
+    "validation",
+]
+
+
+def cluster_command(
+    name: str = "", in_loop: bool = False, **attributes: Any
+) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Any]:
+    """Register ``async def f(context, client, ...)`` as a command. ``client`` is open while it runs.
+
+    The command runs without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). A command that waits for
+    several things at once sets ``in_loop`` or uses :func:`run_in_loop`.
+    """
+
+    def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> Any:
+        def command(context: Context, /, **values: Any) -> None:
+            if context.chunk_size is not None:
+                page_size.set(context.chunk_size)
+            if "kustomization" in values:
+                warn_ignored("without -f", {"--recursive": values["recursive"] and not values["files"]})
+                values["files"] = resolve_files(values["files"], values.pop("kustomization"))
+
+            async def work(client: Any) -> None:
+                await function(context, client, **values)
+
+            with KindDiscovery(context):
+                if values.get("local"):
+                    run_blocking(function(context, None, **values))
+                elif in_loop:
+                    run_in_loop(context, work)
+                else:
+                    run_blocking(_with_client(context, True, work))
+
+        return cli.Command(function, name, command, **attributes)
+
+    return decorate
+
+
+def run_in_loop(context: Context, work: Callable[[Any], Awaitable[None]]) -> None:
+    """Run ``work`` on an event loop, with a client that supports concurrent calls."""
+    import asyncio
+
+    asyncio.run(_with_client(context, False, work))
+
+
+async def _with_client(context: Context, blocking: bool, work: Callable[[Any], Awaitable[None]]) -> None:
+    async with context.client(blocking) as client:
+        await work(client)
+
+
+async def for_each(objects: Iterable[Any], work: Callable[[Any], Awaitable[None]]) -> None:
+    """Call ``work`` for each object in order. If the server rejects one, print the error and continue, like kubectl.
+
+    Raises Failure(1) at the end if there was an error, and Unavailable at once.
+    """
+    failed = False
+    for obj in objects:
+        try:
+            await work(obj)
+        except errors.Unavailable:
+            raise
+        except errors.ApiError as err:
+            cli.echo(explain(err) or str(err), err=True)
+            failed = True
+    if failed:
+        raise Failure(1)
+
+
+def resolve_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
+    """The files of ``-f``, or the directory of ``-k`` as a Kustomization. Raises CtlError if both are given."""
+    if not kustomization:
+        return files
+    if files:
+        raise CtlError("only one of -f or -k can be specified")
+    from ctl.client.objects.manifests import Kustomization
+
+    return (Kustomization(kustomization),)

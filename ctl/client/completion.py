@@ -1,0 +1,18 @@
+"""``ctl completion``: prints a shell's completion script."""
+
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.completion_scripts import SCRIPTS
+
+
+@cli.command()
+@cli.argument("shell", type=cli.choice(*SCRIPTS), default="bash")
+def completion(context: Context, shell: str) -> None:
+    """Print a shell script that completes commands, flags and resource names.
+
+    \b
+    bash: echo 'source <(ctl completion bash)' >> ~/.bashrc
+    zsh:  echo 'source <(ctl completion zsh)' >> ~/.zshrc
+    fish: ctl completion fish > ~/.config/fish/completions/ctl.fish
+    """
+    cli.echo(SCRIPTS[shell], nl=False)

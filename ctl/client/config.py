@@ -1,0 +1,94 @@
+"""The config file: clusters, users and contexts in the shape of a kubeconfig, credentials as file paths."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from ctl.lib.errors import CtlError
+from ctl.lib.sudo import with_sudo
+
+if TYPE_CHECKING:
+    from control.client.config import Target
+    from ctl.client.global_flags import GlobalFlags
+
+
+class NoCluster(CtlError):
+    """There is no cluster to connect to. The message includes the remedy."""
+
+
+def render_config(
+    server: str, ca: Path, cert: Path, key: Path, name: str = "knarr", marks: Sequence[Any] = ()
+) -> dict[str, Any]:
+    """The config that ``ctl up`` writes: one cluster, its admin, one context, which is the current one.
+
+    ``marks``: the cluster's extensions.
+    """
+    user = "kubernetes-admin"
+    cluster = {"server": server, "certificate-authority": str(ca), **({"extensions": [*marks]} if marks else {})}
+    return {
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": name, "cluster": cluster}],
+        "users": [{"name": user, "user": {"client-certificate": str(cert), "client-key": str(key)}}],
+        "contexts": [{"name": name, "context": {"cluster": name, "user": user, "namespace": "default"}}],
+        "current-context": name,
+    }
+
+
+def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
+    """Return ``fresh`` with the entries that users added to ``old``, and with its current context. Pure."""
+    merged = {**fresh, "current-context": old.get("current-context") or fresh["current-context"]}
+    for section in ("clusters", "users", "contexts"):
+        existing = {entry["name"]: entry for entry in old.get(section) or []}
+        generated = {entry["name"]: entry for entry in fresh[section]}
+        # Users may also change the admin's context, for example its namespace.
+        merged[section] = [*((existing | generated) if section != "contexts" else (generated | existing)).values()]
+    return merged
+
+
+def target_of(context: "GlobalFlags") -> "Target":
+    """See ``Context.target``."""
+    from control.client.config import Target
+
+    path = context.config or context.layout.config
+    try:
+        target = configured_target(context)
+    except (FileNotFoundError, CtlError) as err:
+        if context.server and context.config is None:
+            target = Target(context.server, None)
+        elif isinstance(err, CtlError):
+            raise
+        else:
+            raise NoCluster(_missing_config_message(context, path)) from None
+    except PermissionError as err:
+        raise NoCluster(
+            f"permission denied reading the config {path}: run {with_sudo(['...'])}, or specify your own with --config"
+        ) from err
+    except (ValueError, OSError) as err:
+        raise NoCluster(f"the config {path} cannot be used: {err}") from err
+    server, login = context.server or target.server, target.login
+    name, groups = context.act_as or target.act_as.name, context.act_as_groups or target.act_as.groups
+    return replace(
+        target,
+        server=server if login else server.removeprefix("https://"),
+        namespace=context.namespace or target.namespace,
+        login=replace(login, server=server.rstrip("/")) if login else None,
+        act_as=target.act_as._replace(name=name, groups=groups),
+    )
+
+
+def configured_target(context: "GlobalFlags") -> "Target":
+    """Server, credentials and namespace of the selected context. Raises ConfigError, and what ``source_of`` raises."""
+    from control.client.config import target_in
+    from ctl.client.config_source import source_of
+
+    source = source_of(context)
+    return target_in(source.files[0], source.config, source.name)
+
+
+def _missing_config_message(context: "GlobalFlags", path: Path) -> str:
+    if context.config is not None:
+        return f"the config file {path} does not exist"
+    flag = "" if context.layout.is_default else f" --state-dir {context.state_dir}"
+    return f"no cluster is up: {path} does not exist; start one with 'ctl{flag} up', or specify one with --config"

@@ -1,0 +1,245 @@
+"""Resolves the global flags: which server, namespace, runtime and store a command uses."""
+
+from __future__ import annotations
+
+import os
+
+from ctl.client.global_flags import GlobalFlags
+from ctl.lib.defaults import RUN_DIR, STATE_DIR
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from typing import Any
+
+    from control.client import Client
+    from control.client.config import Target
+    from control.client.http.login import Login
+    from knarr.rpc.serving import TLS
+
+RUNTIME_SOCKET = f"{RUN_DIR}/cri.sock"
+DEFAULT_STATE_DIR = STATE_DIR
+"""Both are those of the default cluster in ``ctl.local.state.layout``."""
+RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
+"""crictl's variable. The flag takes precedence."""
+RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
+"""All environment variables that select another runtime."""
+KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
+"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
+
+
+class Context(GlobalFlags):
+    """The object that every command gets: the global flags, and what they select. Methods import only the modules that
+    they need."""
+
+    _login: Login | None = None
+    _clients: Sequence[Client] = ()
+
+    def target(self) -> Target:
+        """Server, credentials and namespace, from the flags and the config file.
+
+        Raises NoCluster if there is neither a config nor ``--server``, or the config lacks the context.
+        """
+        from ctl.client.config import target_of
+
+        return target_of(self)
+
+    def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
+        """A client of the apiserver; use it with ``async with``. Raises NoCluster as ``target``.
+
+        ``blocking``: the caller uses ``knarr.rpc.blocking_client.run_blocking`` instead of an event loop. ``server``: use only this API
+        server. ``timeout_s``: the request timeout, unless the user has set one.
+        """
+        from control.client import Client
+        from ctl.client.field_managers import manager_of
+
+        target = self.target()
+        options: dict[str, Any] = {} if timeout_s is None else {"timeout_s": timeout_s}
+        if self.request_timeout is not None:
+            from ctl.lib.parsing.durations import parse_duration
+
+            options["timeout_s"] = parse_duration(self.request_timeout) or None
+        client = Client(
+            [server] if server else [target.server, *self._fallback_servers(target)],
+            target.tls,
+            act_as=target.act_as,
+            blocking=blocking,
+            warn=_Warnings().tell,
+            login=self._login or target.login,
+            trace_id=os.urandom(16).hex(),
+            field_manager=self.field_manager or manager_of(self.command_path),
+            **options,
+        )
+        self._clients = (*self._clients, client)
+        return client
+
+    def go_over_http(self, login: Login) -> None:
+        """Switch to the cluster's HTTP API for the rest of the command, including the clients already open."""
+        self._login = login
+        for client in self._clients:
+            client.go_over_http(login)
+
+    def http_login(self) -> Login | None:
+        """The HTTP API login of a cluster that also has gRPC; None if its address is unknown."""
+        from control.client.config import read_target
+        from control.client.http.login import Login
+
+        target = self.target()
+        url = target.http
+        if not url and self.is_own_cluster():
+            try:
+                url = read_target(self.layout.kubeconfig).http
+            except (OSError, ValueError):
+                return None
+        if not url or target.tls is None:
+            return None
+        return Login(url, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
+
+    def servers(self) -> list[str]:
+        """The addresses of all API servers of a multi-host cluster; empty for any other cluster."""
+        return self._fallback_servers(self.target())
+
+    def _fallback_servers(self, target: Target) -> list[str]:
+        """The cluster's other API servers, used when the first does not respond."""
+        directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
+        if self.server or target.tls is None or os.fspath(target.tls.ca) != f"{directory}/pki/ca.crt":
+            return []
+        try:
+            with open(f"{directory}/apiservers") as lines:  # noqa: PTH123 - pathlib takes longer to load
+                return lines.read().split()
+        except OSError:
+            return []
+
+    def is_own_cluster(self) -> bool:
+        """Whether the command is for the cluster of the state directory."""
+        tls = self.target().tls
+        return tls is not None and tls.ca == self.layout.pki / "ca.crt" and self.layout.settings.exists()
+
+    def current_namespace(self) -> str:
+        """The namespace of a command without ``-A``."""
+        return self.namespace or self.target().namespace
+
+    @property
+    def runtime_endpoint(self) -> str:
+        """The CRI endpoint of the node: the flag, crictl's variable, or the runtime of the cluster."""
+        return self._requested_runtime or self._external_runtime or self.layout.runtime_endpoint
+
+    @property
+    def _external_runtime(self) -> str:
+        """The endpoint set by ``ctl up --runtime-endpoint``; empty if the cluster uses the built-in runtime."""
+        try:
+            return f"unix://{os.readlink(f'{self._run}/node.sock')}"  # noqa: PTH115 - pathlib takes longer to load
+        except OSError:
+            return ""
+
+    @property
+    def _run(self) -> str:
+        """``Layout.run``, without loading pathlib."""
+        directory = os.fspath(self.state_dir or DEFAULT_STATE_DIR)
+        return RUN_DIR if directory == DEFAULT_STATE_DIR else f"{directory}/run"
+
+    @property
+    def _requested_runtime(self) -> str:
+        return self.runtime_flag or os.environ.get(RUNTIME_VARIABLE, "")
+
+    @property
+    def _explicit_runtime(self) -> str:
+        """The image runtime that the user selected. The variable is ignored if it points to the node's external
+        runtime, because 'ctl env' sets it to that."""
+        requested = self._requested_runtime
+        return "" if not self.runtime_flag and requested == self._external_runtime else requested
+
+    def ensure_runtime(self, is_listing: bool = False) -> str:
+        """Return the endpoint of knarr's runtime, for images and standalone containers. Start the runtime first if
+        nothing listens on the state directory's socket.
+
+        A runtime selected by flag or variable is never started. Raises LabError if the runtime does not start. A list
+        command does not start one if none has ever run there, or if the current context belongs to another cluster: it
+        prints a message and raises Failure.
+        """
+        if explicit := self._explicit_runtime:
+            return explicit
+        path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
+        if is_listening(path):  # avoids importing gRPC's health service and most of ctl.lab
+            return f"unix://{path}"
+        is_elsewhere, is_used = self.note_other_state_dir(), self.layout.settings.exists()
+        if is_listing and (is_elsewhere or not is_used):
+            from ctl.lib.errors import Failure
+            from ctl.lib.parsing import cli
+
+            state = "is stopped" if is_used else "has never run, so it has no images, containers or volumes"
+            cli.echo(f"The node runtime of {self.layout.state_dir} {state}.", err=True)
+            raise Failure(int(is_used))
+        from ctl.local.host.runtime import ensure_runtime
+
+        return ensure_runtime(self.layout)
+
+    def listening_engine_socket(self) -> str:
+        """The Docker Engine API socket if the state directory's runtime is selected and listens on it; else empty."""
+        path = f"{self._run}/docker.sock"
+        return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and is_listening(path) else ""
+
+    def note_other_state_dir(self) -> bool:
+        """Print a note and return True if the current context belongs to a cluster in another state directory."""
+        from ctl.client.config_source import other_state_dir
+        from ctl.lib.parsing import cli
+
+        if note := other_state_dir(self):
+            cli.echo(note, err=True)
+        return bool(note)
+
+    def neighbours(self) -> list[str]:
+        """The CRI endpoints to which images are replicated: those of the cluster's other nodes, and the node's own if
+        it uses an external runtime. Empty if a flag or variable selects another runtime."""
+        from knarr.image_replication import replica_endpoints
+
+        return [] if self._explicit_runtime else replica_endpoints(self.state_dir or DEFAULT_STATE_DIR, self._run)
+
+    def store(self) -> tuple[list[str], TLS | None]:
+        """The store's client URLs and the credentials for them."""
+        urls = self.endpoints.split(",") if self.endpoints else []
+        if urls and not any(url.startswith("https://") for url in urls):
+            return urls, None
+        if not urls or self.layout.settings.exists():
+            from ctl.local.host.clients import store_access
+            from ctl.local.state.settings import read_settings
+
+            local_urls, tls = store_access(self.layout, read_settings(self.layout))
+            if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*local_urls}:
+                return urls or local_urls, tls
+        return urls, self.layout.admin_tls()
+
+
+class _Warnings:
+    """Prints the server's warnings on stderr, each text once, like kubectl."""
+
+    def __init__(self) -> None:
+        self._warned: set[str] = set()
+
+    def tell(self, text: str) -> None:
+        from ctl.lib.parsing import cli
+
+        if text not in self._warned:
+            self._warned.add(text)
+            cli.echo(f"Warning: {text}", err=True)
+
+
+def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
+    """The environment for commands on a cluster that a program owns, without the user's runtime selection."""
+    inherited = {name: value for name, value in os.environ.items() if name not in RUNTIME_CHOICES}
+    return {**inherited, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
+
+
+def is_listening(path: str) -> bool:
+    """Whether a process accepts connections on the socket ``path``. The socket file of a killed process accepts
+    none."""
+    import _socket  # loads faster than socket
+
+    connection = _socket.socket(_socket.AF_UNIX)
+    try:
+        connection.connect(path)
+    except OSError:
+        return False
+    finally:
+        connection.close()
+    return True

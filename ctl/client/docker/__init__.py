@@ -1,0 +1,1 @@
+"""A client of the Docker Engine API, shared by ``ctl container`` and ``ctl compose``."""

@@ -1,0 +1,62 @@
+"""Finds the container engine of a runtime, and starts one if the runtime does not do that itself."""
+
+import socket
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from cri_runtime.engine import SOCKET, arguments, own_socket
+from ctl.client.context import is_listening
+from ctl.lib.errors import unreachable
+from ctl.local.state.errors import LabError, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.owned_files import check_unused
+from knarr.files import make_directory
+
+TIMEOUT_S = 60.0
+
+
+def ensure_engine(layout: Layout, endpoint: str) -> Path:
+    """The socket of the engine of the runtime at ``endpoint``. Raises LabError.
+
+    A runtime of ``ctl up`` holds that socket. For any other, an engine is started here, with its files in ``layout``.
+    """
+    adjacent, path = Path(endpoint.removeprefix("unix://")).with_name(SOCKET), own_socket(endpoint, layout.state_dir)
+    for candidate in (adjacent, path) if endpoint.endswith(f"/{layout.runtime_socket.name}") else (path,):
+        if _responds(candidate):
+            return candidate
+    if endpoint.startswith("unix://") and not is_listening(endpoint.removeprefix("unix://")):
+        raise LabError(unreachable(endpoint, "nothing is listening there"))  # before creating anything
+    try:
+        check_unused(layout)
+        make_directory(layout.state_dir, 0o700)
+        layout.logs.mkdir(exist_ok=True)
+        log = layout.log("engine").open("ab")
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+    with log:
+        argv = [sys.executable, "-P", *arguments(endpoint, layout.state_dir)]
+        child = subprocess.Popen(
+            argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
+        )
+    deadline = time.monotonic() + TIMEOUT_S
+    while not _responds(path):
+        if child.poll() is not None or time.monotonic() > deadline:
+            child.kill()
+            last_line = layout.log("engine").read_text(errors="replace").strip().rpartition("\n")[2]
+            raise LabError(f"the container engine failed to start: {last_line.removeprefix('error: ')}")
+        time.sleep(0.01)
+    return path
+
+
+def _responds(path: Path) -> bool:
+    """Whether an engine serves the socket. The request also keeps an idle one from exiting."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        try:
+            probe.settimeout(TIMEOUT_S)
+            probe.connect(str(path))
+            probe.sendall(b"HEAD /_ping HTTP/1.0\r\n\r\n")
+            return bool(probe.recv(1024))
+        except OSError:
+            return False

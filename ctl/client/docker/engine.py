@@ -1,0 +1,241 @@
+"""A blocking client of the Docker Engine API on a Unix socket.
+
+It does not use ``http.client``, which takes longer to load than most requests take. Each request has a connection of
+its own, so threads and signal handlers may share a client.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+
+from ctl.client.docker.errors import DaemonError
+from ctl.lib.errors import CtlError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping
+    from typing import Any
+
+    from ctl.client.context import Context
+
+API_VERSION = "1.45"
+CHUNK_BYTES = 1 << 16
+URL_SAFE = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~/:@")
+"""The bytes that need no percent-encoding in a URL."""
+
+
+def connect(context: Context, is_listing: bool = False) -> Client:
+    """Return a client for the engine that the global flags select. Starts the runtime and the engine if they are not
+    running, with the exceptions of ``Context.ensure_runtime``."""
+    if path := context.listening_engine_socket():
+        return Client(path)
+    endpoint = context.ensure_runtime(is_listing)
+    from ctl.client.docker.activation import ensure_engine
+
+    return Client(os.fspath(ensure_engine(context.layout, endpoint)))
+
+
+def path_of(container: str) -> str:
+    """The API path for a container name or ID. Raises DaemonError for a name that would address another resource."""
+    if not (plain := container.removeprefix("/")) or "/" in plain:
+        raise DaemonError(f"No such container: {container}", status=404)
+    return f"/containers/{plain}"
+
+
+class Client:
+    """Sends requests. Each method raises DaemonError for an error response, and CtlError if there is no response.
+
+    Paths have no version. Keyword arguments are the query: None and "" are omitted, a list repeats its key, and a
+    dict is sent as JSON, as in ``filters={"label": ["a=b"]}``.
+    """
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+
+    def get(self, path: str, /, **query: Any) -> Any:
+        """The JSON response to a GET."""
+        return self.open("GET", path, **query).json()
+
+    def post(self, path: str, body: Any = None, /, **query: Any) -> Any:
+        """The JSON response to a POST; None if it is empty, as for 204 and 304."""
+        return self.open("POST", path, body, **query).json()
+
+    def delete(self, path: str, /, **query: Any) -> Any:
+        """The JSON response to a DELETE; None if it is empty."""
+        return self.open("DELETE", path, **query).json()
+
+    def upgrade(self, path: str, body: Any = None, /, **query: Any) -> Response:
+        """A POST after which the connection carries a program's streams. Its input goes to ``Response.socket``."""
+        return self.open("POST", path, body, {"Connection": "Upgrade", "Upgrade": "tcp"}, **query)
+
+    def open(
+        self, method: str, path: str, body: Any = None, headers: Mapping[str, str] | None = None, /, **query: Any
+    ) -> Response:
+        """Send a request, and return when the response headers have arrived. ``body`` is a dict, which is sent as
+        JSON, or an iterable of bytes, which is sent as a tar archive."""
+        fields = {"Host": "knarr", "Connection": "close"}
+        pieces: Iterable[bytes] = ()
+        if isinstance(body, dict):
+            pieces = [data := json.dumps(body).encode()]
+            fields |= {"Content-Type": "application/json", "Content-Length": str(len(data))}
+        elif body is not None:
+            pieces = _encode_chunks(body)
+            fields |= {"Content-Type": "application/x-tar", "Transfer-Encoding": "chunked"}
+        lines = [f"{method} /v{API_VERSION}{_quote(path)}{_query(query)} HTTP/1.1"]
+        lines += [f"{name}: {value}" for name, value in {**fields, **(headers or {})}.items()]
+        response = Response(self._connect())
+        try:
+            response.exchange("\r\n".join([*lines, "", ""]).encode(), pieces)
+        except BaseException:
+            response.close()
+            raise
+        return response
+
+    def _connect(self) -> socket.socket:
+        connection = socket.socket(socket.AF_UNIX)
+        try:
+            connection.connect(self.path)
+        except OSError as err:
+            connection.close()
+            from ctl.lib.errors import unreachable
+
+            raise CtlError(unreachable(f"unix://{self.path}", err.strerror)) from err
+        return connection
+
+
+class Response:
+    """An HTTP response. The connection is closed when the body has been read, or when a ``with`` block exits."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        self.socket, self._file = connection, connection.makefile("rb")
+        self.status = 0
+        self.headers: dict[str, str] = {}
+        """The names are in lower case."""
+        self._has_body = True
+
+    def __enter__(self) -> Response:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._file.close()
+        self.socket.close()
+
+    def exchange(self, head: bytes, pieces: Iterable[bytes]) -> None:
+        """Send a request and read the response headers. Raises DaemonError for a status of 400 or above."""
+        try:
+            self.socket.sendall(head)
+            for piece in pieces:
+                self.socket.sendall(piece)
+        except ConnectionError:
+            pass  # the engine rejected the request before the end of the body; its response has the reason
+        self.status = int(self._read_line().split()[1])
+        while line := self._read_line():
+            name, _, value = line.partition(":")
+            self.headers[name.lower()] = value.strip()
+        self._has_body = self.status not in (204, 304) and not head.startswith(b"HEAD ")
+        if self.status >= 400:
+            text = self.read().decode(errors="replace").strip()
+            is_json = text and "json" in self.headers.get("content-type", "")
+            raise DaemonError(json.loads(text)["message"] if is_json else text, status=self.status)
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the body as it arrives. Raises CtlError if it is truncated."""
+        with self:
+            if not self._has_body:
+                return
+            if self.headers.get("transfer-encoding") == "chunked" and self.status != 101:
+                while size := int(self._read_line().partition(";")[0], 16):
+                    yield from self._read_exactly(size)
+                    self._read_line()
+            elif "content-length" in self.headers and self.status != 101:
+                yield from self._read_exactly(int(self.headers["content-length"]))
+            else:
+                while data := self._read_some(CHUNK_BYTES):
+                    yield data
+
+    def read(self) -> bytes:
+        """The whole body."""
+        return b"".join(self.chunks())
+
+    def json(self) -> Any:
+        """The body as one document; None if it is empty."""
+        return json.loads(self.read() or b"null")
+
+    def lines(self) -> Iterator[Any]:
+        """The documents of a stream with one on each line. Raises DaemonError for one that reports an error."""
+        rest = b""
+        for data in self.chunks():
+            *complete, rest = (rest + data).split(b"\n")
+            for document in (json.loads(line) for line in complete if line.strip()):
+                if "errorDetail" in document:
+                    raise DaemonError(document["errorDetail"].get("message") or document.get("error", ""))
+                yield document
+
+    def frames(self, tty: bool = False) -> Iterator[tuple[int, bytes]]:
+        """A program's output, as (1 for stdout or 2 for stderr, bytes). With a terminal all of it is stdout.
+
+        Layout of a frame: ``stream u8 | 0 0 0 | size u32, big-endian | payload[size]``. Stream 3 has an error of the
+        engine, which is raised as DaemonError.
+        """
+        if tty:
+            yield from ((1, data) for data in self.chunks())
+            return
+        buffer = bytearray()
+        for data in self.chunks():
+            buffer += data
+            while len(buffer) >= (end := 8 + int.from_bytes(buffer[4:8], "big")):
+                if buffer[0] == 3:
+                    raise DaemonError(buffer[8:end].decode(errors="replace").strip())
+                yield buffer[0] or 1, bytes(buffer[8:end])
+                del buffer[:end]
+
+    def _read_line(self) -> str:
+        try:
+            line = self._file.readline()
+        except ConnectionError:
+            line = b""
+        if not line:
+            raise _connection_closed()
+        return line.decode("latin-1").strip()
+
+    def _read_some(self, size: int) -> bytes:
+        try:
+            return self._file.read1(size)
+        except ConnectionError:  # the engine has closed the connection with input unread
+            return b""
+
+    def _read_exactly(self, size: int) -> Iterator[bytes]:
+        while size:
+            if not (data := self._read_some(min(size, CHUNK_BYTES))):
+                raise _connection_closed()
+            size -= len(data)
+            yield data
+
+
+def _connection_closed() -> CtlError:
+    return CtlError("the engine closed the connection: check with 'ctl status' that the node runtime is running")
+
+
+def _encode_chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    yield from (b"%x\r\n%b\r\n" % (len(piece), piece) for piece in pieces if piece)
+    yield b"0\r\n\r\n"
+
+
+def _query(query: Mapping[str, Any]) -> str:
+    pairs = [
+        f"{name}={_quote(item if isinstance(item, str) else json.dumps(item))}"
+        for name, value in query.items()
+        for item in (value if isinstance(value, list | tuple) else [value])
+        if item not in (None, "", {})
+    ]
+    return f"?{'&'.join(pairs)}" if pairs else ""
+
+
+def _quote(text: str) -> str:
+    return "".join(chr(byte) if byte in URL_SAFE else f"%{byte:02X}" for byte in os.fsencode(text))

@@ -1,0 +1,208 @@
+"""Connects ctl's streams, terminal and signals to a container, or to a process that is executed in one."""
+
+import os
+import signal
+import socket
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Any
+
+from ctl.client.docker.engine import Client, Response, path_of
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.flags import parse_detach_keys
+from ctl.lib.console.terminal import CHUNK_BYTES, raw_terminal, window_size, write_all
+from ctl.lib.errors import CtlError, fail
+from ctl.lib.parsing import cli
+
+DETACH_KEYS = "ctrl-p,ctrl-q"
+PROXIED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM)
+FORCED_AFTER = 3
+"""The number of SIGINTs or SIGTERMs after which ctl detaches from the container."""
+
+
+class Detached(Exception):
+    """The user pressed the detach keys, or sent FORCED_AFTER signals."""
+
+
+def require_terminal(stdin: bool, tty: bool) -> None:
+    """Raise CtlError if stdin is to be attached to the container's TTY but is not a terminal."""
+    if stdin and tty and not os.isatty(0):
+        fail("the input device is not a TTY")
+
+
+def console_size() -> list[int] | None:
+    """The terminal size as the API's ``ConsoleSize``: height, then width. None if stdout is not a terminal."""
+    size = window_size(1)
+    return [size.height, size.width] if size else None
+
+
+def attach(
+    client: Client, name: str, stdin: bool = False, keys: str = DETACH_KEYS, proxy: bool = True, start: bool = False
+) -> int | None:
+    """Stay attached to a container until it exits, and return its exit code; None if the user detached.
+
+    ``start`` starts the container once it is attached, so no output is lost. ``proxy`` forwards signals. If the
+    container's process cannot be started, the DaemonError has docker's exit code for that.
+    """
+    parse_detach_keys(keys)
+    container = client.get(f"{path_of(name)}/json")
+    path, tty = f"/containers/{container['Id']}", container["Config"]["Tty"]
+    stdin = stdin and container["Config"]["OpenStdin"]
+    start = start and not container["State"]["Running"]
+    is_removed = container["HostConfig"]["AutoRemove"]
+    condition = "removed" if is_removed else "next-exit" if start else "not-running"
+    with (
+        client.upgrade(f"{path}/attach", stream=True, stdin=stdin, stdout=True, stderr=True, detachKeys=keys) as stream,
+        client.open("POST", f"{path}/wait", condition=condition) as wait,
+    ):
+        try:
+            forwarder = _Forwarder(client, path)
+            with _signal_handlers(dict.fromkeys(PROXIED, forwarder.handle) if proxy and not (tty and stdin) else {}):
+                if start:
+                    start_container(client, container["Id"], wait if is_removed else None)
+                forwarder.release()
+                if start or client.get(f"{path}/json")["State"]["Running"]:  # else the stream waits for the next start
+                    _copy_streams(client, path, stream, stdin, tty, keys)
+                return int(wait.json()["StatusCode"])
+        except Detached:
+            return None
+
+
+@contextmanager
+def removed_if_interrupted(client: Client, is_temporary: bool) -> Iterator[Callable[[Callable[[], str]], str]]:
+    """Guard a block that creates and starts a container. The block passes its create call, which returns the ID, to the
+    yielded function. SIGINT and SIGTERM are deferred until that call returns. They remove a temporary container
+    (``--rm``), because the engine only removes containers that have run."""
+    created: list[str] = []
+
+    def create(request: Callable[[], str]) -> str:
+        interrupts: list[int] = []
+        with _signal_handlers(dict.fromkeys(INTERRUPTS, lambda number, _: interrupts.append(number))):
+            created.append(request())
+        if interrupts:
+            raise KeyboardInterrupt
+        return created[-1]
+
+    try:
+        with _signal_handlers({signal.SIGTERM: signal.default_int_handler}):
+            yield create
+    except KeyboardInterrupt:
+        if created and is_temporary:
+            with suppress(DaemonError):  # it has run, and the engine removes it
+                client.delete(f"/containers/{created[-1]}", force=True, v=True)
+        raise
+
+
+def start_container(client: Client, name: str, removal: Response | None = None) -> None:
+    """Start a container. If that fails, wait for the response ``removal``, and raise DaemonError with docker's exit
+    code."""
+    try:
+        client.post(f"{path_of(name)}/start")
+    except DaemonError as err:
+        if removal:
+            removal.read()
+        err.code = code_of_failed_start(str(err))
+        raise
+
+
+def code_of_failed_start(text: str) -> int | None:
+    """Pure: 127 for a program that does not exist, 126 for one that cannot be invoked, None for other failures."""
+    text = text.lower()
+    if "working directory" in text:
+        return 126
+    if any(words in text for words in ("no such file or directory", "executable file not found", "no such program")):
+        return 127
+    return 126 if any(words in text for words in ("permission denied", "exec format error", "is a directory")) else None
+
+
+def execute(client: Client, name: str, config: Mapping[str, Any], detach: bool = False) -> int:
+    """Run a command in a running container, and return its exit code; 0 if it continues detached.
+
+    ``config`` is the API's ExecConfig: ``Cmd``, and any of ``Tty AttachStdin Env User WorkingDir DetachKeys``.
+    """
+    tty, stdin = bool(config.get("Tty")), bool(config.get("AttachStdin")) and not detach
+    terminal = {"Tty": tty, "ConsoleSize": console_size() if tty else None}
+    streams = {"AttachStdin": stdin, "AttachStdout": not detach, "AttachStderr": not detach}
+    path = "/exec/" + client.post(f"{path_of(name)}/exec", {**config, **terminal, **streams})["Id"]
+    if detach:
+        client.post(f"{path}/start", {**terminal, "Detach": True})
+        return 0
+    with client.upgrade(f"{path}/start", terminal) as stream, suppress(Detached):
+        _copy_streams(client, path, stream, stdin, tty, config.get("DetachKeys", DETACH_KEYS))
+    return client.get(f"{path}/json")["ExitCode"] or 0
+
+
+def _copy_streams(client: Client, path: str, stream: Response, stdin: bool, tty: bool, keys: str) -> None:
+    """Copy the streams until the output ends. Raises Detached."""
+
+    def resize(*_: object) -> None:
+        if size := window_size(1):
+            with suppress(CtlError):  # it has already exited
+                client.post(f"{path}/resize", h=size.height, w=size.width)
+
+    detached = threading.Event()
+    with raw_terminal(0 if tty and stdin else -1), _signal_handlers({signal.SIGWINCH: resize} if tty else {}):
+        if tty:
+            resize()
+        if stdin:
+            arguments = (stream.socket, parse_detach_keys(keys) if tty else b"", detached)
+            threading.Thread(target=_send_input, args=arguments, daemon=True).start()
+        for fd, data in stream.frames(tty):
+            write_all(fd, data)
+    if detached.is_set():
+        raise Detached
+
+
+def _send_input(connection: socket.socket, keys: bytes, detached: threading.Event) -> None:
+    """Send stdin until EOF. The engine closes the stream when it reads ``keys``; ``detached`` is set in that case."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals() - {signal.SIGTTIN})  # the main thread handles them
+    typed = b""
+    with suppress(OSError):  # the terminal was closed, or the process has exited
+        while data := os.read(0, CHUNK_BYTES):
+            typed = typed[-len(keys) :] + data if keys else b""
+            if keys and keys in typed:
+                detached.set()
+            connection.sendall(data)
+    with suppress(OSError):
+        connection.shutdown(socket.SHUT_WR)
+
+
+class _Forwarder:
+    """Forwards signals to a container. They are queued until ``release``: the engine would reject a signal for a
+    container that is still starting, and the container would keep running."""
+
+    def __init__(self, client: Client, path: str) -> None:
+        self._client, self._path = client, path
+        self._held: list[int] = []
+        self._is_released, self._interrupts = False, 0
+
+    def handle(self, number: int, _frame: object) -> None:
+        """The signal handler. Raises Detached at the third SIGINT or SIGTERM."""
+        self._interrupts += number in INTERRUPTS
+        if self._is_released:
+            self._send(number)
+        else:
+            self._held.append(number)
+        if self._interrupts == FORCED_AFTER:
+            cli.echo(f"got {FORCED_AFTER} SIGTERM/SIGINTs, detaching from the container", err=True)
+            raise Detached
+
+    def release(self) -> None:
+        """Send the signals that arrived before the container ran."""
+        self._is_released = True
+        for number in self._held:
+            self._send(number)
+
+    def _send(self, number: int) -> None:
+        with suppress(CtlError):  # it has already exited
+            self._client.post(f"{self._path}/kill", signal=number)
+
+
+@contextmanager
+def _signal_handlers(handlers: Mapping[int, Callable[..., None]]) -> Iterator[None]:
+    with ExitStack() as restoring:
+        for number, handler in handlers.items():
+            restoring.callback(signal.signal, number, signal.signal(number, handler))
+        yield

@@ -1,0 +1,90 @@
+"""Fast path for reading the config that ``ctl up`` wrote, without importing the kubeconfig library."""
+
+from __future__ import annotations
+
+import os
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ctl.client.context import Context
+
+
+class Access:
+    """Server, credentials (PEM files) and namespace of the current context."""
+
+    def __init__(self, server: str, cert: str, key: str, ca: str, namespace: str) -> None:
+        self.server, self.cert, self.key, self.ca, self.namespace = server, cert, key, ca, namespace
+
+
+def access_of(context: Context) -> Access | None:
+    """Return what ``context.target()`` would, if the config comes from ``ctl up`` and nothing overrides it.
+
+    Returns None if a flag or variable selects another cluster or user, or if the config has additional settings.
+    """
+    if context.context_name or context.server or context.act_as or context.act_as_groups:
+        return None
+    flags = vars(context)  # the raw strings: converting them to Paths would import pathlib
+    path, state_dir = flags.get("config"), flags.get("state_dir")
+    if path is None and state_dir is None and os.environ.get("KUBECONFIG"):
+        return None
+    from ctl.client.context import DEFAULT_STATE_DIR
+
+    try:
+        with open(path or f"{state_dir or DEFAULT_STATE_DIR}/config", encoding="utf-8") as file:  # noqa: PTH123
+            return _read(_parse(file.read()))
+    except (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration):  # ``target()`` reports it
+        return None
+
+
+def has_more_servers(context: Context) -> bool:
+    """Whether ``context.servers()`` may return any. Imports no further modules."""
+    from ctl.client.context import DEFAULT_STATE_DIR
+
+    try:
+        with open(f"{vars(context).get('state_dir') or DEFAULT_STATE_DIR}/apiservers") as file:  # noqa: PTH123
+            return bool(file.read().strip())
+    except OSError:
+        return False
+
+
+def _read(config: Any) -> Access | None:
+    """The current context. Raises LookupError for an entry that is missing."""
+    current = _entry(config, "contexts", "context", config["current-context"])
+    cluster = _entry(config, "clusters", "cluster", current["cluster"])
+    user = _entry(config, "users", "user", current["user"])
+    if {*cluster} != {"server", "certificate-authority"} or {*user} != {"client-certificate", "client-key"}:
+        return None
+    files = user["client-certificate"], user["client-key"], cluster["certificate-authority"]
+    if "," in cluster["server"] or "://" in cluster["server"] or not all(file.startswith("/") for file in files):
+        return None
+    return Access(cluster["server"], *files, current.get("namespace") or "default")
+
+
+def _entry(config: Any, section: str, member: str, name: str) -> Any:
+    for entry in config[section]:
+        if entry["name"] == name:
+            return entry[member]
+    raise LookupError(name)
+
+
+class _ScannerOptions:
+    """The settings for Python's JSON scanner: no conversions."""
+
+    strict, object_hook, object_pairs_hook = True, None, None
+    parse_float, parse_int, parse_constant = float, int, float
+
+
+def _parse(text: str) -> Any:
+    """Parse JSON with the C scanner, because importing ``json`` takes longer than all other modules here.
+
+    Raises ValueError or StopIteration for anything else, such as YAML.
+    """
+    from _json import make_scanner
+
+    scan: Any = make_scanner(_ScannerOptions())  # type: ignore[arg-type]
+    try:
+        return scan(text, text.index("{"))[0]
+    except SystemError as err:  # without the json module, the scanner cannot find its exception class
+        raise ValueError("not valid JSON") from err

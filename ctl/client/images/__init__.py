@@ -1,0 +1,1 @@
+"""A client of the node's image service, and the build command that ``ctl compose`` also uses."""

@@ -1,0 +1,71 @@
+"""Copies a Dockerfile's base images from the other nodes of the cluster on which they were built."""
+
+import asyncio
+import tempfile
+from typing import IO, Any
+
+import grpc
+
+from control.api.meta import condition_is
+from control.client import errors
+from cri_runtime.build import parser, plan
+from cri_runtime.build.errors import BuildError
+from cri_runtime.build.instructions import read
+from ctl.client.images.client import pb
+from ctl.lib.parsing import cli
+from ctl.local.host.clients import kubelet_of, other_nodes
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import read_settings
+from knarr.image_replication import CHUNK_BYTES
+from knarr.rpc.blocking_client import CallFailed
+from knarr.rpc.serving import open_channel
+from protos.knarr.node_pb2 import ImageRequest
+from protos.knarr.node_pb2_grpc import NodeStub
+
+RESPONSE_TIMEOUT_S = 5.0
+"""The timeout for listing the nodes, and for a node's response to whether it has an image."""
+
+
+async def fetch_bases(layout: Layout, images: Any, start: Any) -> None:
+    """Load the base images that are missing on this node but exist on another. The build pulls all others."""
+    for name in _bases(start):
+        try:
+            await images.Inspect(pb.InspectRequest(image=name))
+        except CallFailed:
+            with tempfile.TemporaryFile() as archive:
+                if node := asyncio.run(_download(layout, name, archive)):
+                    archive.seek(0)
+                    await images.Load(pb.Chunk(data=data) for data in iter(lambda: archive.read(CHUNK_BYTES), b""))
+                    cli.echo(f"copied {name} from node {node}", err=True)
+
+
+def _bases(start: Any) -> list[str]:
+    """The images that a build uses. Pure. Empty if the Dockerfile is invalid: the build reports the error."""
+    try:
+        dockerfile = parser.parse(start.dockerfile)
+        planned = plan.plan_build(read(dockerfile), dict(start.build_args), start.target, escape=dockerfile.escape)
+    except BuildError:
+        return []
+    return [name for name in planned.images if name not in dict(start.contexts)]
+
+
+async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
+    """Write the image to ``archive``, from the first node that has it. Returns that node; empty if none has."""
+    try:
+        nodes = await other_nodes(layout, read_settings(layout), timeout_s=RESPONSE_TIMEOUT_S)
+    except (errors.ApiError, OSError):  # the cluster is down, or this user has no access to it
+        return ""
+    for node in (node for node in nodes if condition_is(node.status.conditions, "Ready")):
+        archive.seek(0)
+        archive.truncate()
+        async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
+            call = NodeStub(channel).Image(ImageRequest(reference=name))
+            try:
+                chunk = await asyncio.wait_for(call.read(), RESPONSE_TIMEOUT_S)
+                while chunk is not grpc.aio.EOF:
+                    archive.write(chunk.data)
+                    chunk = await call.read()
+            except (grpc.aio.AioRpcError, TimeoutError):
+                continue
+        return str(node.metadata.name)
+    return ""

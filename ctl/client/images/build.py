@@ -1,0 +1,421 @@
+"""``ctl image build`` and ``ctl image from-host``: the commands that create images."""
+
+import json
+import os
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Any
+
+from cri_runtime.build.context import remote
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, coalesce, is_archive, tar_directory
+from ctl.client.fast_config import has_more_servers
+from ctl.client.images.client import pb
+from ctl.client.images.command import familiar, image_command
+from ctl.client.images.context import DOCKERFILE, read_dockerfile, read_ignore
+from ctl.client.images.credentials import all_logins, find_login
+from ctl.client.images.named_contexts import named_contexts
+from ctl.client.images.output import parse_output, write_output
+from ctl.lib.console.progress import Steps, Transfer, build_display
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from knarr.rpc.blocking_client import CallFailed
+
+if TYPE_CHECKING:
+    from ctl.client.context import Context
+    from protos.knarr.images_pb2 import BuildRequest, BuildStart
+    from protos.knarr.images_pb2_grpc import ImagesStub
+
+_EPOCH_ARG = "SOURCE_DATE_EPOCH"
+_PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
+
+
+@image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
+@cli.argument("context", metavar="DIR|TAR|URL|-")
+@cli.option("-t", "--tag", "tags", multiple=True, metavar="NAME[:TAG]", help="Name and tag of the image; repeatable.")
+@cli.option("-f", "--file", "dockerfile", metavar="FILE", help="The Dockerfile [DIR/Dockerfile]; - is stdin.")
+@cli.option("--build-arg", "build_args", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG.")
+@cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="A label for the image.")
+@cli.option("--target", default="", metavar="STAGE", help="Build only up to this stage.")
+@cli.option("--platform", default="", metavar="OS/ARCH[,...]", help="Platforms to build for [the host's].")
+@cli.option("--no-cache", is_flag=True, help="Do not use the cache.")
+@cli.option("--pull", is_flag=True, help="Always pull newer versions of base images.")
+@cli.option(
+    "--secret",
+    "secrets",
+    multiple=True,
+    metavar="id=NAME[,src=FILE|,env=VARIABLE]",
+    help="A secret for RUN --mount=type=secret; repeatable.",
+)
+@cli.option(
+    "--ssh",
+    "agents",
+    multiple=True,
+    metavar="default|ID[=SOCKET]",
+    help="An ssh agent for RUN --mount=type=ssh [$SSH_AUTH_SOCK]; repeatable.",
+)
+@cli.option(
+    "--network",
+    type=cli.choice("default", "none", "host"),
+    default="default",
+    help="Network mode of RUN [an isolated pod network]; host also allows RUN --network=host.",
+)
+@cli.option("--add-host", "hosts", multiple=True, metavar="NAME=ADDRESS", help="Add to /etc/hosts of RUN; repeatable.")
+@cli.option(
+    "-o",
+    "--output",
+    "outputs",
+    multiple=True,
+    metavar="DIR|-|type=TYPE[,dest=PATH]",
+    help="Also write the result: local (a directory), tar, oci or docker (archives); - is stdout; repeatable.",
+)
+@cli.option(
+    "--on-error",
+    type=cli.choice("fail", "shell"),
+    default="fail",
+    help="When a RUN fails: exit, or open a shell in the failed step, with its environment and directory.",
+)
+@cli.option(
+    "--progress",
+    "style",
+    type=cli.choice("auto", "plain", "tty"),
+    default="auto",
+    help="Progress output: tty updates lines in place, plain appends them [auto: tty on a terminal].",
+)
+@cli.option("--explain", is_flag=True, help="Explain for each step that runs why it was not cached.")
+@cli.option("--iidfile", type=cli.PATH, metavar="FILE", help="Write the image ID to FILE.")
+@cli.option("--metadata-file", type=cli.PATH, metavar="FILE", help="Write digests and names of the image as JSON.")
+@cli.Implied("--load", is_flag=True, help="Accepted for compatibility; the image is always loaded.")
+@cli.option("--push", is_flag=True, help="Push the image after the build.")
+@cli.Implied("--rm", "--force-rm", "rm", is_flag=True, help="Accepted for compatibility; no containers remain.")
+@cli.option(
+    "--build-context",
+    "contexts",
+    multiple=True,
+    metavar="NAME=DIR|URL|IMAGE",
+    help="Additional build context for FROM, COPY --from and RUN --mount=from; repeatable.",
+)
+@cli.option(
+    "--cache-from", multiple=True, metavar="SOURCE", help="Accepted for compatibility; only the local cache is used."
+)
+@cli.option("--cache-to", multiple=True, metavar="PLACE", help="Accepted for compatibility, like --cache-from.")
+@cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
+@cli.Implied("--sbom", type=cli.choice("false"), help="Accepted for compatibility; images get no SBOM.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
+async def build(
+    images: "ImagesStub",
+    cluster: "Context",
+    context: str,
+    dockerfile: str | None,
+    tags: tuple[str, ...],
+    build_args: tuple[str, ...],
+    labels: tuple[str, ...],
+    secrets: tuple[str, ...],
+    agents: tuple[str, ...],
+    outputs: tuple[str, ...],
+    on_error: str,
+    style: str,
+    explain: bool,
+    iidfile: Path | None,
+    metadata_file: Path | None,
+    load: bool,
+    push: bool,
+    rm: bool,
+    contexts: tuple[str, ...],
+    cache_from: tuple[str, ...],
+    cache_to: tuple[str, ...],
+    provenance: str | None,
+    sbom: str | None,
+    quiet: bool,
+    **options: Any,
+) -> tuple[str, ...]:
+    """Build an image from the Dockerfile and the files of DIR.
+
+    DIR is sent to the runtime, except the files that its .dockerignore excludes. Instead of DIR, you can specify a tar
+    archive (- reads it from stdin), its URL, or a git repository, where REF is a branch, tag or commit and SUBDIR a
+    directory. A Dockerfile on stdin or at a URL is built without a context.
+
+    \b
+        ctl image build -t kubia examples/kubia
+        ctl image build -t site https://git.example/site.git#REF:SUBDIR
+    """
+    if on_error == "shell":
+        _require_terminal()
+    for flag, path in (("--iidfile", iidfile), ("--metadata-file", metadata_file)):
+        if path and not path.parent.is_dir():
+            raise CtlError(f"{flag} {path}: there is no directory {path.parent}")
+    parsed_outputs = [parse_output(text) for text in outputs]
+    push = push or any(output.push for output in parsed_outputs)
+    if push and not tags:
+        raise CtlError("--push needs a name to push to: add --tag REGISTRY/NAME")
+    start = pb.BuildStart(
+        tags=tags,
+        build_args=_build_args(build_args),
+        labels=dict(_pair(x) for x in labels),
+        secrets=dict(read_secret(text) for text in secrets),
+        agents=dict(read_agent(text) for text in agents),
+        shell_on_error=on_error == "shell",
+        logins={registry: pb.Auth(**vars(login)) for registry, login in all_logins().items()},
+        **options,
+    )
+    to_stdout = any(output.path == "-" for output in parsed_outputs)
+    warn_ignored("in ctl: builds use only the cache of this node", {"--cache-from": cache_from, "--cache-to": cache_to})
+    steps = build_display(sys.stderr if to_stdout else sys.stdout, style, quiet, explain)
+    with ExitStack() as opened:
+        files = _open_context(context, dockerfile, start, opened)
+        async with named_contexts(images, contexts) as named:
+            start.contexts = named  # type: ignore[assignment]  # plain messages have no map type
+            if has_more_servers(cluster) and not options["pull"]:
+                from ctl.client.images.base_images import fetch_bases
+
+                await fetch_bases(cluster.layout, images, start)
+            with named_dockerfile(dockerfile):
+                result = await follow(images, start, files, steps)
+    if iidfile:
+        iidfile.write_text(result)
+    if metadata_file:
+        metadata_file.write_text(await _metadata(images, result, tags))
+    for output in parsed_outputs:
+        await write_output(images, output, result, tags)
+    if not to_stdout:
+        _print_result(result, tags, quiet)
+    for tag in tags if push else ():
+        await _push(images, tag, quiet or to_stdout)
+    return tags
+
+
+@contextmanager
+def named_dockerfile(name: str | None) -> Iterator[None]:
+    """Prefix errors with the file name from ``--file`` instead of ``Dockerfile``."""
+    try:
+        yield
+    except CallFailed as err:
+        if name in (None, "-") or not err.details.startswith(f"{DOCKERFILE}:"):
+            raise
+        raise CtlError(f"{name}{err.details.removeprefix(DOCKERFILE)}") from err
+
+
+async def follow(images: "ImagesStub", start: "BuildStart", chunks: Iterator[bytes], steps: Any) -> str:
+    """Show the progress of a build until it ends; returns the image's id."""
+    result = ""
+    try:
+        async for progress in images.Build(_requests(start, chunks)):
+            if progress.status == "shell":
+                _attach_shell(progress.text)
+                continue
+            steps.show(progress)
+            result = progress.result or result
+    finally:
+        steps.close()
+    return result
+
+
+async def _push(images: "ImagesStub", tag: str, quiet: bool) -> None:
+    """Push the image to the registry of a name."""
+    login = find_login(tag)
+    display = Transfer(quiet=quiet)
+    async for progress in images.Push(pb.PushRequest(image=tag, auth=pb.Auth(**vars(login)) if login else None)):
+        display.show(progress)
+        if progress.result and not quiet:
+            cli.echo(f"{tag}: digest: {progress.result}")
+
+
+async def _metadata(images: "ImagesStub", image_id: str, tags: tuple[str, ...]) -> str:
+    """The content of buildx's metadata file, without the provenance."""
+    import json
+    from hashlib import sha256
+
+    from cri_runtime.images.oci.reference import normalize
+
+    manifest = (await images.Inspect(pb.InspectRequest(image=image_id))).manifest
+    document = {
+        "containerimage.config.digest": image_id,
+        "containerimage.digest": f"sha256:{sha256(manifest).hexdigest()}",
+        "image.name": ",".join(str(normalize(tag)) for tag in tags),
+    }
+    return json.dumps(document, indent=2)
+
+
+def _require_terminal() -> None:
+    if not (os.isatty(0) and os.isatty(1)):
+        raise CtlError("--on-error=shell needs a terminal: run it from one, or omit the flag")
+
+
+def _attach_shell(url: str) -> None:
+    """Connect the terminal to the shell of a failed step until the shell exits."""
+    import asyncio
+
+    from ctl.lib.console.stream_client import StreamTLS, run_stream
+
+    cli.echo("You are in a shell in the failed step; changes are discarded. 'exit' ends the build.", err=True)
+    asyncio.run(run_stream(url, True, True, StreamTLS()))
+
+
+def _print_result(image_id: str, tags: tuple[str, ...], quiet: bool) -> None:
+    if quiet:
+        cli.echo(image_id)
+        return
+    cli.echo(f"Successfully built {image_id.partition(':')[2][:12]}")
+    for tag in tags:
+        cli.echo(f"Successfully tagged {familiar(tag)}" + ("" if ":" in tag.rpartition("/")[2] else ":latest"))
+
+
+def _build_args(texts: Iterable[str]) -> dict[str, str]:
+    """The values of ``--build-arg``. Like other builders, add the proxies of docker's configuration and the
+    environment's SOURCE_DATE_EPOCH."""
+    epoch = os.environ.get(_EPOCH_ARG)
+    return {**default_proxies(), **({_EPOCH_ARG: epoch} if epoch else {}), **dict(map(_build_arg, texts))}
+
+
+def _build_arg(text: str) -> tuple[str, str]:
+    """``NAME=VALUE``; ``NAME`` alone takes the environment's value. Raises CtlError when there is none."""
+    name, equals, value = text.partition("=")
+    if not equals and name not in os.environ:
+        raise CtlError(f"--build-arg {name}: {name} is not set in the environment; use {name}=VALUE")
+    return name, value if equals else os.environ[name]
+
+
+def read_secret(text: str) -> tuple[str, bytes]:
+    """Id and content of ``id=NAME,src=FILE`` or ``id=NAME,env=VARIABLE``; by default the variable or file NAME."""
+    fields = dict(part.partition("=")[::2] for part in text.split(","))
+    name = fields.pop("id", "")
+    source = fields.pop("src", fields.pop("source", ""))
+    variable = fields.pop("env", "" if source or name not in os.environ else name)
+    fields.pop("type", "")
+    if not name or fields:
+        raise CtlError(f"--secret {text}: write id=NAME,src=FILE or id=NAME,env=VARIABLE")
+    if variable:
+        if variable not in os.environ:
+            raise CtlError(f"--secret {text}: {variable} is not set in the environment")
+        return name, os.environ[variable].encode("utf-8", "surrogateescape")
+    try:
+        return name, Path(source or name).read_bytes()
+    except OSError as err:
+        raise CtlError(f"--secret {text}: cannot read {source or name}: {err.strerror}") from err
+
+
+def read_agent(text: str) -> tuple[str, str]:
+    """Id and socket of ``ID[=SOCKET]``; the default is the agent of the environment. Raises CtlError."""
+    name, equals, path = text.partition("=")
+    path = path if equals else os.environ.get("SSH_AUTH_SOCK", "")
+    if not name or not path:
+        raise CtlError(
+            f"--ssh {text}: there is no SSH_AUTH_SOCK in the environment: start an agent, or write ID=SOCKET"
+        )
+    socket_path = Path(path).absolute()
+    if socket_path.is_socket():
+        return name, str(socket_path)
+    hint = ": add keys to an agent with ssh-add, and specify its socket" if socket_path.is_file() else ""
+    raise CtlError(f"--ssh {text}: {path} is not a socket{hint}")
+
+
+def _pair(text: str) -> tuple[str, str]:
+    name, _, value = text.partition("=")
+    return name, value
+
+
+def _open_context(context: str, dockerfile: str | None, start: "BuildStart", opened: ExitStack) -> Iterator[bytes]:
+    """The context as a tar stream, valid until ``opened`` closes. Sets the Dockerfile in ``start``. Raises CtlError."""
+    if context == "-":
+        if dockerfile == "-":
+            raise CtlError("stdin cannot be both the Dockerfile and the context")
+        return _from_stream(sys.stdin.buffer, dockerfile, start)
+    if remote.is_url(context):
+        if dockerfile == "-":
+            start.dockerfile = sys.stdin.buffer.read()
+        return _from_stream(remote.download(context, opened), dockerfile, start)
+    if remote.is_repository(context) and not Path(context).exists():
+        return _from_repository(remote.clone(context, opened), dockerfile, start)
+    path = Path(context)
+    if path.is_file():
+        return _from_stream(path.open("rb"), dockerfile, start)
+    if not path.is_dir():
+        raise CtlError(f"there is no directory or archive {context} to build from")
+    start.dockerfile = sys.stdin.buffer.read() if dockerfile == "-" else read_dockerfile(path, dockerfile)
+    if not start.dockerfile.strip():
+        raise CtlError(f"the Dockerfile {dockerfile or path / DOCKERFILE} is empty")
+    return tar_directory(path, read_ignore(path, None if dockerfile == "-" else dockerfile))
+
+
+def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
+    """All files of a repository's directory. .dockerignore is ignored, because it is for files in a working directory.
+    The runtime reads the Dockerfile, so that a symbolic link in its place cannot expose a file on this host."""
+    if dockerfile == "-":
+        start.dockerfile = sys.stdin.buffer.read()
+    else:
+        start.dockerfile_path = dockerfile or DOCKERFILE
+    return tar_directory(path, Ignore())
+
+
+def _from_stream(file: IO[bytes], dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
+    head = file.read(HEAD_BYTES)
+    if not is_archive(head):
+        start.dockerfile = head + file.read()
+        return iter(())
+    if start.dockerfile:
+        return _rest(head, file)
+    if dockerfile and Path(dockerfile).is_file():
+        start.dockerfile = Path(dockerfile).read_bytes()
+    else:
+        start.dockerfile_path = dockerfile or DOCKERFILE
+    return _rest(head, file)
+
+
+def _rest(head: bytes, file: IO[bytes]) -> Iterator[bytes]:
+    yield head
+    while chunk := file.read(CHUNK_BYTES):
+        yield chunk
+
+
+def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRequest]":
+    yield pb.BuildRequest(start=start)
+    for data in coalesce(chunks):
+        yield pb.BuildRequest(context=data)
+
+
+@image_command("from-host", short_help="Create an image from programs on this host.")
+@cli.argument("programs", nargs=-1, required=True, metavar="PROGRAM...")
+@cli.option("-t", "--tag", required=True, metavar="NAME[:TAG]", help="Name and tag of the image.")
+@cli.option("--include", multiple=True, metavar="PATH", help="Additional file or directory to copy; repeatable.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
+async def from_host(
+    images: "ImagesStub", programs: tuple[str, ...], tag: str, include: tuple[str, ...], quiet: bool
+) -> tuple[str, ...]:
+    """Create an image from programs on this host, without a registry.
+
+    Copies each PROGRAM, the shared libraries it loads and, for Python, the standard library. A shell and tar are also
+    included. The image is named by --tag and runs the first PROGRAM.
+
+    \b
+        ctl image from-host python3 --tag python:host
+        ctl image from-host curl --tag curl:host --include /etc/ssl/certs
+    """
+    request = pb.FromHostRequest(
+        programs=programs,
+        tag=tag,
+        include=[str(Path(path).absolute()) for path in include],
+        path=os.environ.get("PATH", ""),
+    )
+    result = ""
+    steps = Steps(quiet=quiet)
+    async for progress in images.FromHost(request):
+        steps.show(progress)
+        result = progress.result or result
+    _print_result(result, (tag,), quiet)
+    return (tag,)
+
+
+def default_proxies() -> dict[str, str]:
+    """Build arguments such as ``HTTP_PROXY``. Raises CtlError, which names a file that cannot be read."""
+    path = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker", "config.json")
+    try:
+        config = json.loads(path.read_bytes())
+        proxies = (config.get("proxies") or {}).get("default") or {}
+        return {key.replace("Proxy", "_PROXY").upper(): str(proxies[key]) for key in _PROXY_KEYS if proxies.get(key)}
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    except (OSError, ValueError, AttributeError) as err:
+        raise CtlError(f"{path}: cannot read the proxies for builds: {err}") from err

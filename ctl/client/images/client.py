@@ -1,0 +1,40 @@
+"""The API of the node's image service: its messages, and a client for an endpoint.
+
+At run time these are the plain messages of :mod:`knarr.rpc.lite_protobuf`. The type checker sees the generated classes, which
+have the same interface.
+"""
+
+from __future__ import annotations
+
+from knarr.rpc.blocking_client import Service
+from knarr.rpc.lite_protobuf import load_protos
+from protos.knarr import images_plain_pb2
+
+_CONTRACT = load_protos(images_plain_pb2)
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from protos.knarr import images_pb2 as pb
+else:
+    pb = _CONTRACT
+
+
+class _Images(Service):
+    """The client. A pull without a login gets the stored login for the image's registry."""
+
+    def Pull(self, request: Any) -> Any:
+        """See images.proto."""
+        if "auth" not in vars(request):
+            from ctl.client.images.credentials import find_login
+
+            login = find_login(request.image)
+            if login is not None:
+                request.auth = pb.Auth(**vars(login))
+        return self.__getattr__("Pull")(request)
+
+
+def images_at(endpoint: str) -> Any:
+    """A client of the image service at ``endpoint``."""
+    return _Images(endpoint, _CONTRACT.services["Images"])

@@ -1,0 +1,52 @@
+"""The decorator of image commands, which starts a runtime if necessary and converts its errors."""
+
+from __future__ import annotations
+
+from ctl.client.images.client import images_at
+from ctl.lib.errors import RpcErrorTranslator
+from ctl.lib.parsing import cli
+from knarr.rpc.blocking_client import run_blocking
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Sequence
+    from typing import Any
+
+    Names = Sequence[str] | None
+
+
+def image_command(
+    name: str, is_listing: bool = False, with_cluster: bool = False, **attributes: Any
+) -> Callable[[Callable[..., Coroutine[Any, Any, Names]]], cli.Command]:
+    """Register ``async def f(images, ...)`` as a command; ``images`` is a client of a running runtime.
+
+    If no runtime is running, the state directory's is started (see ``Context.ensure_runtime``). The command runs
+    without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). The images whose names ``f`` returns are
+    replicated to the cluster's other nodes.
+
+    ``with_cluster``: ``f`` also gets the command's context, as ``cluster``.
+    """
+
+    def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:
+        def command(context: Any, /, **values: Any) -> None:
+            endpoint = context.ensure_runtime(is_listing)
+            names = run_blocking(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
+            if names and (others := context.neighbours()):
+                from knarr.image_replication import replicate_images
+
+                with RpcErrorTranslator(endpoint):
+                    run_blocking(replicate_images(endpoint, others, names))
+
+        return cli.Command(function, name, command, **attributes)
+
+    return decorate
+
+
+async def _run(function: Callable[..., Coroutine[Any, Any, Names]], endpoint: str, values: Any) -> Names:
+    with RpcErrorTranslator(endpoint):
+        return await function(images_at(endpoint), **values)
+
+
+def familiar(name: str) -> str:
+    """The short form of a full image name: without ``docker.io/`` and ``library/``."""
+    return name.removeprefix("docker.io/").removeprefix("library/")

@@ -1,0 +1,238 @@
+"""Reads the registry logins of docker and podman: files, keys and credential helpers.
+
+Source: docker's reference, "docker login" (``auths``, ``credHelpers``, ``credsStore``) and docker-credential-helpers;
+containers-auth.json(5) for podman's files, in which a login may be for a part of a registry.
+"""
+
+from __future__ import annotations
+
+import os
+from types import SimpleNamespace
+
+from ctl.lib.errors import CtlError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Any
+
+# ruff: noqa: PTH111, PTH118, PTH123
+# Importing pathlib takes longer than finding a login.
+
+HUB_KEY = "https://index.docker.io/v1/"
+"""The key of Docker Hub in these files."""
+_HUB = "docker.io"
+_HUB_HOSTS = (_HUB, "index.docker.io", "registry-1.docker.io")
+_HUB_SESSION_KEYS = (f"{HUB_KEY}access-token", f"{HUB_KEY}refresh-token")
+"""Entries that Docker's web login stores beside the login. The registry does not accept them as passwords."""
+_TOKEN_USER = "<token>"
+
+
+class Login(SimpleNamespace):
+    """A login for one registry."""
+
+    def __init__(
+        self, username: str = "", password: str = "", identity_token: str = "", registry_token: str = ""
+    ) -> None:
+        super().__init__(
+            username=username, password=password, identity_token=identity_token, registry_token=registry_token
+        )
+
+
+def find_login(name: str) -> Login | None:
+    """The login that docker or podman would use to pull or push ``name``; None if there is none.
+
+    Raises CtlError, which names the file and the error.
+    """
+    repository = _repository(name)
+    for path in login_files():
+        login = _find(path, read_config(path), repository)
+        if login is not None:
+            return login
+    return _sudo_user_login(repository)
+
+
+def all_logins() -> dict[str, Login]:
+    """All logins, by registry (``docker.io``) or a part of one (``quay.io/team``), because a build may need any.
+
+    Logins that a helper does not return are omitted. Raises CtlError for a file that cannot be read.
+    """
+    logins: dict[str, Login] = {}
+    for path in login_files():
+        config = read_config(path)
+        for key in {*_table(config, "auths"), *_table(config, "credHelpers")}:
+            scope = registry_scope(key)
+            try:
+                login = None if scope in logins else _find(path, config, scope)
+            except CtlError:  # if the login is needed, the registry will ask for it
+                continue
+            if login:
+                logins[scope] = login
+    for scope, login in [*logins.items()]:  # docker also uses a login for one part of a registry for the other parts
+        logins.setdefault(scope.partition("/")[0], login)
+    return logins
+
+
+def login_files() -> list[str]:
+    """The files with logins, in order of precedence. New logins are stored in the first."""
+    environment = os.environ
+    docker = os.path.join(environment.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker"), "config.json")
+    runtime = environment.get("XDG_RUNTIME_DIR")
+    config = environment.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
+    podman = [f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", f"{config}/containers"]
+    explicit = environment.get("REGISTRY_AUTH_FILE")
+    return [*([explicit] if explicit else []), docker, *(f"{directory}/auth.json" for directory in podman)]
+
+
+def _sudo_user_login(repository: str) -> Login | None:
+    """The login of the user who called ctl with sudo, since root usually has none. Never runs a credential helper
+    that this user's file specifies."""
+    user = os.environ.get("SUDO_USER", "")
+    home = os.path.expanduser(f"~{user}") if user and os.getuid() == 0 and "/" not in user else ""
+    path = f"{home}/.docker/config.json"
+    if not home.startswith("/") or path in login_files():
+        return None
+    return _find(path, {"auths": _table(read_config(path), "auths")}, repository)
+
+
+def read_config(path: str) -> dict[str, Any]:
+    """Read a file with logins; empty if there is none. Raises CtlError."""
+    try:
+        with open(path, "rb") as file:
+            text = file.read()
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+    except OSError as err:
+        raise CtlError(f"cannot read the logins in {path}: {err}") from err
+    if not text.strip():
+        return {}
+    import json  # most users have no such file and save the time of this import
+
+    try:
+        config = json.loads(text)
+    except ValueError as err:
+        raise CtlError(f"cannot read the logins in {path}: {err}") from err
+    if not isinstance(config, dict):
+        raise CtlError(f"cannot read the logins in {path}: it is not a JSON object")
+    return config
+
+
+def _table(config: dict[str, Any], name: str) -> dict[str, Any]:
+    value = config.get(name)
+    return value if isinstance(value, dict) else {}
+
+
+def _repository(name: str) -> str:
+    """Host and path of an image's name, without tag and digest."""
+    name = name.partition("@")[0]
+    host, slash, path = name.partition("/")
+    if not slash or not (any(c in host for c in ".:") or host == "localhost"):
+        host, path = _HUB, name
+    head, slash, last = path.rpartition("/")
+    return f"{_HUB if host in _HUB_HOSTS else host}/{head}{slash}{last.partition(':')[0]}".rstrip("/")
+
+
+def registry_scope(key: str) -> str:
+    """The registry, or the part of one, that an entry is for. Old entries are URLs and are for the whole host."""
+    rest = key.strip().removeprefix("https://").removeprefix("http://")
+    host, _, path = rest.partition("/")
+    host, path = host.lower(), path.strip("/")
+    is_whole_host = rest != key.strip() or path in ("", "v1", "v2")
+    return (_HUB if host in _HUB_HOSTS else host) + ("" if is_whole_host else f"/{path}")
+
+
+def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
+    """The keys that match a repository, the most specific first. Then the keys for other parts of its host, which
+    docker uses, too."""
+    host = repository.partition("/")[0]
+    scopes = {key: registry_scope(key) for key in table if key not in _HUB_SESSION_KEYS}
+    for key in sorted(scopes, key=lambda key: -len(scopes[key])):
+        if f"{repository}/".startswith(f"{scopes[key]}/"):
+            yield key
+    for key, scope in scopes.items():
+        if scope.partition("/")[0] == host and not f"{repository}/".startswith(f"{scope}/"):
+            yield key
+
+
+def _find(path: str, config: dict[str, Any], repository: str) -> Login | None:
+    """Find a login in one file. Raises CtlError for a damaged entry, and for a helper that cannot run if there is no
+    entry either."""
+    failure = None
+    try:
+        login = _find_with_helper(config, repository)
+    except CtlError as err:
+        login, failure = None, err
+    auths = _table(config, "auths")
+    for key in _entries(auths, repository) if login is None else ():
+        login = _read(path, key, auths[key] if isinstance(auths[key], dict) else {})
+        if login is not None:
+            break
+    if login is None and failure is not None:
+        raise failure
+    return login
+
+
+def _find_with_helper(config: dict[str, Any], repository: str) -> Login | None:
+    helper, key = helper_for(config, repository)
+    if not helper:
+        return None
+    login = query_helper(helper, key)
+    return query_helper(helper, _HUB) if login is None and key == HUB_KEY else login
+
+
+def helper_for(config: dict[str, Any], repository: str) -> tuple[str, str]:
+    """The credential helper for a repository (empty if there is none), and the key of its registry there."""
+    helpers = _table(config, "credHelpers")
+    host = repository.partition("/")[0]
+    for key in _entries(helpers, repository):
+        return str(helpers[key]), HUB_KEY if host == _HUB else registry_scope(key)
+    return str(config.get("credsStore") or ""), HUB_KEY if host == _HUB else host
+
+
+def _read(path: str, key: str, entry: dict[str, Any]) -> Login | None:
+    token = str(entry.get("identitytoken") or "")
+    bearer = str(entry.get("registrytoken") or "")
+    try:
+        username, _, password = _decode(str(entry.get("auth") or "")).partition(":")
+    except ValueError as err:
+        raise CtlError(f"{path}: the auth of {key} is not base64 of user:password") from err
+    username = username or str(entry.get("username") or "")
+    password = password or str(entry.get("password") or "")
+    return Login(username, password.rstrip("\0"), token, bearer) if username or token or bearer else None
+
+
+def _decode(auth: str) -> str:
+    import binascii
+
+    return binascii.a2b_base64(auth.strip(), strict_mode=True).decode()
+
+
+def query_helper(helper: str, registry: str) -> Login | None:
+    """Ask a helper for a login; None if it has none. Raises CtlError."""
+    code, output = run_helper(helper, "get", registry)
+    if code:
+        return None  # the helper has none
+    import json
+
+    try:
+        login = json.loads(output)
+        username, secret = str(login["Username"]), str(login["Secret"])
+    except (ValueError, KeyError, TypeError) as err:
+        raise CtlError(f"docker-credential-{helper} returned no login for {registry}") from err
+    if not username and not secret:
+        return None
+    return Login(identity_token=secret) if username == _TOKEN_USER else Login(username, secret)
+
+
+def run_helper(helper: str, verb: str, text: str) -> tuple[int, bytes]:
+    """Exit code and output of a credential helper. Raises CtlError when it cannot be run."""
+    import subprocess  # here, because nothing else needs it
+
+    program = f"docker-credential-{helper}"
+    if "/" in helper:
+        raise CtlError(f"config.json names the helper {program}, which is not a valid program name")
+    try:
+        result = subprocess.run([program, verb], input=text.encode(), capture_output=True, check=False)
+    except OSError as err:
+        raise CtlError(f"docker's config.json names the helper {program}, which cannot be run: {err.strerror}") from err
+    return result.returncode, result.stdout

@@ -1,0 +1,87 @@
+"""``ctl image build --build-context NAME=...``: additional build contexts, each provided as an image."""
+
+import secrets
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from cri_runtime.build.context import remote
+from cri_runtime.build.context.ignore import Ignore
+from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
+from ctl.client.images.client import pb
+from ctl.client.images.context import read_ignore
+from ctl.lib.errors import CtlError
+from knarr.rpc.blocking_client import CallFailed
+
+if TYPE_CHECKING:
+    from protos.knarr.images_pb2_grpc import ImagesStub
+
+IMAGE = "docker-image://"
+_NAME = "build-context"
+
+
+@asynccontextmanager
+async def named_contexts(images: "ImagesStub", texts: tuple[str, ...]) -> AsyncIterator[dict[str, str]]:
+    """Yield the image for each NAME. Temporary images, built from files, are removed on exit. Raises CtlError."""
+    references, temporary_tags = {}, []
+    try:
+        for text in texts:
+            name, source = parse_context(text)
+            if is_image(source):
+                references[name] = source.removeprefix(IMAGE)
+                continue
+            # a unique name, since other builds may have the same files
+            temporary_tags.append(f"{_NAME}:{secrets.token_hex(16)}")
+            with ExitStack() as opened:
+                references[name] = await _image_of(images, _open(source, opened), temporary_tags[-1])
+        yield references
+    finally:
+        for tag in temporary_tags:
+            with suppress(CallFailed):  # it may not exist yet
+                await images.Remove(pb.RemoveRequest(image=tag))
+
+
+def parse_context(text: str) -> tuple[str, str]:
+    """Split ``NAME=SOURCE``. Names are case-insensitive. Raises CtlError."""
+    name, _, source = text.partition("=")
+    if not name or not source:
+        raise CtlError(f"--build-context {text}: write NAME=DIR, NAME=URL or NAME=IMAGE")
+    return name.lower().removesuffix(":latest"), source
+
+
+def is_image(source: str) -> bool:
+    """Whether a source is an image name. Raises CtlError for a directory that does not exist."""
+    if source.startswith(IMAGE):
+        return True
+    if Path(source).exists() or remote.is_url(source) or remote.is_repository(source):
+        return False
+    if source.startswith((".", "/", "~")) or "://" in source:
+        raise CtlError(f"--build-context: there is no directory {source}")
+    return True
+
+
+def _open(source: str, opened: ExitStack) -> Iterator[bytes]:
+    """The files of a source as a tar stream, valid until ``opened`` closes."""
+    path = Path(source)
+    if path.is_dir():
+        return tar_directory(path, read_ignore(path, None))
+    if not path.exists() and remote.is_repository(source):
+        return tar_directory(remote.clone(source, opened), Ignore())
+    file = opened.enter_context(path.open("rb")) if path.exists() else remote.download(source, opened)
+    return iter(lambda: file.read(CHUNK_BYTES), b"")
+
+
+async def _image_of(images: "ImagesStub", chunks: Iterator[bytes], tag: str) -> str:
+    """Create an image with only these files; returns its id."""
+    start = pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag])
+
+    def requests() -> Iterator[pb.BuildRequest]:
+        yield pb.BuildRequest(start=start)
+        for data in coalesce(chunks):
+            yield pb.BuildRequest(context=data)
+
+    result = ""
+    async for progress in images.Build(requests()):
+        result = progress.result or result
+    return result

@@ -1,0 +1,127 @@
+"""``--output``: writes the result of a build as a directory or an archive, in addition to the image."""
+
+import os
+import shutil
+import sys
+import tarfile
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+from ctl.client.images.client import pb
+from ctl.lib.errors import CtlError
+from knarr.files import replacing
+
+if TYPE_CHECKING:
+    from protos.knarr.images_pb2_grpc import ImagesStub
+
+TYPES = ("image", "registry", "local", "tar", "oci", "docker")
+
+
+@dataclass(frozen=True)
+class Output:
+    """One ``--output``."""
+
+    kind: str
+    path: str
+    """``-`` is stdout; empty for an image."""
+    push: bool = False
+    """Send the image to the registries of its names."""
+
+
+def parse_output(text: str) -> Output:
+    """``DIR``, ``-``, or ``type=TYPE,dest=PATH``. Raises CtlError."""
+    if "=" not in text:
+        return Output("tar", "-") if text == "-" else Output("local", text)
+    fields = dict(part.partition("=")[::2] for part in text.split(","))
+    kind, path = fields.pop("type", ""), fields.pop("dest", "")
+    push = kind == "registry" or (kind == "image" and fields.pop("push", "false") == "true")
+    if kind not in TYPES or fields:
+        raise CtlError(f"--output {text}: write type={'|'.join(TYPES)},dest=PATH, or just a directory")
+    if kind == "local" and path in ("", "-"):
+        raise CtlError(f"--output {text}: specify the directory with dest=DIR")
+    if kind in ("image", "registry"):
+        return Output("image", "", push)
+    path = path or "-"
+    if path == "-" and sys.stdout.isatty():
+        raise CtlError(f"--output {text}: refusing to write an archive to a terminal: use dest=FILE, or redirect")
+    return Output(kind, path)
+
+
+async def write_output(images: "ImagesStub", output: Output, image_id: str, tags: tuple[str, ...]) -> None:
+    """Write one output of a built image. A failure leaves no file. Raises CtlError, OSError."""
+    if output.kind == "image":
+        return
+    if output.kind in ("oci", "docker"):
+        form = pb.SaveRequest.OCI_ARCHIVE if output.kind == "oci" else pb.SaveRequest.DOCKER_ARCHIVE
+        stream = images.Save(pb.SaveRequest(images=tags or (image_id,), format=form))
+    else:
+        stream = images.Export(pb.ExportRequest(image=image_id))
+    if output.kind == "local":
+        await _unpack(stream, Path(output.path))
+    else:
+        await write_stream(stream, output.path)
+
+
+def _check_parent(target: Path) -> None:
+    if not target.parent.is_dir():
+        raise CtlError(f"cannot write {target}: there is no directory {target.parent}")
+
+
+async def write_stream(stream: Any, path: str) -> None:
+    """Write chunks to a file, which appears only when it is complete; ``-`` is stdout."""
+    if path == "-":
+        await _copy(stream, sys.stdout.buffer)
+        return
+    target = Path(path)
+    if target.exists() and (target.is_symlink() or not target.is_file()):  # do not replace /dev/null and the like
+        with target.open("wb") as file:  # noqa: ASYNC230 (nothing else runs meanwhile)
+            await _copy(stream, file)
+        return
+    _check_parent(target)
+    with replacing(target, shared=True) as draft:
+        await _copy(stream, draft)
+
+
+async def write_layout(stream: Any, target: Path) -> None:
+    """Write the files of an archive into the new directory ``target``, which appears only when it is complete."""
+    _check_parent(target)
+    scratch = target.with_name(f".{target.name}.{os.getpid()}")
+    try:
+        await _unpack(stream, scratch)
+        scratch.rename(target)
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
+
+
+async def _copy(stream: Any, file: BinaryIO) -> None:
+    async for chunk in stream:
+        file.write(chunk.data)
+    file.flush()
+
+
+async def _unpack(stream: Any, target: Path) -> None:
+    """Unpack a root file system over the files in a directory. Only root can set owners."""
+    with tempfile.TemporaryFile() as spool:
+        await _copy(stream, spool)
+        spool.seek(0)
+        _extract(spool, target)
+
+
+def _extract(spool: Any, target: Path) -> None:
+    target.mkdir(parents=True, exist_ok=True)
+    with tarfile.open(fileobj=spool) as tar:
+        # The names come from the runtime's own export. They have no ``..`` and no path through a link, but links may
+        # have any target.
+        tar.extraction_filter = lambda entry, path: entry
+        for entry in tar:
+            dest = target / entry.name
+            if entry.isdev():
+                continue  # skip devices
+            if dest.is_symlink() or (dest.exists() and dest.is_dir() != entry.isdir()):
+                shutil.rmtree(dest) if dest.is_dir() and not dest.is_symlink() else dest.unlink()
+            tar.extract(entry, target, numeric_owner=True)
+
+
+__all__ = ["Output", "parse_output", "write_layout", "write_output", "write_stream"]

@@ -1,0 +1,43 @@
+"""Replicates images to the nodes of a cluster that do not have them yet."""
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from ctl.client.images.client import images_at, pb
+from ctl.lib.errors import CtlError, RpcErrorTranslator
+from knarr.image_replication import is_knarr_runtime, replicate_images
+
+
+async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
+    """Copy the named images of ``endpoint`` to ``others``, if they lack them or have another image of that name.
+
+    ``pull_records``: the directory in which the node's kubelet marks the images that it pulled with a pod's secret.
+    These are not replicated, because every pod could use a copy. Raises CtlError.
+    """
+    private = {f"sha256:{path.stem}" for path in pull_records.glob("*.private")} if pull_records else set()
+    local = {name: image for name, image in (await _ids_by_name(endpoint)).items() if image not in private}
+    for other in others:
+        remote = await _ids_by_name(other)
+        if names := [name for name, image in local.items() if remote.get(name) not in (image, "")]:
+            try:
+                with RpcErrorTranslator(endpoint):
+                    await replicate_images(endpoint, [other], names)
+            except OSError as err:
+                raise CtlError(str(err)) from err
+
+
+async def _ids_by_name(endpoint: str) -> dict[str, str]:
+    """The image IDs by name. The IDs are empty for an external runtime."""
+    if not is_knarr_runtime(endpoint):
+        from knarr import containerd
+
+        try:
+            names = containerd.images(endpoint)
+        except OSError as err:
+            raise CtlError(f"cannot list the images of {endpoint}: {err}") from err
+        return dict.fromkeys(
+            [*names, *(name.removeprefix("docker.io/").removeprefix("library/") for name in names)], ""
+        )
+    with RpcErrorTranslator(endpoint):
+        images = (await images_at(endpoint).List(pb.ListRequest())).images
+    return {name: image.id for image in images if not image.artifact_type for name in image.repo_tags}

@@ -1,0 +1,73 @@
+"""Looks up custom kinds on the server when a command line or a manifest names a kind that is not built in."""
+
+from control.api import errors
+from control.api.kinds import KNOWN
+from ctl.client.config import NoCluster
+from ctl.client.context import Context
+from knarr.rpc.blocking_client import run_blocking
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from control.client import Client
+
+
+class KindDiscovery:
+    """Context manager: inside it, unknown kinds are looked up on the server, each name once."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._asked: set[str] = set()
+
+    def __enter__(self) -> None:
+        KNOWN.ask = self._ask
+
+    def __exit__(self, kind: object, err: object, trace: object) -> None:
+        KNOWN.ask = None
+
+    def _ask(self, name: str) -> None:
+        """Raises Unavailable or NoCluster, unless the name looks like a misspelt built-in kind."""
+        if name in self._asked:
+            return
+        self._asked.add(name)
+        try:
+            run_blocking(self._learn(name))
+        except (errors.Unavailable, NoCluster):
+            if not KNOWN.similar(name):
+                raise
+
+    async def _learn(self, name: str) -> None:
+        from control.client import Client
+
+        async with self._context.client(blocking=True) as client:
+            if await client.learn(name) or not await _has_aggregated_apis(client):
+                return
+        login = self._context.http_login()
+        if login is not None:
+            async with Client("", login=login, blocking=True) as client:
+                if await client.learn(name):  # gRPC does not reach the other servers
+                    self._context.go_over_http(login)
+
+
+async def discover_gateway_api(client: "Client") -> None:
+    """Define the Gateway API kinds that the server has, for reading. Discovery is much smaller than their CRDs."""
+    from control.api.custom.definitions import kinds_of
+    from control.api.gateway.names import GROUP
+    from control.client.http.discovery import synthesize_definitions
+
+    served = [resource for resource in await client.resources() if resource.type.api_version.startswith(f"{GROUP}/")]
+    for resource in served:
+        resource.message = ""
+    for definition in synthesize_definitions(served, KNOWN.defined()):
+        KNOWN.define(definition.metadata.name, kinds_of(definition))
+
+
+async def _has_aggregated_apis(client: "Client") -> bool:
+    """Whether a cluster accessed over gRPC has aggregated API services, whose kinds only its HTTP API serves."""
+    from protos.k8s.apiregistration_v1_pb2 import APIService
+
+    if client.is_http:
+        return False
+    try:
+        return any(service.spec.HasField("service") for service in (await client.list(APIService)).items)
+    except errors.Forbidden:
+        return False

@@ -1,0 +1,206 @@
+"""Generates the objects that ``run``, ``expose`` and ``autoscale`` create from flags. Pure."""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from control.api.formats.quantity import QuantityError, canonical
+from control.api.kind import Kind
+from ctl.lib.errors import CtlError
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.autoscaling_v2_pb2 import HorizontalPodAutoscaler
+from protos.k8s.intstr_pb2 import IntOrString
+
+RFC1123_LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
+RFC1035_LABEL = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")
+SERVICE_TYPES = ("ClusterIP", "NodePort", "LoadBalancer", "ExternalName")
+
+
+def check_name(name: str, what: str, pattern: re.Pattern[str] = RFC1123_LABEL) -> str:
+    """Return ``name`` if it is valid. Raises CtlError."""
+    if not pattern.fullmatch(name):
+        start = "a lower case letter" if pattern is RFC1035_LABEL else "a lower case letter or digit"
+        raise CtlError(
+            f'{what} name "{name}" is invalid: at most 63 lower case letters, digits and "-", starting with {start} '
+            "and ending with a letter or digit (RFC 1123)"
+        )
+    return name
+
+
+def check_port(port: int, flag: str) -> int:
+    """Return ``port`` if it is a valid port number. Raises CtlError."""
+    if not 1 <= port <= 65535:
+        raise CtlError(f"{flag} {port} is out of range: 1 to 65535")
+    return port
+
+
+def parse_pairs(pairs: Sequence[str], flag: str) -> dict[str, str]:
+    """``a=b`` texts, also comma separated, as a mapping. Raises CtlError."""
+    parsed = {}
+    for pair in (part for text in pairs for part in text.split(",") if part):
+        key, equals, value = pair.partition("=")
+        if not equals or not key:
+            raise CtlError(f'{flag} "{pair}" is not of the form KEY=VALUE')
+        parsed[key] = value
+    return parsed
+
+
+def container(
+    name: str,
+    image: str,
+    port: int | None = None,
+    env: Mapping[str, str] | None = None,
+    arguments: Sequence[str] = (),
+    as_command: bool = False,
+    pull_policy: str = "",
+    interactive: bool = False,
+    tty: bool = False,
+) -> core.Container:
+    """The container that ``run`` describes. Raises CtlError for an empty image or a bad port."""
+    if not image.strip():
+        raise CtlError("--image is required")
+    result = core.Container(name=name, image=image)
+    if port is not None:
+        result.ports.add(containerPort=check_port(port, "--port"))
+    result.env.extend(core.EnvVar(name=key, value=value) for key, value in (env or {}).items())
+    (result.command if as_command else result.args).extend(arguments)
+    if pull_policy:
+        result.imagePullPolicy = pull_policy
+    if interactive:
+        result.stdin = result.stdinOnce = True
+    if tty:
+        result.tty = True
+    return result
+
+
+def replication_controller(
+    name: str, run: core.Container, replicas: int, labels: Mapping[str, str] | None = None
+) -> core.ReplicationController:
+    """A controller of ``replicas`` pods labelled ``run=name``, or with ``labels``. Raises CtlError."""
+    if replicas < 0:
+        raise CtlError(f"--replicas {replicas} is out of range: it cannot be negative")
+    pod_labels = dict(labels or {"run": check_name(name, "replicationcontroller")})
+    controller = core.ReplicationController()
+    controller.metadata.name = name
+    controller.metadata.labels.update(pod_labels)
+    controller.spec.replicas = replicas
+    controller.spec.selector.update(pod_labels)
+    controller.spec.template.metadata.labels.update(pod_labels)
+    controller.spec.template.spec.containers.append(run)
+    return controller
+
+
+def pod(name: str, run: core.Container, restart: str, labels: Mapping[str, str] | None = None) -> core.Pod:
+    """One pod labelled ``run=name``, or with ``labels``."""
+    result = core.Pod()
+    result.metadata.name = check_name(name, "pod")
+    result.metadata.labels.update(labels or {"run": name})
+    result.spec.containers.append(run)
+    result.spec.restartPolicy = restart
+    return result
+
+
+def selector_of(obj: Any) -> dict[str, str]:
+    """The labels by which a service selects the pods of ``obj``. Raises CtlError if there are none."""
+    spec = getattr(obj, "spec", None)
+    if isinstance(obj, core.Pod):
+        labels = dict(obj.metadata.labels)
+    elif isinstance(obj, (core.ReplicationController, core.Service)):
+        labels = dict(obj.spec.selector)
+    elif spec is not None and hasattr(spec, "selector"):
+        if spec.selector.matchExpressions:
+            raise CtlError("couldn't convert expressions to a service's selector: specify one with --selector")
+        labels = dict(spec.selector.matchLabels)
+    else:
+        raise CtlError("cannot expose this kind: expose a pod, service, replication controller, deployment, ...")
+    if not labels:
+        raise CtlError("the object has no labels to select by: specify a selector with --selector")
+    return labels
+
+
+def ports_of(obj: Any) -> list[core.ServicePort]:
+    """The ports that ``obj`` declares, as ports of a service."""
+    if isinstance(obj, core.Service):
+        return [core.ServicePort(name=p.name, protocol=p.protocol or "TCP", port=p.port) for p in obj.spec.ports]
+    spec = obj.spec if isinstance(obj, core.Pod) else obj.spec.template.spec
+    pairs = [(p.containerPort, p.protocol or "TCP") for item in spec.containers for p in item.ports]
+    ports = [core.ServicePort(port=port, protocol=protocol) for port, protocol in dict.fromkeys(pairs)]
+    return _name_ports(ports)
+
+
+def _name_ports(ports: list[core.ServicePort]) -> list[core.ServicePort]:
+    """A service's ports need names when there are several."""
+    if len(ports) > 1:
+        for number, port in enumerate(ports, 1):
+            port.name = f"port-{number}"
+    return ports
+
+
+def service(
+    obj: Any,
+    name: str,
+    type_: str = "",
+    ports: Sequence[int] = (),
+    target: str = "",
+    protocol: str = "",
+    selector: Mapping[str, str] | None = None,
+    labels: Mapping[str, str] | None = None,
+) -> core.Service:
+    """The service that ``expose`` creates for ``obj``. Raises CtlError if it has no port, or a flag is invalid."""
+    result = core.Service()
+    result.metadata.name = check_name(name, "service", RFC1035_LABEL)
+    result.metadata.labels.update(labels or obj.metadata.labels)
+    result.spec.selector.update(selector or selector_of(obj))
+    requested = _name_ports([core.ServicePort(port=check_port(p, "--port"), protocol=protocol or "TCP") for p in ports])
+    result.spec.ports.extend(requested or ports_of(obj))
+    if not result.spec.ports:
+        raise CtlError("couldn't find port via --port flag or introspection")
+    for port in result.spec.ports:
+        port.targetPort.CopyFrom(
+            target_port(target, "--target-port") if target else IntOrString(type=0, intVal=port.port)
+        )
+    if type_:
+        result.spec.type = type_
+    return result
+
+
+def target_port(text: str, flag: str) -> IntOrString:
+    """A port of a pod, by number or name. Raises CtlError."""
+    if text.isdigit():
+        return IntOrString(type=0, intVal=check_port(int(text), flag))
+    return IntOrString(type=1, strVal=text)
+
+
+UNITS = {"cpu": "m", "memory": "Mi"}
+"""The unit of a number that has none, as in kubectl."""
+
+
+def autoscaler(
+    target: Kind, target_name: str, name: str, min_replicas: int | None, max_replicas: int, targets: Mapping[str, str]
+) -> HorizontalPodAutoscaler:
+    """The autoscaler that ``autoscale`` creates. ``targets``: for each resource a percentage of the request, or an
+    amount per pod.
+
+    Raises CtlError for any other target.
+    """
+    result = HorizontalPodAutoscaler()
+    result.metadata.name = check_name(name, "horizontalpodautoscaler")
+    reference = result.spec.scaleTargetRef
+    reference.apiVersion, reference.kind, reference.name = target.api_version, target.kind, target_name
+    result.spec.maxReplicas = max_replicas
+    if min_replicas is not None:
+        result.spec.minReplicas = min_replicas
+    for resource, text in targets.items():
+        if not text:
+            continue
+        source = result.spec.metrics.add(type="Resource").resource
+        source.name = resource
+        if text.endswith("%") and text[:-1].isdecimal():
+            source.target.type, source.target.averageUtilization = "Utilization", int(text[:-1])
+            continue
+        try:
+            amount = canonical(text + UNITS[resource] if text.isdecimal() else text)
+        except QuantityError as err:
+            raise CtlError(f"--{resource} {err}, or a percentage as in 80%") from err
+        source.target.type, source.target.averageValue.string = "AverageValue", amount
+    return result

@@ -1,0 +1,162 @@
+"""Reads objects from manifests: files, directories, URLs and stdin. Error messages name the file and the field path."""
+
+import sys
+from collections.abc import Iterator, Sequence
+from glob import glob
+from pathlib import Path
+from typing import Any
+
+from control.api.codec import DecodeError, from_json, yaml_documents
+from control.api.groups.addons import INSTALL_HINT
+from control.api.kinds import by_message, define
+from control.api.serialization.documents import Manifest, parse_manifests
+from ctl.client.context import Context
+from ctl.client.objects.resources import Request, parse_requests
+from ctl.lib.console.text_files import SUFFIXES, download, read_text, text_of
+from ctl.lib.errors import CtlError
+from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from ctl.lib.parsing import cli
+
+DEFINITION = "CustomResourceDefinition"
+KUSTOMIZE = "kustomize.config.k8s.io/"
+
+
+class Kustomization(str):
+    """The directory of a kustomization. It is a ``str``, so that it can be part of a list of file names."""
+
+
+def read_objects(files: Sequence[str], recursive: bool = False, validation: str = "strict") -> list[Any]:
+    """The decoded objects of ``read_manifests``."""
+    return [manifest.obj for manifest in read_manifests(files, recursive, validation)]
+
+
+def read_manifests(
+    files: Sequence[str], recursive: bool = False, validation: str = "strict", selector: str = ""
+) -> list[Manifest]:
+    """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
+
+    ``validation``: the value of ``--validate``, which controls unknown and duplicate fields. ``selector``:
+    return only the objects whose labels in the file match it.
+
+    Raises CtlError, which names file and field, also if there is no object at all.
+    """
+    manifests = [manifest for name, text in _texts(files, recursive) for manifest in _parse(name, text, validation)]
+    if not manifests:
+        raise CtlError(f"no objects in {', '.join('standard input' if name == '-' else name for name in files)}")
+    if not selector:
+        return manifests
+    from control.api.formats.selectors import parse_labels
+
+    labels = parse_labels(selector)
+    return [manifest for manifest in manifests if labels.matches(manifest.obj.metadata.labels)]
+
+
+def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
+    for name in files:
+        if isinstance(name, Kustomization):
+            from ctl.lib.kustomize.build import build
+
+            yield f"the kustomization {name}", build(Path(name))
+            continue
+        if name.startswith(("http://", "https://")):
+            yield name, text_of(name, download(name))
+            continue
+        if name == "-":
+            yield "standard input", text_of("standard input", sys.stdin.buffer.read())
+            continue
+        yield from ((str(path), read_text(path)) for path in _paths(Path(name), recursive))
+
+
+def _paths(path: Path, recursive: bool) -> list[Path]:
+    if not path.exists():
+        if matches := sorted(glob(str(path))):  # noqa: PTH207 (a quoted pattern, which the shell did not expand)
+            return [file for match in matches for file in _paths(Path(match), recursive)]
+        raise CtlError(f'the path "{path}" does not exist')
+    if not path.is_dir():
+        return [path]
+    paths = sorted(file for file in path.glob("**/*" if recursive else "*") if _is_manifest(file))
+    if not paths:
+        raise CtlError(f"the directory {path} has no manifests ({', '.join(SUFFIXES)})")
+    manifests = [file for file in paths if file.name not in KUSTOMIZATIONS]
+    if manifests and len(manifests) < len(paths):
+        cli.echo(
+            f"Warning: {path} has a kustomization, which only -k applies: -f reads the other files as is", err=True
+        )
+    return manifests or paths
+
+
+def _is_manifest(path: Path) -> bool:
+    return path.suffix.lower() in SUFFIXES and not path.is_dir()
+
+
+def _parse(name: str, text: str, validation: str) -> list[Manifest]:
+    warnings: list[str] | None = None if validation == "strict" else []
+    try:
+        if DEFINITION in text:
+            _register_custom_kinds(text)
+        manifests = parse_manifests(text, warnings)
+        for warning in warnings or () if validation == "warn" else ():
+            cli.echo(f"Warning: {warning}", err=True)
+        return manifests
+    except DecodeError as err:
+        if KUSTOMIZE in text and any(path.endswith("kind") for path, _ in err.errors):
+            raise CtlError(f"{name} is a kustomization: specify its directory with -k") from err
+        details = "".join(f"\n  {path + ': ' if path else ''}{error}" for path, error in err.errors)
+        if INSTALL_HINT in details:  # once is enough
+            details = details.replace(f": {INSTALL_HINT}", "") + f"\nnote: {INSTALL_HINT}"
+        raise CtlError(f"error validating {name}:{details}") from err
+
+
+def _register_custom_kinds(text: str) -> None:
+    """Register the custom kinds that a manifest defines, because it may also contain objects of these kinds."""
+    from control.api.custom.definitions import kinds_of
+    from control.api.custom.status import accept_names
+    from control.api.defaults import set_defaults
+    from control.api.validation import validate
+
+    for data in yaml_documents(text):
+        if isinstance(data, dict) and data.get("kind") == DEFINITION:
+            definition = from_json(data)
+            set_defaults(definition)
+            accept_names(definition, ())
+            if not validate(definition):
+                define(definition.metadata.name, kinds_of(definition))
+
+
+def requests_of(
+    context: Context, words: Sequence[str], files: Sequence[str], recursive: bool, selector: str = ""
+) -> list[Request]:
+    """The objects that ``words`` or the manifests in ``files`` name. Raises CtlError, also if both or neither are
+    given. ``selector`` filters the manifests."""
+    if not files:
+        return parse_requests(words)
+    if words:
+        raise CtlError(
+            "when paths, URLs, or stdin is provided as input, you may not specify resource arguments as well"
+        )
+    namespace, explicit = context.current_namespace(), context.namespace is not None
+    objects = [
+        apply_namespace(manifest.obj, namespace, explicit)
+        for manifest in read_manifests(files, recursive, selector=selector)
+    ]
+    return [Request(by_message(obj), (obj.metadata.name,), obj.metadata.namespace) for obj in objects]
+
+
+def apply_namespace(obj: Any, namespace: str, explicit: bool) -> Any:
+    """Put a namespaced object without a namespace into ``namespace``.
+
+    A cluster-scoped object loses the namespace in its manifest, as with kubectl. Raises CtlError if a namespaced one
+    has a different namespace than the user explicitly requested.
+    """
+    if not by_message(obj).namespaced:
+        obj.metadata.namespace = ""
+        return obj
+    declared = obj.metadata.namespace
+    if declared and explicit and declared != namespace:
+        raise CtlError(
+            f'the namespace from the provided object "{declared}" does not match the namespace "{namespace}". '
+            f"You must pass '--namespace={declared}' to perform this operation."
+        )
+    if not declared:
+        obj.metadata.namespace = namespace
+    return obj

@@ -1,0 +1,152 @@
+"""``-o``: prints objects as JSON, YAML, names or custom columns, or with a JSONPath or Go template."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from control.api.codec import to_json
+from control.api.kinds import by_message
+from control.api.serialization.encode import without_managed_fields
+from control.commands.output import json_text, list_of, to_yaml
+from ctl.client.objects.resources import full_name
+from ctl.lib.console.text_files import read_text
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.flags import FORMATS
+from ctl.lib.printing.templates import fill
+
+EXAMPLES = {
+    "jsonpath": "{.metadata.name}",
+    "jsonpath-as-json": "{.metadata.name}",
+    "go-template": "{{.metadata.name}}",
+    "custom-columns": "N:.x",
+}
+"""Formats that need an argument, each with an example."""
+ALIASES = {"template": "go-template", "templatefile": "go-template-file"}
+"""Aliases of formats."""
+DOCUMENTS = ("yaml", "kyaml", "json")
+"""Formats with all fields."""
+
+
+@dataclass(frozen=True)
+class Output:
+    """A parsed ``-o``: the format and its argument (a template or columns). ``owners``: print managedFields, too."""
+
+    form: str = ""
+    argument: str = ""
+    owners: bool = False
+
+    @property
+    def is_table(self) -> bool:
+        """Whether to print a table with the kind's own columns."""
+        return self.form in ("", "wide")
+
+    @property
+    def wide(self) -> bool:
+        """Whether to print all of these columns."""
+        return self.form == "wide"
+
+
+def parse_output(text: str) -> Output:
+    """Read a ``-o``. Raises CtlError for an unknown form or a missing argument."""
+    form, equals, argument = text.partition("=")
+    form, owners = ALIASES.get(form, form), getattr(text, "owners", False)
+    if form in ("", "wide", "name", *DOCUMENTS) and not equals:
+        return Output(form, owners=owners)
+    if form in EXAMPLES:
+        if not argument:
+            raise CtlError(f"-o {form} needs an argument: {form}={EXAMPLES[form]}")
+        return Output(form, argument, owners)
+    if form.removesuffix("-file") in EXAMPLES and argument:
+        return Output(form.removesuffix("-file"), _template(form, Path(argument)), owners)
+    raise CtlError(f'unable to match a printer suitable for the output format "{text}", allowed formats are: {FORMATS}')
+
+
+def _template(form: str, path: Path) -> str:
+    text = read_text(path)
+    if form != "custom-columns-file":
+        return text
+    names, paths = (line.split() for line in text.splitlines()[:2])
+    return ",".join(f"{name}:{field_path}" for name, field_path in zip(names, paths, strict=True))
+
+
+def format_objects(output: Output, objects: Sequence[Any], as_list: bool, headers: bool = True) -> str:
+    """``objects`` in a format other than a table. ``as_list``: print a List even for a single object."""
+    if output.form == "name":
+        return "".join(f"{full_name(obj)}\n" for obj in objects)
+    items = [document_of(output, obj) for obj in objects]
+    document = list_of(items) if as_list else items[0]
+    return format_document(output, document, headers)
+
+
+def document_of(output: Output, obj: Any) -> dict[str, Any]:
+    """The JSON object to print. Like kubectl, only whole documents omit managedFields; templates can select them."""
+    return (
+        without_managed_fields(obj) if output.form in ("json", "yaml", "kyaml") and not output.owners else to_json(obj)
+    )
+
+
+def format_document(output: Output, document: Any, headers: bool = True) -> str:
+    """JSON data in a format other than a table or names."""
+    if output.form == "json":
+        return json_text(document, indent=4) + "\n"
+    if output.form == "yaml":
+        return to_yaml(document)
+    if output.form == "kyaml":
+        from control.commands import kyaml
+
+        return kyaml.dump(document)
+    return fill(output.form, output.argument, document, headers)
+
+
+def sort_key(path: str) -> Callable[[Any], tuple[int, Any]]:
+    """A key for ``--sort-by``: numbers before text, quantities and times by value, objects without the field first."""
+
+    from control.api.formats import jsonpath
+
+    def key(obj: Any) -> tuple[int, Any]:
+        try:
+            values = jsonpath.find(path, to_json(obj))
+        except jsonpath.JSONPathError:
+            return (0, 0)
+        return _rank(values[0]) if values else (0, 0)
+
+    return key
+
+
+def _rank(value: Any) -> tuple[int, Any]:
+    if isinstance(value, (int, float)):
+        return (1, value)
+    from control.api.formats import jsonpath, quantity
+
+    try:
+        return (1, quantity.parse(value))
+    except (quantity.QuantityError, TypeError):
+        return (2, jsonpath.show(value))
+
+
+def echo_objects(output: Output, objects: Sequence[Any], verb: str, note: str = "") -> str:
+    """The output of a command that writes objects: ``pod/x created``, or the objects in the format of ``-o``."""
+    if output.form:
+        return format_objects(output, objects, as_list=len(objects) > 1)
+    return "".join(f"{full_name(obj)} {verb}{note}\n" for obj in objects)
+
+
+def warnings_about(obj: Any) -> str:
+    """Warnings about parts of a written object that the server ignores, one per line. Only definitions of custom kinds
+    have any."""
+    if by_message(obj).native != "CustomResourceDefinition":
+        return ""
+    from control.api.custom.status import warnings_of
+
+    return "".join(f"Warning: {text}\n" for text in warnings_of(obj))
+
+
+def dry_run_note(mode: str) -> str:
+    """`` (dry run)`` or `` (server dry run)``."""
+    return {"none": "", "client": " (dry run)", "server": " (server dry run)"}[mode]
+
+
+def is_namespaced(obj: Any) -> bool:
+    """Whether objects of this kind are namespaced."""
+    return by_message(obj).namespaced

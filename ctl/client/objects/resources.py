@@ -1,0 +1,95 @@
+"""Parses resource arguments (``pods``, ``pod/x``, ``rc,svc``, ``all``) into kinds and names. Pure."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from control.api.groups.addons import missing_crd_hint
+from control.api.kinds import Kind, UnknownKind, by_name, in_category
+from control.commands.messages import format_name
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.parser import FILES
+
+
+@dataclass(frozen=True)
+class Request:
+    """Objects of one kind: those named, or all when ``names`` is empty."""
+
+    kind: Kind
+    names: tuple[str, ...] = ()
+    namespace: str = ""
+    """Their namespace, if a manifest names it."""
+
+    def within(self, namespace: str) -> str:
+        """The namespace to search when the command uses ``namespace``; "" for kinds without namespaces."""
+        return self.namespace or (namespace if self.kind.namespaced else "")
+
+
+def parse_requests(arguments: Sequence[str]) -> list[Request]:
+    """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]``, ``[all]`` as requests. Raises CtlError in kubectl's words."""
+    if not arguments:
+        raise CtlError("Required resource not specified: specify a resource type ('ctl api-resources' lists them)")
+    if any("/" in argument for argument in arguments):
+        return _pairs(arguments)
+    try:
+        kinds = [kind for word in arguments[0].split(",") for kind in _kinds(word)]
+    except CtlError as err:
+        has_hint = "did you mean" in str(err) or any(map(missing_crd_hint, arguments[0].split(",")))
+        hint = "" if arguments[1:] or has_hint else _single_word_hint(arguments[0])
+        raise CtlError(f"{err}{hint}") from err
+    return [Request(kind, tuple(arguments[1:])) for kind in dict.fromkeys(kinds)]
+
+
+def _single_word_hint(word: str) -> str:
+    """A hint for a single argument that is not a resource type."""
+    if word.endswith(FILES):
+        return f"; specify files with -f, as in -f {word}"
+    return f"; specify an object with its type, as in pod/{word}"
+
+
+def _pairs(arguments: Sequence[str]) -> list[Request]:
+    requests = []
+    for argument in arguments:
+        word, slash, name = argument.partition("/")
+        if not slash:
+            raise CtlError(
+                "there is no need to specify a resource type as a separate argument when passing arguments in "
+                f"resource/name form (e.g. 'ctl get {arguments[-1]}' instead of 'ctl get {argument} {arguments[-1]}')"
+            )
+        if not word or not name or "/" in name:
+            raise CtlError(f'"{argument}" is not of the form TYPE/NAME')
+        requests.append(Request(resolve_kind(word), (name,)))
+    return requests
+
+
+def _kinds(word: str) -> list[Kind]:
+    return in_category(word) if word == "all" else [resolve_kind(word)]
+
+
+def resolve_kind(word: str) -> Kind:
+    """The kind that ``word`` names. Raises CtlError."""
+    try:
+        return by_name(word)
+    except UnknownKind as err:
+        hint = str(err).partition("did you mean ")[2].rstrip("?")
+        text = f'the server doesn\'t have a resource type "{word}"'
+        if install := missing_crd_hint(word):
+            raise CtlError(f"{text}: {install}") from err
+        raise CtlError(text + (f" (did you mean {hint}?)" if hint else "")) from err
+
+
+def one_object(arguments: Sequence[str], default: str | None = None) -> tuple[Kind, str]:
+    """Exactly one object: ``[pod, x]``, ``[pod/x]`` or, with a ``default`` kind, ``[x]``. Raises CtlError."""
+    if default is not None and len(arguments) == 1 and "/" not in arguments[0]:
+        return by_name(default), arguments[0]
+    requests = parse_requests(arguments)
+    if len(requests) != 1 or len(requests[0].names) != 1:
+        raise CtlError("specify exactly one object, as TYPE NAME or TYPE/NAME")
+    return requests[0].kind, requests[0].names[0]
+
+
+def full_name(obj: Any) -> str:
+    """The object's ``kind.group/name``, as kubectl prints it."""
+    from control.api.kinds import by_message
+
+    return format_name(by_message(obj), obj.metadata.name)

@@ -1,0 +1,78 @@
+"""Finds the objects of a command: by name, file, labels, or all of a kind."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from control.api.kind import Kind
+from control.client import Client
+from control.commands.listing import list_all
+from ctl.client.context import Context
+from ctl.client.objects.manifests import requests_of
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.flags import refuse_with, selection, warn_ignored
+
+__all__ = ["Target", "find_targets", "selection"]
+
+
+@dataclass(frozen=True)
+class Target:
+    """One object, which may not exist. ``namespace`` is "" for kinds without namespaces."""
+
+    kind: Kind
+    name: str
+    namespace: str
+
+
+async def find_targets(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    files: Sequence[str] = (),
+    recursive: bool = False,
+    selector: str = "",
+    field_selector: str = "",
+    everything: bool = False,
+    all_namespaces: bool = False,
+    by_file_labels: bool = False,
+) -> list[Target]:
+    """The objects that ``words`` and the options of :func:`selection` select. Raises CtlError, ApiError.
+
+    With files, ``selector`` filters their objects by the live labels, or with ``by_file_labels`` by those in the files.
+    kubectl does the latter for delete and scale.
+    """
+    if everything:
+        refuse_with("--all", {"--selector": selector, "--field-selector": field_selector})
+    if files:
+        refuse_with("-f or -k", {"--field-selector": field_selector, "--all-namespaces": all_namespaces})
+        warn_ignored("with -f or -k", {"--all": everything})
+        requests = requests_of(context, words, files, recursive, selector if by_file_labels else "")
+        named = [Target(request.kind, request.names[0], request.namespace) for request in requests]
+        return await _filter_by_labels(client, named, selector) if selector and not by_file_labels else named
+    targets: list[Target] = []
+    for request in requests_of(context, words, files, recursive):
+        namespace = request.within("" if all_namespaces else context.current_namespace())
+        if request.names:
+            if selector or field_selector:
+                raise CtlError("name cannot be provided when a selector is specified")
+            warn_ignored("with a name", {"--all": everything})
+            if all_namespaces and request.kind.namespaced:
+                raise CtlError("a resource cannot be retrieved by name across all namespaces")
+            targets += [Target(request.kind, name, namespace) for name in request.names]
+        elif selector or field_selector or everything:
+            objects = await list_all(client, request.kind, namespace, selector, field_selector)
+            targets += [Target(request.kind, obj.metadata.name, obj.metadata.namespace) for obj in objects]
+        else:
+            raise CtlError("resource(s) were provided, but no name was specified: add names, or use -l or --all")
+    return targets
+
+
+async def _filter_by_labels(client: Client, targets: Sequence[Target], selector: str) -> list[Target]:
+    """The targets whose live labels match. Raises NotFound for one that does not exist."""
+    from control.api.formats.selectors import parse_labels
+
+    labels = parse_labels(selector)
+    return [
+        target
+        for target in targets
+        if labels.matches((await client.get(target.kind.message, target.name, target.namespace)).metadata.labels)
+    ]

@@ -1,0 +1,54 @@
+"""``ctl __complete``: the command that the shell completion scripts call.
+
+It prints one candidate per line, followed by directives: ``:files`` and ``:dirs`` start the shell's own path
+completion, and ``:nospace`` means that the word is incomplete.
+"""
+
+from __future__ import annotations
+
+from ctl.client.context import Context
+from ctl.completion.candidates import find_candidates
+from ctl.completion.cursor import Cursor, locate_cursor, split
+from ctl.lib.parsing import cli
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from ctl.completion.cursor import Candidate
+
+
+@cli.command("__complete")
+@cli.argument("shell")
+@cli.argument("line")
+@cli.argument("breaks", default="")
+def complete(context: Context, shell: str, line: str, breaks: str) -> None:
+    """Print completions for ``line``, which ends at the cursor. ``breaks`` are the characters at which bash splits
+    words."""
+    from ctl.main import ROOT, SECTIONS
+
+    cursor = locate_cursor(ROOT, split(line)[1:] or [""])
+    cli.echo(render(find_candidates(cursor, SECTIONS), cursor, shell, breaks), nl=False)
+
+
+def render(candidates: Iterable[Candidate], cursor: Cursor, shell: str, breaks: str) -> str:
+    """Format the candidates that match the typed prefix for one shell. Pure."""
+    descriptions = dict(candidates)
+    directives = [name for name in descriptions if name.startswith(":")]
+    words = [
+        f"{cursor.before}{name}" for name in descriptions if name not in directives and name.startswith(cursor.word)
+    ]
+    if words and all(word[-1] in "/:=" for word in words):
+        directives.append(":nospace")
+    typed = f"{cursor.before}{cursor.word}"
+    lines = []
+    for word in words:
+        description = descriptions[word[len(cursor.before) :]].partition("\n")[0]
+        if shell == "zsh":
+            escaped = word.replace("\\", "\\\\").replace(":", "\\:")
+            lines.append(f"{escaped}:{description}" if description else escaped)
+        elif shell == "fish":
+            lines.append(f"{word}\t{description}" if description else word)
+        else:
+            lines.append(word[1 + max((typed.rfind(mark) for mark in breaks if mark in ":="), default=-1) :])
+    return "".join(f"{line}\n" for line in (*lines, *directives))

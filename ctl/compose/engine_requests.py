@@ -1,0 +1,259 @@
+"""Translates services and networks into the bodies of the Engine API's requests. Pure.
+
+Labels and names are those of ``docker compose``, so each of the two programs manages the other's projects.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from ctl.client.docker.config import BIND_RECURSIVE
+from ctl.compose.project import Project
+from ctl.compose.schema import Data
+from ctl.compose.supported_keys import REFUSED, UP
+from ctl.lib.errors import fail
+from knarr.units import parse_duration
+
+LABEL = "com.docker.compose"
+PROJECT, SERVICE, NUMBER = f"{LABEL}.project", f"{LABEL}.service", f"{LABEL}.container-number"
+HASH, IMAGE, ONE_OFF, DEPENDS_ON = (f"{LABEL}.{name}" for name in ("config-hash", "image", "oneoff", "depends_on"))
+FILES = f"{PROJECT}.config_files"
+
+_UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles", "develop")
+
+
+def _table(text: str) -> dict[str, str]:
+    """Map Compose fields to API names, from ``field:Name``. A field without a name maps to its camel-case form."""
+    return {
+        field: name or field.title().replace("_", "") for field, _, name in (x.partition(":") for x in text.split())
+    }
+
+
+_CONFIG = _table("hostname domainname user tty working_dir entrypoint stop_signal command:Cmd stdin_open:OpenStdin")
+_HOST = _table(
+    "annotations cap_add cap_drop init sysctls dns dns_search dns_opt:DnsOptions security_opt storage_opt privileged "
+    "runtime group_add oom_score_adj oom_kill_disable pids_limit cgroup_parent cpu_shares cpu_quota cpu_period "
+    "cpu_rt_period:CpuRealtimePeriod cpu_rt_runtime:CpuRealtimeRuntime cpuset:CpusetCpus device_cgroup_rules "
+    "mem_swappiness:MemorySwappiness read_only:ReadonlyRootfs cgroup:CgroupnsMode userns_mode network_mode ipc:IpcMode "
+    "pid:PidMode uts:UTSMode volumes_from cpu_count cpu_percent isolation"
+)
+_SIZES = _table("shm_size mem_limit:Memory mem_reservation:MemoryReservation memswap_limit:MemorySwap")
+_TIMES = _table("interval timeout start_period start_interval")
+_ADDRESSES = _table("ipv4_address:IPv4Address ipv6_address:IPv6Address link_local_ips:LinkLocalIPs")
+_ENDPOINT = _table("mac_address driver_opts gw_priority")
+_NETWORK = _table("name driver driver_opts:Options internal attachable enable_ipv4:EnableIPv4 enable_ipv6:EnableIPv6")
+_POOL = _table("subnet gateway ip_range:IPRange aux_addresses:AuxiliaryAddresses")
+_REQUEST = _table("driver count options device_ids:DeviceIDs")
+_BRIDGES = ("", "bridge", "default")
+_IFNAME = "com.docker.network.endpoint.ifname"
+_DEVICE = _table("source:PathOnHost target:PathInContainer permissions:CgroupPermissions")
+
+
+def ignored_keys(project: Project, service: Data) -> list[str]:
+    """The keys of a service that have no effect on its containers, including those that depend on other keys."""
+    keys = [key for key in UP.unsupported("services", service) if key not in REFUSED and not key.startswith("build.")]
+    for kind in ("secrets", "configs"):
+        mounted = [use for use in service.get(kind, ()) if "file" in project.model[kind][use["source"]]]
+        keys += [f"{kind}.{key} of a file" for key in ("uid", "gid", "mode") if any(key in use for use in mounted)]
+    if service.get("network_mode", "bridge") not in _BRIDGES:
+        keys += [f"{key} with network_mode" for key in ("mac_address", "links") if service.get(key)]
+    restart = service.get("deploy", {}).get("restart_policy", {})
+    if "max_attempts" in restart and restart.get("condition") != "on-failure":
+        keys.append("deploy.restart_policy.max_attempts without on-failure")
+    return keys
+
+
+def ignored_resource_keys(section: str, resource: Data) -> list[str]:
+    """The keys of a network, volume, secret or config that have no effect."""
+    if not resource.get("external"):
+        return UP.unsupported(section, resource)
+    keys = (key for key in resource if key not in ("name", "external") and not key.startswith("x-"))
+    return [f"{key} of an external {section[:-1]}" for key in keys]
+
+
+def _map_fields(fields: Data, table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
+    return {name: convert(fields[field]) for field, name in table.items() if fields.get(field) is not None}
+
+
+def network_body(project: Project, key: str) -> Data:
+    """The body of ``POST /networks/create``."""
+    network = project.model["networks"][key]
+    ipam = network.get("ipam", {})
+    pools = [_map_fields(pool, _POOL) for pool in ipam.get("config", ())]
+    return _map_fields(network, _NETWORK) | {
+        "Labels": network.get("labels", {}) | {PROJECT: project.name, f"{LABEL}.network": key},
+        "IPAM": {"Driver": ipam.get("driver", "default"), "Options": ipam.get("options"), "Config": pools},
+    }
+
+
+def volume_body(project: Project, key: str) -> Data:
+    """The body of ``POST /volumes/create``."""
+    volume = project.model["volumes"][key]
+    labels = volume.get("labels", {}) | {PROJECT: project.name, f"{LABEL}.volume": key}
+    return _map_fields(volume, _table("name driver driver_opts")) | {"Labels": labels}
+
+
+def container_body(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
+    """The body of ``POST /containers/create``. ``service`` names other containers, and no other services.
+
+    Raises CtlError for a field that has no translation.
+    """
+    for field in REFUSED:
+        if service.get(field):
+            fail(f'service "{name}": ctl compose does not support {field}: remove it, or use docker compose')
+    bindings: Data = {}
+    for port in service.get("ports", ()):
+        binding = {"HostIp": port.get("host_ip", ""), "HostPort": port.get("published", "")}
+        bindings.setdefault(f"{port['target']}/{port['protocol']}", []).append(binding)
+    endpoints = _endpoints(project, name, service, aliases)
+    host = {"NetworkMode": next(iter(endpoints), ""), "PortBindings": bindings} | _host_config(service)
+    body: Data = _map_fields(service, _CONFIG) | {
+        "Image": project.image_of(name),
+        "Env": variables_of(service),
+        "Labels": service.get("labels", {}) | _labels(project, name, service),
+        "ExposedPorts": {port: {} for port in (*bindings, *_exposed_ports(service))},
+        "AttachStdout": True,
+        "AttachStderr": True,
+        "HostConfig": host | _mounts(project, service),
+        "NetworkingConfig": {"EndpointsConfig": endpoints},
+    }
+    if health := service.get("healthcheck"):
+        test = ["NONE"] if health.get("disable") else health.get("test")
+        body["Healthcheck"] = {
+            "Test": test,
+            "Retries": health.get("retries", 0),
+            **_map_fields(health, _TIMES, parse_duration),
+        }
+    if "stop_grace_period" in service:
+        body["StopTimeout"] = parse_duration(service["stop_grace_period"]) // 10**9
+    return body
+
+
+def variables_of(service: Data) -> list[str]:
+    """Return ``NAME=VALUE`` strings. A name without a value unsets the image's variable."""
+    return [name if value is None else f"{name}={value}" for name, value in service.get("environment", {}).items()]
+
+
+def _labels(project: Project, name: str, service: Data) -> dict[str, str]:
+    settings = [{key: value for key, value in service.items() if key not in _UNHASHED}, _host_config(service)]
+    settings += [project.model[kind][key] for kind, key in project.references(name) if kind != "secrets"]
+    dependencies = service.get("depends_on", {}).items()
+    return {
+        PROJECT: project.name,
+        SERVICE: name,
+        ONE_OFF: "False",
+        HASH: sha256(json.dumps(settings, sort_keys=True).encode()).hexdigest(),
+        DEPENDS_ON: ",".join(f"{k}:{v['condition']}:{json.dumps(v.get('restart', False))}" for k, v in dependencies),
+        FILES: ",".join(map(str, project.files)),
+        f"{PROJECT}.working_dir": str(project.directory),
+    }
+
+
+def project_of(containers: Sequence[Mapping[str, str]]) -> Project:
+    """The services and their dependencies, as far as the labels of their containers record them."""
+    services = {}
+    for labels in containers:
+        uses = [text.split(":") for text in labels.get(DEPENDS_ON, "").split(",") if ":" in text]
+        services[labels[SERVICE]] = {"depends_on": {use[0]: {"condition": use[1], "required": True} for use in uses}}
+    return Project(containers[0][PROJECT], Path(), [], {}, {"services": services}, {})
+
+
+def _exposed_ports(service: Data) -> list[str]:
+    ports = []
+    for text in service.get("expose", ()):
+        numbers, _, protocol = text.partition("/")
+        first, _, last = numbers.partition("-")
+        ports += [f"{port}/{protocol or 'tcp'}" for port in range(int(first), int(last or first) + 1)]
+    return ports
+
+
+def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
+    """The endpoint settings by network name, highest priority first."""
+    endpoints: Data = {}
+    if not service.get("networks") and service.get("network_mode") in _BRIDGES:
+        settings = {"MacAddress": service.get("mac_address"), "Links": service.get("links")}
+        return {"bridge": {key: value for key, value in settings.items() if value}} if any(settings.values()) else {}
+    for key, use in sorted(
+        service.get("networks", {}).items(), key=lambda pair: (-pair[1].get("priority", 0), pair[0])
+    ):
+        use = use if endpoints else {"mac_address": service.get("mac_address"), **use}
+        if "interface_name" in use:
+            use = use | {"driver_opts": use.get("driver_opts", {}) | {_IFNAME: use["interface_name"]}}
+        endpoints[project.model["networks"][key]["name"]] = _map_fields(use, _ENDPOINT) | {
+            "Aliases": [*aliases, *(use.get("aliases", ()) if name in aliases else ())],
+            "IPAMConfig": _map_fields(use, _ADDRESSES) or None,
+            "Links": service.get("links"),
+        }
+    return endpoints
+
+
+def _host_config(service: Data) -> Data:
+    """The HostConfig, without ports and mounts."""
+    deploy, logging = service.get("deploy", {}), service.get("logging", {})
+    limits, reserved = (deploy.get("resources", {}).get(key, {}) for key in ("limits", "reservations"))
+    policy, _, retries = service.get("restart", "").partition(":")
+    if restart := deploy.get("restart_policy"):
+        condition = restart.get("condition", "any")
+        policy = {"any": "always", "none": "no"}.get(condition, condition)
+        retries = restart.get("max_attempts") if policy == "on-failure" else 0
+    ulimits = {k: v if isinstance(v, dict) else {"soft": v, "hard": v} for k, v in service.get("ulimits", {}).items()}
+    devices = service.get("devices", ())
+    requests = [
+        {"capabilities": ["gpu"], **request} for request in (*service.get("gpus", ()), *reserved.get("devices", ()))
+    ]
+    cdi_names = [device["source"] for device in devices if "=" in device["source"]]  # CDI device names
+    return {
+        **_map_fields(service, _HOST),
+        **_map_fields(service, _SIZES, int),
+        **_map_fields(limits, _table("memory pids:PidsLimit"), int),
+        **_map_fields(reserved, _table("memory:MemoryReservation"), int),
+        "NanoCpus": round(limits.get("cpus", service.get("cpus", 0)) * 10**9),
+        "RestartPolicy": {"Name": policy or "no", "MaximumRetryCount": int(retries or 0)},
+        "LogConfig": {"Type": logging.get("driver", ""), "Config": logging.get("options")},
+        "ExtraHosts": [host.replace("=", ":", 1) for host in service.get("extra_hosts", ())],
+        "Tmpfs": dict(text.partition(":")[::2] for text in service.get("tmpfs", ())),
+        "Ulimits": [{"Name": name, "Soft": limit["soft"], "Hard": limit["hard"]} for name, limit in ulimits.items()],
+        "Devices": [_map_fields(device, _DEVICE) for device in devices if device["source"] not in cdi_names],
+        "DeviceRequests": [
+            *([{"Driver": "cdi", "DeviceIDs": cdi_names}] if cdi_names else ()),
+            *(
+                {"Count": 0 if "device_ids" in request else -1, "Capabilities": [request["capabilities"]]}
+                | _map_fields(request, _REQUEST)
+                for request in requests
+            ),
+        ],
+    }
+
+
+def _recursion(bind: Data) -> Data:
+    """The BindOptions of a bind with ``recursive``."""
+    creates = {"CreateMountpoint": True} if bind.get("create_host_path") else {}
+    return BIND_RECURSIVE[bind.get("recursive", "enabled")] | creates
+
+
+def _mounts(project: Project, service: Data) -> Data:
+    """``Binds`` and ``Mounts``. A bind that creates its source is in ``Binds``, unless it needs ``recursive``."""
+    binds, mounts = [], []
+    for mount in service.get("volumes", ()):
+        source, bind, volume = mount.get("source", ""), mount.get("bind", {}), mount.get("volume", {})
+        if bind.get("create_host_path") and "recursive" not in bind:
+            options = ["ro" if mount.get("read_only") else "rw", bind.get("selinux"), bind.get("propagation")]
+            binds.append(f"{source}:{mount['target']}:{','.join(filter(None, options))}")
+            continue
+        if mount["type"] == "volume" and source:
+            source = project.model["volumes"][source]["name"]
+        groups = {
+            "BindOptions": _map_fields(bind, _table("propagation")) | _recursion(bind),
+            "VolumeOptions": _map_fields(volume, _table("nocopy:NoCopy subpath labels")),
+            "TmpfsOptions": _map_fields(mount.get("tmpfs", {}), _table("size:SizeBytes mode"), int),
+        }
+        common = {**_map_fields(mount, _table("type target read_only")), "Source": source}
+        mounts.append(common | {name: group for name, group in groups.items() if group})
+    for target, _, resource in project.files_of(service):
+        if resource.get("external"):
+            fail(f"{resource['name']} is external, which needs a swarm: specify a file or an environment variable")
+        if "file" in resource:
+            mounts.append({"Type": "bind", "Source": resource["file"], "Target": target, "ReadOnly": True})
+    return {"Binds": binds, "Mounts": mounts}

@@ -1,0 +1,56 @@
+"""Converts a service's security options and network isolation, for ``convert``. Pure.
+
+A manifest must not silently allow what the Compose file forbids. So a security profile that cannot be converted is
+rejected, and a service without external access gets a NetworkPolicy.
+"""
+
+import re
+from collections.abc import Callable
+
+from ctl.compose.project import Project
+from ctl.compose.schema import Data
+from ctl.lib.errors import fail
+
+_UNCONFINED = re.compile(r"\w+[=:]unconfined|label[=:](disable|type:(spc|container_runtime|unconfined)_t)")
+_DEFAULT_PROFILES = {"seccomp=builtin": "seccompProfile", "apparmor=docker-default": "appArmorProfile"}
+_DNS = {"ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")]}
+
+
+def security_context(name: str, service: Data, on_omitted: Callable[[str], object]) -> Data:
+    """The fields of a container's securityContext for ``security_opt``. Raises CtlError.
+
+    ``on_omitted`` is called with each option that only lifts a restriction.
+    """
+    context: Data = {}
+    for option in service.get("security_opt", ()):
+        key, value = [*re.split("[=:]", option, maxsplit=1), "true"][:2]
+        if key == "no-new-privileges":
+            context["allowPrivilegeEscalation"] = value.lower() in ("0", "f", "false")
+        elif field := _DEFAULT_PROFILES.get(f"{key}={value}"):
+            context[field] = {"type": "RuntimeDefault"}
+        elif _UNCONFINED.fullmatch(option):
+            on_omitted(option)
+        else:
+            fail(
+                f'service "{name}": convert cannot translate the security_opt {option}, and the pod would run without '
+                "it: remove it, convert, and then add the profile to the pod's securityContext"
+            )
+    return context
+
+
+def network_policy(project: Project, name: str, label_of: Callable[[str], str]) -> Data | None:
+    """The spec of a NetworkPolicy for a service with ``network_mode: none`` or only internal networks; otherwise None.
+
+    ``label_of`` returns the value of the label ``app`` for a service.
+    """
+    service = project.services[name]
+    spec = {"podSelector": {"matchLabels": {"app": label_of(name)}}, "policyTypes": ["Ingress", "Egress"]}
+    if service.get("network_mode") == "none":
+        return spec
+    networks = service.get("networks", {}).keys()
+    if not networks or not all(project.model["networks"][key].get("internal") for key in networks):
+        return None
+    members = project.services | project.inactive
+    labels = sorted({label_of(key) for key, other in members.items() if networks & other.get("networks", {}).keys()})
+    peers = [{"podSelector": {"matchExpressions": [{"key": "app", "operator": "In", "values": labels}]}}]
+    return spec | {"ingress": [{"from": peers}], "egress": [{"to": peers}, _DNS]}

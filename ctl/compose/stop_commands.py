@@ -1,0 +1,113 @@
+"""The commands that stop and remove containers: down, stop, kill and rm."""
+
+from collections.abc import Sequence
+
+from ctl.client.docker.engine import Client
+from ctl.client.docker.errors import DaemonError
+from ctl.client.docker.prompts import confirm
+from ctl.compose.containers import Container, remove_container, report_progress, run_in_reverse_order, stop_container
+from ctl.compose.engine_requests import PROJECT
+from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command
+from ctl.compose.project import Project
+from ctl.lib.parsing import cli
+
+
+@compose_command("down")
+@SERVICES
+@TIMEOUT
+@cli.option("-v", "--volumes", is_flag=True, help="Also remove the project's volumes and anonymous ones.")
+@cli.option(
+    "--remove-orphans", is_flag=True, envvar="COMPOSE_REMOVE_ORPHANS", help="Also remove orphan and one-off containers."
+)
+@cli.option("--rmi", type=cli.choice("local", "all"), help="Also remove images: those without a custom name, or all.")
+def down(
+    session: Session, names: Sequence[str], timeout: int | None, volumes: bool, remove_orphans: bool, rmi: str | None
+) -> None:
+    """Stop and remove the services' containers and networks. Volumes are kept unless --volumes is set.
+
+    \b
+        ctl compose down
+        ctl compose -p shop down --volumes
+    """
+    client = session.client
+    name, project, containers = session.existing(names)
+
+    def is_selected(container: Container) -> bool:
+        if project and container.service not in project.services:
+            return remove_orphans and container.service not in project.inactive
+        return remove_orphans or not container.is_one_off
+
+    def take_down(container: Container) -> None:
+        stop_container(client, container, timeout, project)
+        remove_container(client, container, volumes)
+
+    run_in_reverse_order([*filter(is_selected, containers)], take_down)
+    project = project and project.choose(names, with_dependencies=False)
+    filters = {"label": [f"{PROJECT}={name}"]}
+    for network in client.get("/networks", filters=filters):
+        if _is_owned(project, "networks", network["Name"]):
+            _remove(client, "network", network["Name"])
+    if volumes and (project or not names):
+        for volume in client.get("/volumes", filters=filters)["Volumes"] or ():
+            if _is_owned(project, "volumes", volume["Name"]):
+                _remove(client, "volume", volume["Name"])
+    images = {key: project.image_of(key) for key in project.services} if project else {}
+    for service, image in (
+        images or {container.service: container.summary["Image"] for container in containers}
+    ).items():
+        if rmi == "all" or (rmi and image == f"{name}-{service}".lower()):
+            _remove(client, "image", image)
+
+
+def _is_owned(project: Project | None, kind: str, name: str) -> bool:
+    """Whether ``down`` may remove a network or volume that has the project's label."""
+    return not project or any(
+        resource["name"] == name and not resource.get("external") for resource in project.used(kind).values()
+    )
+
+
+def _remove(client: Client, kind: str, name: str) -> None:
+    """Remove a network, volume or image, unless it is already removed or still in use."""
+    try:
+        client.delete(f"/{kind}s/{name}")
+        report_progress(f"{kind.title()} {name} Removed")
+    except DaemonError as err:
+        if err.status not in (403, 404, 409):
+            raise
+        if err.status != 404:
+            report_progress(f"{kind.title()} {name} is still in use")
+
+
+@compose_command("stop")
+@SERVICES
+@TIMEOUT
+def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
+    """Stop the services' containers without removing them."""
+    project, containers = session.replicas(names)
+    run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
+
+
+@compose_command("kill")
+@SERVICES
+@cli.option("-s", "--signal", default="SIGKILL", metavar="SIGNAL", help="Signal to send [SIGKILL].")
+def kill(session: Session, names: Sequence[str], signal: str) -> None:
+    """Send a signal to the services' containers."""
+    for container in session.replicas(names)[1]:
+        if container.is_up:
+            session.client.post(f"{container.path}/kill", signal=signal)
+            report_progress(f"Container {container.name} Killed")
+
+
+@compose_command("rm")
+@SERVICES
+@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
+@cli.option("-s", "--stop", "stops", is_flag=True, help="Stop running containers first.")
+@cli.option("-v", "--volumes", is_flag=True, help="Also remove their anonymous volumes.")
+def rm(session: Session, names: Sequence[str], force: bool, stops: bool, volumes: bool) -> None:
+    """Remove the services' stopped containers."""
+    project, containers = session.replicas(names)
+    containers = [container for container in containers if stops or not container.is_up]
+    if containers and (force or confirm(f"This will remove {', '.join(container.name for container in containers)}.")):
+        run_in_reverse_order(containers, lambda container: stop_container(session.client, container, None, project))
+        for container in containers:
+            remove_container(session.client, container, volumes)

@@ -1,1 +1,0 @@
-"""Which cluster, runtime and store a command uses."""

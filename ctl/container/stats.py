@@ -1,0 +1,104 @@
+"""``ctl container stats`` and ``top``: show the resource usage of containers, and their processes."""
+
+import time
+from datetime import datetime
+from typing import Any
+
+from ctl.client.docker.container_rows import name_of
+from ctl.client.docker.engine import Client, path_of
+from ctl.client.docker.errors import DaemonError
+from ctl.container.group import engine_command
+from ctl.lib.parsing import cli
+from ctl.lib.printing.docker_format import format_rows, table
+from ctl.lib.printing.formatting import human_size
+
+CLEAR_SCREEN = "\033[2J\033[H"
+SAMPLE_S = 0.5
+COLUMNS = {
+    "ID": "CONTAINER ID",
+    "Name": "NAME",
+    "CPUPerc": "CPU %",
+    "MemUsage": "MEM USAGE / LIMIT",
+    "MemPerc": "MEM %",
+    "NetIO": "NET I/O",
+    "BlockIO": "BLOCK I/O",
+    "PIDs": "PIDS",
+}
+UNKNOWN = "-- / --"
+BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
+
+
+@engine_command("stats")
+@cli.argument("names", nargs=-1, metavar="[CONTAINER...]")
+@cli.option("-a", "--all", "every", is_flag=True, help="Show all containers, not only running ones.")
+@cli.option("--no-stream", is_flag=True, help="Print once, and exit.")
+@cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
+@cli.option("--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
+def stats(client: Client, names: tuple[str, ...], every: bool, no_stream: bool, no_trunc: bool, form: str) -> None:
+    """Display a live stream of container resource usage."""
+    now = _samples(client, names, every)
+    while True:
+        time.sleep(SAMPLE_S)
+        before, now = now, _samples(client, names, every)
+        rows = [usage_row(before.get(name, sample), sample, no_trunc) for name, sample in now.items()]
+        cli.echo("" if no_stream else CLEAR_SCREEN, nl=False, raw=True)
+        cli.echo(format_rows(rows, form, COLUMNS), nl=False)
+        if no_stream:
+            return
+
+
+def _samples(client: Client, names: tuple[str, ...], every: bool) -> dict[str, Any]:
+    if names:
+        selected = [(info["Id"], info["Name"][1:]) for info in (client.get(f"{path_of(name)}/json") for name in names)]
+    else:
+        selected = [(container["Id"], name_of(container)) for container in client.get("/containers/json", all=every)]
+    samples = {}
+    for id_, name in selected:
+        try:
+            sample = client.get(f"/containers/{id_}/stats", **{"stream": False, "one-shot": True})
+            samples[id_] = {**sample, "id": id_, "name": name}
+        except DaemonError as err:
+            if err.status != 404:  # 404: it has just been removed
+                raise
+    return samples
+
+
+def usage_row(before: dict[str, Any], now: dict[str, Any], full: bool = False) -> dict[str, str]:
+    """Pure: a container's row from two samples, with docker's names for the fields."""
+    shown_id, memory = now["id"] if full else now["id"][:12], now["memory_stats"]
+    row = dict.fromkeys(COLUMNS, "--") | dict.fromkeys(("MemUsage", "NetIO", "BlockIO"), UNKNOWN)
+    row |= {"ID": shown_id, "Container": shown_id, "Name": now["name"]}
+    if not memory.get("limit"):  # it is not running
+        return row
+    details = memory.get("stats") or {}
+    used = max(memory["usage"] - details.get("total_inactive_file", details.get("inactive_file", 0)), 0)
+    elapsed_s = (datetime.fromisoformat(now["read"]) - datetime.fromisoformat(before["read"])).total_seconds()
+    cpu_ns = now["cpu_stats"]["cpu_usage"]["total_usage"] - before["cpu_stats"]["cpu_usage"]["total_usage"]
+    networks, blocks = (now.get("networks") or {}).values(), now["blkio_stats"].get("io_service_bytes_recursive") or []
+    traffic = [sum(interface[key] for interface in networks) for key in ("rx_bytes", "tx_bytes")]
+    disk = [sum(entry["value"] for entry in blocks if entry["op"].lower() == op) for op in ("read", "write")]
+    return row | {
+        "CPUPerc": f"{max(cpu_ns, 0) / elapsed_s / 1e7 if elapsed_s > 0 else 0:.2f}%",
+        "MemUsage": f"{binary_size(used)} / {binary_size(memory['limit'])}",
+        "MemPerc": f"{100 * used / memory['limit']:.2f}%",
+        "NetIO": " / ".join(human_size(size, 3) for size in traffic),
+        "BlockIO": " / ".join(human_size(size, 3) for size in disk),
+        "PIDs": str(now["pids_stats"].get("current", 0)),
+    }
+
+
+def binary_size(size: float) -> str:
+    """Pure: ``1.944GiB``, in four digits."""
+    unit = 0
+    while size >= 1024 and unit < len(BINARY_UNITS) - 1:
+        size, unit = size / 1024, unit + 1
+    return f"{size:.4g}{BINARY_UNITS[unit]}"
+
+
+@engine_command("top", options_first=True)
+@cli.argument("name", metavar="CONTAINER")
+@cli.argument("options", nargs=-1, metavar="[PS OPTIONS]")
+def top(client: Client, name: str, options: tuple[str, ...]) -> None:
+    """Show a container's processes with their host PIDs. Options are passed to the host's ps."""
+    response = client.get(f"{path_of(name)}/top", ps_args=" ".join(options))
+    cli.echo(table([response["Titles"], *(response["Processes"] or ())]), nl=False)

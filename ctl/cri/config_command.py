@@ -1,0 +1,60 @@
+"""Commands that need no runtime: crictl's settings file, and completion."""
+
+from pathlib import Path
+
+from ctl.client.completion import completion
+from ctl.client.context import Context
+from ctl.cri.group import cri, file_of
+from ctl.cri.settings import KEYS, Settings, read, write
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.parser import HelpRequested
+from ctl.lib.printing import formatting
+
+
+@cli.command("config")
+@cli.argument("key", default="", metavar="[KEY")
+@cli.argument("value", default="", metavar="VALUE]")
+@cli.option("--get", "wanted", default="", metavar="KEY", help="Print one setting.")
+@cli.option("--set", "pairs", multiple=True, metavar="KEY=VALUE,...", help="Change settings.")
+@cli.option("--list", "every", is_flag=True, help="Print all settings.")
+def config(context: Context, key: str, value: str, wanted: str, pairs: tuple[str, ...], every: bool) -> None:
+    """Get, set and list crictl's settings, in the file of --config."""
+    path = file_of(context)
+    settings = _read_or_create(path)
+    if wanted:
+        cli.echo(_get(settings, wanted))
+    elif pairs:
+        write(path, _apply_pairs(settings, pairs))
+    elif every:
+        cli.echo(formatting.table([["KEY", "VALUE"], *map(list, settings.rows().items())]), nl=False)
+    elif key:
+        write(path, settings.set(key, value))
+    else:
+        raise HelpRequested("cri", "config")
+
+
+def _read_or_create(path: Path) -> Settings:
+    try:
+        return read(path)
+    except FileNotFoundError:
+        write(path, Settings())
+        return Settings()
+
+
+def _get(settings: Settings, key: str) -> str:
+    if key not in KEYS:
+        raise CtlError(f"no configuration option named {key}: valid options are {', '.join(KEYS)}")
+    return settings.rows()[key]
+
+
+def _apply_pairs(settings: Settings, pairs: tuple[str, ...]) -> Settings:
+    for pair in (word for words in pairs for word in words.split(",")):
+        key, equals, value = pair.partition("=")
+        if not equals or "=" in value:
+            raise CtlError(f"incorrectly specified option: {pair}: expected key=value")
+        settings = settings.set(key, value)
+    return settings
+
+
+cri.commands |= {"config": config, "completion": completion}

@@ -1,0 +1,196 @@
+"""Commands that crictl lacks: diff (changes in a container's root), top (live usage), tree (a pod with all its
+parts)."""
+
+import asyncio
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from ctl.cri import options, procfs
+from ctl.cri.client import Cri, cri_command
+from ctl.cri.containers import STATES, status_of
+from ctl.cri.group import cri
+from ctl.cri.pods import STATES as POD_STATES
+from ctl.cri.selection import find_pods
+from ctl.cri.stats import CLEAR_SCREEN, cpu_percent
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing import formatting
+
+TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID")
+
+
+@cri_command(cri, "diff")
+@cli.argument("container_id", metavar="CONTAINER-ID")
+@options.output(formats=("table", "json", "yaml"))
+async def diff(cri: Cri, container_id: str, form: str) -> None:
+    """List the files that a container added (A), changed (C) and deleted (D) in its root file system."""
+    from knarr.linux.layer_diff import changes_in
+
+    response = await status_of(cri, container_id, verbose=True)
+    upper, lowers, mounts = _layers(info_of(response), response.status)
+    differences = changes_in({"upper": upper, "lower": lowers, "mounts": mounts})
+    if form != "table":
+        formatting.print_data({"changes": [{"kind": kind, "path": path} for kind, path in differences]}, form)
+    else:
+        cli.echo("".join(f"{kind} {path}\n" for kind, path in differences), nl=False)
+
+
+def info_of(response: Any) -> dict[str, Any]:
+    """The JSON under ``info`` of a verbose status."""
+    info = json.loads(response.info.get("info", "{}"))
+    return info if isinstance(info, dict) else {}
+
+
+def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list[dict[str, str]]]:
+    """(upper, lowers, mounts): from the runtime if it reports them, else from the kernel while the container runs."""
+    mounts = [{"target": mount.container_path} for mount in status.mounts]
+    spec = info.get("spec", {})
+    if spec.get("upper"):
+        return spec["upper"], spec["lower"], [*mounts, *spec.get("mounts", [])]
+    layers = procfs.root_layers(int(info.get("pid") or 0))
+    if layers is None or not layers[0]:
+        raise CtlError(f'container "{status.id}": its layers are only visible while it is running on this host')
+    return *layers, [*mounts, *({"target": m["destination"]} for m in info.get("runtimeSpec", {}).get("mounts", []))]
+
+
+@cri_command(cri, "top")
+@cli.option("-d", "--delay", type=float, default=2.0, metavar="SECONDS", help="Seconds between updates.")
+@cli.option("--once", is_flag=True, help="Print once, and exit.")
+@cli.option("--sort-by", type=cli.choice("cpu", "memory"), default="cpu", help="Sort by this, largest first.")
+async def top(cri: Cri, delay: float, once: bool, sort_by: str) -> None:
+    """Display live resource usage of containers, until Ctrl-C."""
+    before = await _sample(cri)
+    while True:
+        await asyncio.sleep(delay)
+        now = await _sample(cri)
+        rows = [_usage_row(before[name], stats) for name, stats in now.items() if name in before]
+        rows.sort(key=lambda row: -(row[0] if sort_by == "cpu" else row[1]))
+        text = formatting.table([TOP_COLUMNS, *(row[2] for row in rows)])
+        cli.echo(("" if once else CLEAR_SCREEN) + text, nl=False)
+        if once:
+            return
+        before = now
+
+
+async def _sample(cri: Cri) -> dict[str, Any]:
+    from protos.cri import runtime_pb2 as pb
+
+    rpc = cri.runtime.ListContainerStats(pb.ListContainerStatsRequest())
+    return {stats.attributes.id: stats for stats in (await cri.call(rpc, "listing container stats")).stats}
+
+
+def _usage_row(old: Any, new: Any) -> tuple[float, int, tuple[str, ...]]:
+    """(cpu percent, memory bytes, the row)."""
+    try:
+        percent = cpu_percent(old, new)
+    except CtlError:  # the runtime measures less often than this command reads
+        percent = 0.0
+    used, left = new.memory.working_set_bytes.value, new.memory.available_bytes.value
+    labels, name = new.attributes.labels, new.attributes.metadata.name
+    pid_count = str(len(procfs.processes(cgroup))) if (cgroup := _cgroup_of_id(new.attributes.id)) else "-"
+    cells = (labels.get("io.kubernetes.pod.name", "-"), name, f"{percent:.1f}", formatting.human_size(used))
+    limit = formatting.human_size(used + left) if left else "-"
+    swap = formatting.human_size(new.swap.swap_usage_bytes.value)
+    return percent, used, (*cells, limit, swap, pid_count, formatting.short_id(new.attributes.id))
+
+
+def _cgroup_of_id(container_id: str) -> str:
+    """The path, in its hierarchy, of the cgroup that is named after the container; empty if it is not found."""
+    for hierarchy in (procfs.CGROUPS, procfs.CGROUPS / "memory", procfs.CGROUPS / "unified"):
+        for path in (*hierarchy.glob(f"*/{container_id}"), *hierarchy.glob(f"*/*/{container_id}")):
+            return str(path.relative_to(hierarchy))
+    return ""
+
+
+@dataclass
+class Branch:
+    """A line of the tree, and its children."""
+
+    text: str
+    below: list["Branch"] = field(default_factory=list)
+
+
+@cri_command(cri, "tree")
+@cli.argument("ids", nargs=-1, metavar="[POD-ID...]")
+async def tree(cri: Cri, ids: tuple[str, ...]) -> None:
+    """Show a tree of pods with their namespaces, cgroups, containers, mounts and processes."""
+    selected = ids or [pod.id for pod in await find_pods(cri)]
+    for pod_id in selected:
+        cli.echo("".join(f"{line}\n" for line in draw(await _pod(cri, pod_id))), nl=False)
+
+
+def draw(branch: Branch) -> Iterator[str]:
+    """The branch and all branches below it, one line each. Pure."""
+    yield branch.text
+    for number, inner in enumerate(branch.below, 1):
+        first, rest = ("└─ ", "   ") if number == len(branch.below) else ("├─ ", "│  ")
+        for at, line in enumerate(draw(inner)):
+            yield (rest if at else first) + line
+
+
+async def _pod(cri: Cri, pod_id: str) -> Branch:
+    from protos.cri import runtime_pb2 as pb
+
+    request = pb.PodSandboxStatusRequest(pod_sandbox_id=pod_id, verbose=True)
+    response = await cri.call(cri.runtime.PodSandboxStatus(request), f'getting the pod sandbox status of "{pod_id}"')
+    status, pid = response.status, int(info_of(response).get("pid") or 0)
+    name = f"{status.metadata.namespace}/{status.metadata.name}"
+    addresses = [ip for ip in (status.network.ip, *(extra.ip for extra in status.network.additional_ips)) if ip]
+    branch = Branch(
+        f"pod {name}  {formatting.short_id(status.id)}  {POD_STATES[status.state]}  {' '.join(addresses)}".rstrip()
+    )
+    shared = procfs.namespaces(pid) if pid else {}
+    if pid:
+        branch.below.append(Branch(f"process {pid}  {_command(pid)}"))
+        branch.below.append(Branch(f"namespaces  {_format_namespaces(shared)}"))
+    container_filter = pb.ContainerFilter(pod_sandbox_id=status.id)
+    rpc = cri.runtime.ListContainers(pb.ListContainersRequest(filter=container_filter))
+    for container in (await cri.call(rpc, "listing containers")).containers:
+        branch.below.append(await _container(cri, container.id, shared))
+    return branch
+
+
+async def _container(cri: Cri, container_id: str, shared: dict[str, str]) -> Branch:
+    response = await status_of(cri, container_id, verbose=True)
+    status, pid = response.status, int(info_of(response).get("pid") or 0)
+    state = STATES[status.state] + (f" ({status.exit_code})" if status.finished_at else "")
+    branch = Branch(
+        f"container {status.metadata.name}  {formatting.short_id(status.id)}  {state}  {status.image.image}"
+    )
+    if pid:
+        private = {kind: inode for kind, inode in procfs.namespaces(pid).items() if shared.get(kind) != inode}
+        cgroup = procfs.cgroup_of(pid)
+        branch.below += [Branch(f"namespaces  {_format_namespaces(private)}"), Branch(f"cgroup  {cgroup}")]
+    if status.mounts:
+        branch.below.append(Branch("mounts", [Branch(_mount(mount)) for mount in status.mounts]))
+    if pid:
+        branch.below += _forest(procfs.processes(cgroup))
+    return branch
+
+
+def _mount(mount: Any) -> str:
+    source = mount.host_path or mount.image.image
+    return f"{mount.container_path} <- {source}{' (read-only)' if mount.readonly else ''}"
+
+
+def _forest(processes: list[tuple[int, int, str]]) -> list[Branch]:
+    """Processes below their parents; those whose parent is elsewhere are roots. Pure."""
+    branches = {pid: Branch(f"{pid}  {command}") for pid, _, command in processes}
+    roots: list[Branch] = []
+    for pid, parent, _ in processes:
+        (branches[parent].below if parent in branches else roots).append(branches[pid])
+    return roots
+
+
+def _command(pid: int) -> str:
+    try:
+        return Path(f"/proc/{pid}/comm").read_text().strip()
+    except OSError:
+        return ""
+
+
+def _format_namespaces(names: dict[str, str]) -> str:
+    return " ".join(f"{kind}:{inode}" for kind, inode in names.items()) or "the node's"

@@ -1,0 +1,198 @@
+"""Finds resources that a cluster leaks, by comparing the host's processes, mounts, files and so on before and after.
+
+Other programs also change the host, and other clusters use similar names. So a new resource counts as leaked only if
+it matches one of the cluster's markers (``Markers``). A process, mount, cgroup or file is identified by the cluster's
+directories, its cgroup or the IDs of its sandboxes and pods; a link, route or table by its bridge and networks. A
+network namespace has no marker (the kernel reuses its number), but the process or mount that keeps it alive has one.
+In strict mode every new resource counts.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import grpc
+from pyroute2 import IPRoute
+
+from ctl.local.host.processes import pids
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from protos.cri import runtime_pb2 as cri
+from protos.cri import runtime_pb2_grpc
+
+Resource = tuple[str, str]
+"""Kind and name."""
+
+KINDS = ("process", "mount", "network namespace", "link", "route", "nftables table", "cgroup", "file")
+FILE_ROOTS = ("/run", "/tmp", "/var/lib", "/var/run", "/var/log", "/var/tmp", "/var/cache", "/etc", "/dev", "/opt")
+PROGRAM = (Path(__file__).parents[2], Path(sys.prefix))
+"""The directories of this program. Bytecode that Python writes there does not belong to the cluster."""
+
+ID_PREFIX_LENGTH = 11
+"""How many characters of a sandbox's id are in the names of its device and its supervisor."""
+
+
+@dataclass(frozen=True)
+class HostSnapshot:
+    """Everything that existed at one moment."""
+
+    things: frozenset[Resource]
+
+    def counts(self) -> dict[str, int]:
+        """The number of resources of each kind."""
+        return {kind: sum(resource[0] == kind for resource in self.things) for kind in KINDS}
+
+
+@dataclass
+class Markers:
+    """Strings that identify the cluster's resources. More are added as pods are created."""
+
+    texts: set[str] = field(default_factory=set)
+    """The cluster's cgroup, and the ids of sandboxes and pods."""
+    directories: set[str] = field(default_factory=set)
+    networks: set[str] = field(default_factory=set)
+    """The names of links and tables, and the destinations of routes."""
+
+    def of(self, layout: Layout, settings: Settings) -> None:
+        """Add the markers that are known from the start: directories and networks."""
+        self.directories |= {str(layout.state_dir), str(layout.run)}
+        self.texts.add(layout.cgroup_root)
+        self.networks |= {settings.bridge, f"knarr_{settings.bridge}"}
+        self.networks |= {settings.pod_cidr, settings.service_cidr, settings.load_balancer_cidr}
+
+    def learn(self, endpoint: str) -> None:
+        """Add the IDs of the runtime's current sandboxes and of their pods."""
+        with grpc.insecure_channel(endpoint, [("grpc.default_authority", "localhost")]) as channel:
+            stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
+            sandboxes = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
+        for sandbox in sandboxes:
+            self.texts |= {sandbox.id[:ID_PREFIX_LENGTH], sandbox.metadata.uid}
+
+    def matches(self, resource: Resource) -> bool:
+        """Whether a resource belongs to the cluster."""
+        kind, name = resource
+        if kind in ("link", "route", "nftables table") and self.networks & {*name.split()}:
+            return True
+        is_below = any(
+            re.search(rf"(?<![\w.-]){re.escape(directory)}(?![\w.-])", name) for directory in self.directories
+        )
+        return is_below or any(text in name for text in self.texts)
+
+
+def take_snapshot(state_dir: Path) -> HostSnapshot:
+    """List everything, except the content of ``state_dir``, which is meant to stay."""
+    resources: set[Resource] = set()
+    for kind, names in (
+        ("process", _processes()),
+        ("mount", _mounts()),
+        ("network namespace", _network_namespaces()),
+        ("link", _links()),
+        ("route", _routes()),
+        ("nftables table", _nftables()),
+        ("cgroup", _cgroups()),
+        ("file", _files(state_dir)),
+    ):
+        resources.update((kind, name) for name in names)
+    return HostSnapshot(frozenset(resources))
+
+
+def find_leaks(
+    before: HostSnapshot, after: HostSnapshot, marks: Markers, strict: bool
+) -> tuple[list[Resource], list[Resource]]:
+    """The new resources in two lists: those leaked by the cluster, and those of other programs."""
+    new = sorted(after.things - before.things)
+    leaked = [resource for resource in new if strict or marks.matches(resource)]
+    return leaked, [resource for resource in new if resource not in leaked]
+
+
+def _read(path: str) -> str:
+    try:
+        return " ".join(Path(path).read_bytes().replace(b"\0", b" ").decode(errors="replace").split())
+    except OSError:
+        return ""
+
+
+def _processes() -> Iterator[str]:
+    return filter(None, map(_process, pids()))
+
+
+def _process(pid: int) -> str:
+    """A description of a process: start time, name, command line, cgroups, and state directory if its environment has
+    one."""
+    command = _read(f"/proc/{pid}/cmdline")
+    if not command:  # kernel threads have none
+        return ""
+    stat = _read(f"/proc/{pid}/stat")
+    started = stat[stat.rindex(")") + 2 :].split()[19] if ")" in stat else "?"
+    home = " ".join(re.findall(r"KNARR_STATE_DIR=\S+", _read(f"/proc/{pid}/environ")))
+    name = _read(f"/proc/{pid}/comm")
+    return f"{pid} (since tick {started}) {name}: {command} {home} {_read(f'/proc/{pid}/cgroup')}"
+
+
+def _mounts() -> Iterator[str]:
+    for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
+        fields = line.split()
+        yield f"{fields[4]} ({fields[fields.index('-') + 1]}, mount {fields[0]})"
+
+
+def _network_namespaces() -> set[str]:
+    return {_namespace(pid) for pid in pids()} - {""}
+
+
+def _namespace(pid: int) -> str:
+    try:
+        return str(Path(f"/proc/{pid}/ns/net").readlink())
+    except OSError:
+        return ""
+
+
+def _links() -> set[str]:
+    with IPRoute() as ip:
+        return {f"{link.get_attr('IFLA_IFNAME')} ({link['index']})" for link in ip.get_links()}
+
+
+def _routes() -> set[str]:
+    """The routes of all tables. These include the kernel's own routes for each address."""
+    with IPRoute() as ip:
+        return {
+            f"{route.get_attr('RTA_DST') or 'default'}/{route['dst_len']} table {route.get_attr('RTA_TABLE')} "
+            f"type {route['type']} oif {route.get_attr('RTA_OIF')}"
+            for route in ip.get_routes()
+        }
+
+
+def _nftables() -> set[str]:
+    try:
+        output = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=False).stdout
+    except FileNotFoundError:
+        return set()
+    return set(output.split("\n")) - {""}
+
+
+def _cgroups() -> Iterator[str]:
+    return (path for path, _, _ in os.walk("/sys/fs/cgroup"))
+
+
+def _files(state_dir: Path) -> Iterator[str]:
+    skipped = {str(state_dir), *map(str, PROGRAM)}
+    for root in FILE_ROOTS:
+        pending = [root]
+        while pending:  # not os.walk, which fails on very deep directories
+            with suppress(OSError), os.scandir(pending.pop()) as entries:
+                for entry in entries:
+                    if entry.path not in skipped:
+                        yield entry.path
+                        if entry.is_dir(follow_symlinks=False):
+                            pending.append(entry.path)
+
+
+def summary(resources: Iterable[Resource], limit: int) -> list[str]:
+    """A line for each of the first ``limit`` resources, and the number of the others."""
+    items = list(resources)
+    lines = [f"{kind} {name[:120]}" for kind, name in items[:limit]]
+    return lines + ([f"and {len(items) - limit} more"] if len(items) > limit else [])

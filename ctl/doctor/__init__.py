@@ -1,5 +1,0 @@
-"""``ctl doctor``: finds what prevents a cluster from working on this host, and suggests a remedy.
-
-Only ``facts/`` reads from the host. The checks are pure functions that turn facts into findings, in one module per
-topic. Start with ``checks.py``, the table of all checks, and ``finding.py``, which runs them.
-"""

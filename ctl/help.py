@@ -1,0 +1,25 @@
+"""``ctl help`` and ``ctl options``."""
+
+from collections.abc import Sequence
+
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+
+
+@cli.command("help")
+@cli.argument("words", nargs=-1, metavar="[COMMAND...]")
+def help_(context: Context, words: Sequence[str]) -> None:
+    """Show the help of a command: 'ctl help get', 'ctl help create secret tls'."""
+    from ctl.lib.parsing.parser import read
+    from ctl.main import ROOT
+
+    read(ROOT, [*words, "--help"], Context)
+
+
+@cli.command()
+def options(context: Context) -> None:
+    """Show the options that all commands accept."""
+    from ctl.lib.parsing.helptext import global_options
+    from ctl.main import ROOT
+
+    cli.echo(f"The following options can be passed to any command:\n\n{global_options(ROOT)}", nl=False)

@@ -1,0 +1,85 @@
+"""Stores and removes logins in docker's file, or in ``$REGISTRY_AUTH_FILE``."""
+
+import base64
+import json
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from ctl.client.images.credentials import (
+    HUB_KEY,
+    Login,
+    helper_for,
+    login_files,
+    read_config,
+    registry_scope,
+    run_helper,
+)
+from ctl.lib.errors import CtlError
+from knarr.files import replacing
+
+
+def store_login(scope: str, login: Login) -> str:
+    """Store a login for a registry or a part of one. Returns the file that now has the password unencrypted, or "" if a
+    credential helper stores it. Raises CtlError."""
+    path, key = login_files()[0], _key(scope)
+    helper, name = helper_for(read_config(path), scope)
+    entry: dict[str, str] = {}
+    if helper:
+        secret = {"ServerURL": name, "Username": login.username, "Secret": login.password}
+        code, output = run_helper(helper, "store", json.dumps(secret))
+        if code:
+            raise CtlError(
+                f"docker-credential-{helper} failed to store the login: {output.decode(errors='replace').strip()}"
+            )
+    else:
+        entry["auth"] = base64.b64encode(f"{login.username}:{login.password}".encode()).decode()
+
+    def add(config: dict[str, Any]) -> None:
+        auths = config["auths"] = dict(config.get("auths") or {})
+        for old in [old for old in auths if registry_scope(old) == scope]:
+            del auths[old]
+        auths[key] = entry
+
+    _change(path, add)
+    return "" if helper else path
+
+
+def remove_login(scope: str) -> tuple[bool, list[str]]:
+    """Remove a login that :func:`store_login` stored. Returns whether there was one, and other files that have one.
+
+    Raises CtlError.
+    """
+    path, *others = login_files()
+    config = read_config(path)
+    keys = [key for key in config.get("auths") or {} if registry_scope(key) == scope]
+    helper, name = helper_for(config, scope)
+    erased = bool(helper) and run_helper(helper, "get", name)[0] == 0 and run_helper(helper, "erase", name)[0] == 0
+    if keys:
+        _change(path, lambda config: [config["auths"].pop(key, None) for key in keys])
+    remaining = [
+        other for other in others if any(registry_scope(key) == scope for key in read_config(other).get("auths") or {})
+    ]
+    return bool(keys) or erased, remaining
+
+
+def _key(scope: str) -> str:
+    """The key under which all tools find the entry."""
+    return HUB_KEY if scope == "docker.io" else scope
+
+
+def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:
+    """Replace a file with logins atomically. It keeps its owner, and only the owner can read it."""
+    config = read_config(path)
+    change(config)
+    file = Path(path).resolve()  # it may be a symbolic link, for example into a repository of settings
+    try:
+        file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        owner = (file if file.exists() else file.parent).stat()
+        with replacing(file, 0o600, shared=True) as out:
+            out.write(json.dumps(config, indent="\t", ensure_ascii=False).encode() + b"\n")
+            out.flush()
+            os.fchown(out.fileno(), owner.st_uid, owner.st_gid)
+    except OSError as err:
+        raise CtlError(f"cannot store logins in {path}: {err.strerror or err}") from err

@@ -1,0 +1,80 @@
+"""``ctl image tag``, ``rm`` and ``prune``: add and remove names of images, and remove images."""
+
+from typing import TYPE_CHECKING
+
+from ctl.client.images.client import pb
+from ctl.client.images.command import familiar, image_command
+from ctl.image.group import filter_option
+from ctl.lib.errors import Failure
+from ctl.lib.parsing import cli
+from ctl.lib.printing.formatting import human_size
+from knarr.rpc.blocking_client import CallFailed
+
+if TYPE_CHECKING:
+    from protos.knarr.images_pb2_grpc import ImagesStub
+
+_PRUNE_WARNING = "WARNING! This will remove all {}.\nAre you sure you want to continue?"
+
+
+@image_command("tag", short_help="Add a tag to an image.")
+@cli.argument("source", metavar="IMAGE")
+@cli.argument("target", metavar="NAME[:TAG]")
+async def tag(images: "ImagesStub", source: str, target: str) -> tuple[str, ...]:
+    """Add a tag to an image."""
+    await images.Tag(pb.TagRequest(source=source, target=target))
+    return (target,)
+
+
+@image_command("rm", short_help="Remove images.")
+@cli.argument("names", nargs=-1, required=True, metavar="IMAGE...")
+@cli.option("-f", "--force", is_flag=True, help="Remove the image even if it has several tags or is in use.")
+@cli.Implied("--no-prune", is_flag=True, help="Accepted for compatibility; parent images are never removed.")
+async def rm(images: "ImagesStub", names: tuple[str, ...], force: bool, no_prune: bool) -> None:
+    """Remove images or their tags. An image is deleted with its last tag, or when it is specified by ID.
+
+    With --force, an image that does not exist is reported, but is not an error.
+    """
+    failed = False
+    for name in names:
+        try:
+            response = await images.Remove(pb.RemoveRequest(image=name, force=force))
+        except CallFailed as err:
+            if err.code == "UNAVAILABLE":
+                raise
+            hint = "; 'ctl cri ps -a' shows its name" if err.details.startswith("container ") else ""
+            cli.echo(f"error: {err.details}{hint}", err=True)
+            failed = failed or not (force and err.code == "NOT_FOUND")
+            continue
+        for text in response.untagged:
+            cli.echo(f"Untagged: {familiar(text)}")
+        for text in response.deleted:
+            cli.echo(f"Deleted: {text}")
+    if failed:
+        raise Failure(1)
+
+
+@image_command("prune", short_help="Remove unused images.")
+@cli.option("-a", "--all", "every", is_flag=True, help="Remove all unused images, not only dangling ones.")
+@filter_option("--filter")
+@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
+async def prune(images: "ImagesStub", every: bool, filters: tuple[str, ...], force: bool) -> None:
+    """Remove dangling images and, without a filter, the build cache."""
+    what = "images not used by any container or workload" if every else "dangling images, and the build cache"
+    if not force:
+        import click
+
+        click.confirm(_PRUNE_WARNING.format(what), abort=True, err=True)
+    selected = []
+    if filters:
+        from ctl.image.filters import filter_images
+
+        selected = [
+            image.id for image in await filter_images(images, (await images.List(pb.ListRequest())).images, filters)
+        ]
+    request = pb.PruneRequest(all=every, images=selected)
+    response = await images.Prune(request) if selected or not filters else pb.PruneResponse()
+    if response.deleted:
+        cli.echo("Deleted Images:")
+    for text in response.deleted:
+        cli.echo(f"deleted: {text}" if text.startswith("sha256:") else f"untagged: {familiar(text)}")
+    cli.echo(f"Total reclaimed space: {human_size(response.freed_bytes)}")

@@ -1,5 +1,0 @@
-"""Builds kustomizations: directories that describe changes to manifests.
-
-``build`` returns what ``kubectl kustomize`` prints. The meaning of the fields and the order of the steps follow
-kustomize's documentation. :mod:`ctl.kustomize.places` lists where objects contain names, labels and images.
-"""

@@ -1,0 +1,89 @@
+"""Publishes a lab's timeline as events: ``python -m ctl.lab.events LAB``, run in one of the lab's machines.
+
+Each entry becomes an event of the machine's node, so that ``ctl get events`` shows it next to its consequences.
+"""
+
+import asyncio
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ctl.lab import timeline
+from ctl.lab.machine import Machine
+from ctl.lab.switch import Cut
+from ctl.lab.timeline import Entry
+
+if TYPE_CHECKING:
+    from protos.k8s import core_v1_pb2 as core
+
+DEADLINE_S = 120.0
+"""How long to retry. A cluster without quorum accepts no events; the next publisher sends the remaining ones."""
+RETRY_S = 1.0
+
+
+def start_publisher(machine: Machine, directory: Path) -> None:
+    """Start the publisher in ``machine``. It exits when the machine stops."""
+    argv = machine.words(sys.executable, "-P", "-m", __name__, str(directory))
+    subprocess.run(
+        ["sh", "-c", '"$@" >/dev/null 2>&1 &', "send", *argv],
+        env=machine.environment(),
+        stdin=subprocess.DEVNULL,
+        cwd="/",
+        check=False,
+        start_new_session=True,
+    )
+
+
+def best_connected(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
+    """The control plane with two-way connectivity to the most others: it is on the side that has quorum. Pure."""
+
+    def reached(plane: str) -> int:
+        return sum((plane, other) not in cuts and (other, plane) not in cuts for other in planes)
+
+    return max(planes, key=reached, default=None)
+
+
+async def publish_events(directory: Path, state_dir: Path) -> None:
+    """Create the events that the cluster does not have yet."""
+    from control.client import errors
+    from ctl.client.context import Context
+
+    marker = directory / "told"
+    deadline = time.monotonic() + DEADLINE_S
+    async with Context(state_dir=state_dir).client() as client:
+        while time.monotonic() < deadline:
+            count = int(marker.read_text()) if marker.exists() else 0
+            entries = timeline.read(directory)
+            if count >= len(entries):
+                return
+            try:
+                with suppress(errors.AlreadyExists):  # created by a publisher that died before recording it
+                    await client.create(event_of(entries[count]))
+            except errors.ApiError:
+                await asyncio.sleep(RETRY_S)
+            else:
+                marker.write_text(str(count + 1))
+
+
+def event_of(entry: Entry) -> "core.Event":
+    """The event for an entry. Pure."""
+    from protos.k8s import core_v1_pb2 as core
+
+    kind = "Warning" if entry.what in timeline.WARNING_REASONS else "Normal"
+    event = core.Event(type=kind, reason=entry.what, message=entry.message, count=1, reportingComponent="lab")
+    event.metadata.namespace, event.metadata.name = "default", f"{entry.machine}.{int(entry.at * 1e9):x}"
+    involved = event.involvedObject
+    # The uid is the node's name, as in the kubelet's events.
+    involved.apiVersion, involved.kind, involved.name, involved.uid = "v1", "Node", entry.machine, entry.machine
+    event.source.component, event.source.host = "lab", entry.machine
+    event.firstTimestamp.seconds = event.lastTimestamp.seconds = int(entry.at)
+    return event
+
+
+if __name__ == "__main__":
+    asyncio.run(publish_events(Path(sys.argv[1]), Path(os.environ["KNARR_STATE_DIR"])))

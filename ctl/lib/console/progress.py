@@ -1,0 +1,125 @@
+"""Shows progress: lines that change in place on a terminal, else a line per change of state."""
+
+from __future__ import annotations
+
+import sys
+
+from ctl.lib.sanitize import printable
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, TextIO
+
+    from ctl.lib.console.tty_progress import LiveSteps
+
+
+_BAR_CHARACTERS = 30
+_STATUS_LABELS = {
+    "downloading": "Downloading",
+    "pushing": "Pushing",
+    "exists": "Already exists",
+    "done": "Complete",
+    "mounted": "Mounted from another repository",
+    "unpacking": "Unpacking",
+}
+
+
+class Transfer:
+    """Shows a pull or push, a line per layer."""
+
+    def __init__(self, out: TextIO | None = None, quiet: bool = False) -> None:
+        self._out = out or sys.stdout
+        self._quiet = quiet
+        self._live = self._out.isatty()
+        self._lines: dict[str, str] = {}
+
+    def show(self, progress: Any) -> None:
+        """Process one progress message."""
+        if self._quiet:
+            return
+        if progress.text:
+            print(printable(progress.text), file=self._out, flush=True)
+            self._lines.clear()  # the lines above have moved
+        if not progress.id:
+            return
+        name = progress.id.partition(":")[2][:12]
+        if self._live:
+            self._replace(name, f"{name}: {_state(progress)}")
+        elif self._lines.get(name) != progress.status:
+            self._lines[name] = progress.status
+            print(f"{name}: {_STATUS_LABELS.get(progress.status, progress.status)}", file=self._out, flush=True)
+
+    def _replace(self, name: str, line: str) -> None:
+        """Rewrite the layer's line in place."""
+        if name not in self._lines:
+            self._lines[name] = line
+            self._out.write(line + "\n")
+        else:
+            up = len(self._lines) - list(self._lines).index(name)
+            self._out.write(f"\x1b[{up}A\r\x1b[K{line}\x1b[{up}B\r")
+        self._out.flush()
+
+
+def _state(progress: Any) -> str:
+    word = _STATUS_LABELS.get(progress.status, progress.status)
+    if progress.status not in ("downloading", "pushing") or not progress.total_bytes:
+        return word
+    from ctl.lib.printing.formatting import human_size  # here, because it imports all of ctl cri
+
+    done = min(progress.current_bytes / progress.total_bytes, 1)
+    bar = ("=" * int(done * _BAR_CHARACTERS) + ">").ljust(_BAR_CHARACTERS + 1)[: _BAR_CHARACTERS + 1]
+    return f"{word} [{bar}] {human_size(progress.current_bytes)}/{human_size(progress.total_bytes)}"
+
+
+def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain: bool = False) -> Steps | LiveSteps:
+    """The display of a build: ``tty`` changes lines in place, ``plain`` prints them one after another, ``auto`` chooses
+    by whether ``out`` is a terminal."""
+    if style == "tty" or (style == "auto" and out.isatty() and not quiet):
+        from ctl.lib.console.tty_progress import LiveSteps
+
+        return LiveSteps(out, explain)
+    return Steps(out, quiet, explain)
+
+
+class Steps:
+    """Shows a build, a line per step."""
+
+    def __init__(self, out: TextIO | None = None, quiet: bool = False, explain: bool = False) -> None:
+        self._out = out or sys.stdout
+        self._quiet = quiet
+        self._explain = explain
+        self._latest = ""
+
+    def show(self, progress: Any) -> None:
+        """Process one progress message."""
+        if self._quiet:
+            return
+        match progress.status:
+            case "running":
+                self._latest = progress.id
+                self._print(f"Step {progress.id} : {progress.text}")
+            case "cached":
+                self._print_for_step(progress, " ---> Using cache")
+            case "missed":
+                if self._explain:
+                    self._print_for_step(progress, f" ---> Cache miss: {progress.text}")
+            case "failed":
+                self._print_for_step(progress, f" ---> Failed: {progress.text}")
+            case "warning":
+                self._print(f"warning: {progress.text}")
+            case "ended":
+                pass
+            case _ if progress.text:
+                self._print_for_step(progress, progress.text)
+
+    def close(self) -> None:
+        """Nothing to do."""
+
+    def _print_for_step(self, progress: Any, line: str) -> None:
+        """Print a line of a step. If stages run concurrently and another step has started since, add the step's
+        number."""
+        mark = f"[{progress.id}] " if progress.id and progress.id != self._latest else ""
+        self._print(mark + line)
+
+    def _print(self, line: str) -> None:
+        print(line, file=self._out, flush=True)

@@ -1,0 +1,89 @@
+"""Shows a build on a terminal: a line per finished step, and below these the last output of the running steps.
+
+Only the lower part is redrawn, so a build may have more lines than the screen.
+"""
+
+import re
+import shutil
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Any, TextIO
+
+TAIL_LINES = 6
+_CONTROL = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]|\x1b.|[\x00-\x08\x0b-\x1f\x7f]")
+
+
+@dataclass
+class _Step:
+    """A running step."""
+
+    text: str
+    cached: bool = False
+    tail: deque[str] = field(default_factory=lambda: deque(maxlen=TAIL_LINES))
+
+
+class LiveSteps:
+    """Shows the messages of a build on a terminal. :class:`ctl.lib.console.progress.Steps` is for all other output."""
+
+    def __init__(self, out: TextIO, explain: bool = False) -> None:
+        self._out = out
+        self._explain = explain
+        self._steps: dict[str, _Step] = {}
+        self._drawn = 0
+
+    def show(self, progress: Any) -> None:
+        """Process one progress message."""
+        step = self._steps.get(progress.id)
+        match progress.status:
+            # This begins a stage, which has no "ended" message.
+            case "running" if progress.text.startswith("FROM "):
+                return self._draw(f" => [{progress.id}] {progress.text}")
+            case "running":
+                self._steps[progress.id] = _Step(progress.text)
+            case "cached" if step:
+                step.cached = True
+            case "missed" if self._explain:
+                return self._draw(f"    [{progress.id}] cache miss: {progress.text}")
+            case "ended" if step:
+                del self._steps[progress.id]
+                outcome = "CACHED" if step.cached else f"{progress.text}s"
+                return self._draw(f" => [{progress.id}] {step.text}", outcome)
+            case "output" if step:
+                step.tail.append(_plain(progress.text))
+            case "failed":
+                self._steps.clear()
+                return self._draw(f" => [{progress.id}] FAILED")
+            case "warning":
+                return self._draw(f"warning: {progress.text}")
+        self._draw()
+
+    def close(self) -> None:
+        """Close the display, leaving the output on the screen and the cursor below it."""
+        self._drawn = 0
+        self._steps.clear()
+
+    def _draw(self, line: str = "", right: str = "") -> None:
+        """Redraw the running steps, below a new ``line`` that stays."""
+        columns = shutil.get_terminal_size().columns
+        below = [text for number, step in self._steps.items() for text in _lines(number, step)]
+        rows = [*([_row(line, right, columns)] if line else []), *(_row(text, "", columns) for text in below)]
+        up = f"\x1b[{self._drawn}A" if self._drawn else ""
+        self._out.write(f"{up}\r\x1b[J" + "".join(f"{row}\n" for row in rows))
+        self._out.flush()
+        self._drawn = len(below)
+
+
+def _lines(number: str, step: _Step) -> list[str]:
+    return [f" -> [{number}] {step.text}", *(f"    {line}" for line in step.tail)]
+
+
+def _plain(text: str) -> str:
+    """A line of output without control codes. If it overwrites itself with carriage returns, keep its last state."""
+    return _CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2].expandtabs())
+
+
+def _row(text: str, right: str, columns: int) -> str:
+    """Truncate a text to one row of the screen."""
+    width = max(columns - 1 - (len(right) + 1 if right else 0), 1)
+    text = _plain(text.replace("\n", " "))
+    return f"{text[:width]} {right}" if right else text[:width]

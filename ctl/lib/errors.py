@@ -1,0 +1,211 @@
+"""Converts exceptions into kubectl-style error messages and exit codes.
+
+API server error             Error from server (NotFound): ...        1
+API server unreachable       The connection to the server ...         1
+CtlError and ValueErrors     error: ...                               1, or the error's own code
+a shadowing package          error: knarr has a package ...           1
+stale generated code         error: the files in ... are newer ...    1
+a command's own exit code    (nothing)                                that code
+"""
+
+from __future__ import annotations
+
+import sys
+
+from ctl.lib.sanitize import printable
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import NoReturn
+
+RUNTIME_ERROR_KEY = "knarr-error"
+"""Trailing metadata with which a running runtime marks UNAVAILABLE errors of other servers, such as a registry."""
+
+
+class CtlError(Exception):
+    """Base class of the errors that ctl itself detects; ``str()`` is the text after ``error: ``."""
+
+    code: int | None = None
+    """The exit code, if it is not 1."""
+
+
+class Failure(Exception):
+    """The error message has been printed; only the exit code is left."""
+
+    def __init__(self, code: int) -> None:
+        super().__init__(f"exit code {code}")
+        self.code = code
+
+
+def fail(text: str) -> NoReturn:
+    """Raise CtlError(text)."""
+    raise CtlError(text)
+
+
+def unreachable(endpoint: str, details: str | None) -> str:
+    """The error message for a runtime that does not respond at ``endpoint``, with the remedy."""
+    import os
+    from pathlib import Path
+
+    path = Path(endpoint.removeprefix("unix://"))
+    if endpoint.startswith("unix:") and not path.exists():
+        details = f"{path} does not exist"
+    elif endpoint.startswith("unix:") and not os.access(path, os.W_OK):
+        from ctl.lib.sudo import with_sudo
+
+        return f"permission denied for {path}: run it with sudo, as {with_sudo(['...'])}"
+    return (
+        f"cannot connect to a container runtime at {endpoint} ({details}): start one with 'ctl up', "
+        f"or specify another with --runtime-endpoint"
+    )
+
+
+class RpcErrorTranslator:
+    """Context manager that converts gRPC errors into CtlError: with the remedy if the runtime is unreachable, or else
+    with the runtime's message."""
+
+    def __init__(self, endpoint: str = "") -> None:
+        self._endpoint = endpoint
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: type[BaseException] | None, err: BaseException | None, trace: object) -> None:
+        from knarr.rpc.blocking_client import failure_of
+
+        failure = failure_of(err) if err else None
+        if failure is None:
+            return
+        if failure.code == "UNAVAILABLE" and RUNTIME_ERROR_KEY not in failure.metadata:
+            raise CtlError(unreachable(self._endpoint, failure.details)) from err
+        if failure.code == "UNIMPLEMENTED" and "unknown service knarr." in failure.details:
+            raise CtlError(
+                f"{self._endpoint} is not knarr's runtime, so only 'ctl cri' works with it. This command needs knarr's "
+                "runtime, and starts it if you omit --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
+            ) from err
+        raise CtlError(failure.details or failure.code) from err
+
+
+def report(err: BaseException) -> int:
+    """Print the error message on stderr and return the exit code. Raises ``err`` again if it is a bug."""
+    if isinstance(err, SystemExit):
+        return err.code if isinstance(err.code, int) else _print_error(str(err.code or ""))
+    if isinstance(err, Failure):
+        return err.code
+    if isinstance(err, KeyboardInterrupt):
+        print(file=sys.stderr)  # after the terminal's ^C
+        return 130
+    if _is(err, "click", "Abort") or _is(err, "asyncio", "CancelledError"):
+        return 130
+    if isinstance(err, BrokenPipeError):
+        return _silence_stdout()
+    if isinstance(err, BaseExceptionGroup):  # from concurrent tasks, which often fail for the same reason
+        return max(map(report, {str(error): error for error in err.exceptions}.values()))
+    text = explain(err)
+    if text is None:
+        raise err
+    _print_error(text)
+    return (isinstance(err, CtlError) and err.code) or 1
+
+
+def _is(err: BaseException, module: str, name: str) -> bool:
+    """Whether ``err`` is an instance of that class. If the module is not loaded it cannot be one, so do not load it."""
+    loaded = sys.modules.get(module)
+    return loaded is not None and isinstance(err, getattr(loaded, name))
+
+
+def explain(err: BaseException) -> str | None:
+    """The text for ``err``; None when it is not a failure that a user can act on."""
+    if isinstance(err, CtlError) or _is(err, "cri_runtime.build.errors", "BuildError"):
+        return f"error: {err}"
+    for rule in (_from_import, _from_server, _from_grpc, _from_system, _from_old_code):
+        if (text := rule(err)) is not None:
+            return text
+    return None
+
+
+def _from_import(err: BaseException) -> str | None:
+    """Another package may shadow one of knarr's, so run the module that diagnoses this by its path."""
+    if not isinstance(err, ImportError):
+        return None
+    from pathlib import Path
+    from runpy import run_path
+
+    explanation = run_path(str(Path(__file__).parents[2] / "knarr/ours.py"))["explanation"]()
+    return f"error: {explanation}" if explanation else None
+
+
+def _from_old_code(err: BaseException) -> str | None:
+    """An error that looks like a bug may come from generated code that is older than the rest."""
+    if not isinstance(err, Exception):
+        return None
+    from knarr.ours import stale_code_error
+
+    explanation = stale_code_error()
+    return f"error: {explanation} ({type(err).__name__}: {err})" if explanation else None
+
+
+def _from_server(err: BaseException) -> str | None:
+    if "control.api.errors" not in sys.modules:
+        return None
+    from control.api import errors
+
+    if isinstance(err, errors.Unavailable) and "run the command again" not in str(err):  # else it has its remedy
+        remedy = "'ctl status' shows what is running, and 'ctl up' starts what is missing."
+        if "does not speak gRPC" in str(err):
+            remedy = "If it is another Kubernetes cluster, select its kubeconfig context with --context."
+        elif "://" in str(err):
+            remedy = "Check the cluster's address in kubectl's config, and the network."
+        return f"Unable to connect to the server: {err}\n{remedy}"
+    if _is(err, "control.client.http.login", "LoginFailed"):
+        return f"error: {err}"
+    if isinstance(err, errors.ApiError):
+        from control.commands.messages import format_api_error
+
+        return format_api_error(err)
+    return None
+
+
+def _from_grpc(err: BaseException) -> str | None:
+    if "grpc" not in sys.modules:
+        return None
+    import grpc
+
+    if not isinstance(err, grpc.RpcError):
+        return None
+    code = err.code() if hasattr(err, "code") else None
+    details = err.details() if hasattr(err, "details") else str(err)
+    if code == grpc.StatusCode.UNAVAILABLE:
+        return f"error: cannot connect: {details}\n'ctl status' shows the cluster, and 'ctl up' starts it."
+    return f"error: {details}"
+
+
+def _from_system(err: BaseException) -> str | None:
+    """OSErrors, and the ValueErrors and LookupErrors with which knarr's packages reject a selector, a manifest or a
+    kind."""
+    if isinstance(err, PermissionError) and err.filename:
+        from ctl.lib.sudo import with_sudo
+
+        return f"error: permission denied for {err.filename}: run it with sudo, as {with_sudo(['...'])}"
+    if isinstance(err, UnicodeError):  # without the text itself, which may be a secret
+        return "error: not UTF-8 text: check the encoding of the arguments and of the input files"
+    if isinstance(err, OSError):
+        return f"error: {err.filename}: {err.strerror}" if err.filename and err.strerror else f"error: {err}"
+    validating_modules = ("control.api", "control.client.config", "raftstore.errors")
+    if isinstance(err, (ValueError, LookupError)) and type(err).__module__.startswith(validating_modules):
+        return f"error: {err}"
+    return None
+
+
+def _print_error(text: str) -> int:
+    if text:
+        print(printable(text), file=sys.stderr)
+    return 1
+
+
+def _silence_stdout() -> int:
+    """The reader of stdout has exited (``ctl get pods | head -1``): write nothing more, not even at exit."""
+    import os
+
+    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+    return 1

@@ -1,0 +1,235 @@
+"""Field specs: the fields in which objects hold labels, images and the names of other objects. Pure.
+
+A path is field names separated by slashes. In a list it applies to every element. Source: kustomize's documented
+defaults.
+"""
+
+import copy
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from ctl.lib.kustomize.resource import KustomizeError, Resource, Type
+
+APPS, BATCH, RBAC = "apps", "batch", "rbac.authorization.k8s.io"
+ANY = Type()
+
+
+class FieldSpec(NamedTuple):
+    """A path in objects of a type. ``create``: create the field if it is missing."""
+
+    path: str
+    type: Type = ANY
+    create: bool = False
+
+
+def change(resource: Resource, specs: Iterable[FieldSpec], update: Callable[[Any], Any], empty: Any = None) -> None:
+    """Replace each value in these fields with ``update(value)``. ``empty`` is the initial value of a field that is
+    created."""
+    for field_spec in specs:
+        if resource.type.fits(field_spec.type):
+            path = [part.replace("\0", "/") for part in field_spec.path.replace("\\/", "\0").split("/")]
+            try:
+                _change(resource.data, path, update, empty if field_spec.create else None)
+            except TypeError as err:
+                raise KustomizeError(f"{resource.id}: {field_spec.path}: {err}") from err
+
+
+def _change(node: Any, path: Sequence[str], update: Callable[[Any], Any], empty: Any) -> None:
+    if isinstance(node, list):
+        for item in node:
+            _change(item, path, update, empty)
+        return
+    if node is None:
+        return
+    if not isinstance(node, dict):
+        raise TypeError("expected an object or a list along the path")
+    name, rest = path[0].removesuffix("[]"), path[1:]
+    if node.get(name) is None:
+        if empty is None or name != path[0]:
+            return
+        node[name] = {} if rest else copy.deepcopy(empty)
+    if rest:
+        _change(node[name], rest, update, empty)
+    else:
+        node[name] = update(node[name])
+
+
+# --- labels and annotations ----------------------------------------------------------------------------------------
+
+_TEMPLATES = (
+    ("spec/template", Type("", "v1", "ReplicationController")),
+    ("spec/template", Type(kind="Deployment")),
+    ("spec/template", Type(kind="ReplicaSet")),
+    ("spec/template", Type(kind="DaemonSet")),
+    ("spec/template", Type(APPS, kind="StatefulSet")),
+    ("spec/template", Type(BATCH, kind="Job")),
+    ("spec/jobTemplate", Type(BATCH, kind="CronJob")),
+    ("spec/jobTemplate/spec/template", Type(BATCH, kind="CronJob")),
+)
+OWN_LABELS = (FieldSpec("metadata/labels", create=True),)
+TEMPLATE_LABELS = tuple(FieldSpec(f"{path}/metadata/labels", kind, True) for path, kind in _TEMPLATES)
+CLAIM_LABELS = (FieldSpec("spec/volumeClaimTemplates[]/metadata/labels", Type(APPS, kind="StatefulSet"), True),)
+ANNOTATIONS = (
+    FieldSpec("metadata/annotations", create=True),
+    *(FieldSpec(f"{path}/metadata/annotations", kind, True) for path, kind in _TEMPLATES),
+)
+_AFFINITY = "spec/template/spec/affinity"
+_SPREAD = (
+    *(
+        f"{_AFFINITY}/{which}/{when}/labelSelector/matchLabels"
+        for which in ("podAffinity", "podAntiAffinity")
+        for when in (
+            "preferredDuringSchedulingIgnoredDuringExecution/podAffinityTerm",
+            "requiredDuringSchedulingIgnoredDuringExecution",
+        )
+    ),
+    "spec/template/spec/topologySpreadConstraints/labelSelector/matchLabels",
+)
+SELECTORS = (
+    FieldSpec("spec/selector", Type("", "v1", "Service"), True),
+    FieldSpec("spec/selector", Type("", "v1", "ReplicationController"), True),
+    *(
+        FieldSpec("spec/selector/matchLabels", Type(kind=kind), True)
+        for kind in ("Deployment", "ReplicaSet", "DaemonSet")
+    ),
+    FieldSpec("spec/selector/matchLabels", Type(APPS, kind="StatefulSet"), True),
+    *(FieldSpec(path, Type(APPS, kind=kind)) for kind in ("Deployment", "StatefulSet") for path in _SPREAD),
+    FieldSpec("spec/selector/matchLabels", Type(BATCH, kind="Job")),
+    FieldSpec("spec/jobTemplate/spec/selector/matchLabels", Type(BATCH, kind="CronJob")),
+    FieldSpec("spec/selector/matchLabels", Type("policy", kind="PodDisruptionBudget")),
+    *(
+        FieldSpec(f"spec/{path}/matchLabels", Type("networking.k8s.io", kind="NetworkPolicy"))
+        for path in ("podSelector", "ingress/from/podSelector", "egress/to/podSelector")
+    ),
+)
+
+# --- numbers, images, namespaces -----------------------------------------------------------------------------------
+
+REPLICAS = tuple(
+    FieldSpec("spec/replicas", Type(kind=kind), True)
+    for kind in ("Deployment", "ReplicationController", "ReplicaSet", "StatefulSet")
+)
+IMAGES = tuple(
+    FieldSpec(f"{spec}/{path}")
+    for spec in ("spec", "spec/template/spec")
+    for path in ("containers[]/image", "initContainers[]/image", "volumes[]/image/reference")
+)
+NAMESPACES = (
+    FieldSpec("metadata/name", Type("", "v1", "Namespace"), True),
+    FieldSpec("spec/service/namespace", Type("apiregistration.k8s.io", kind="APIService"), True),
+    FieldSpec(
+        "spec/conversion/webhook/clientConfig/service/namespace",
+        Type("apiextensions.k8s.io", kind="CustomResourceDefinition"),
+    ),
+)
+
+# --- names of other objects ----------------------------------------------------------------------------------------
+
+_PODS = {
+    "Pod": "spec",
+    "PodTemplate": "template/spec",
+    **dict.fromkeys(
+        ("Deployment", "ReplicaSet", "DaemonSet", "StatefulSet", "Job", "ReplicationController"), "spec/template/spec"
+    ),
+    "CronJob": "spec/jobTemplate/spec/template/spec",
+}
+"""The path of the pod specification in each kind."""
+_CONFIGURED = tuple(kind for kind in _PODS if kind != "ReplicationController")
+_RUNNING = ("Pod", "StatefulSet", "Deployment", "ReplicationController", "CronJob", "Job", "DaemonSet")
+
+
+def _in_pods(kinds: Sequence[str], *paths: str) -> list[FieldSpec]:
+    return [FieldSpec(f"{_PODS[kind]}/{path}", Type(kind=kind)) for kind in kinds for path in paths]
+
+
+def _sources(reference: str, variable: str) -> list[str]:
+    return [
+        f"{containers}/{path}/name"
+        for containers in ("containers", "initContainers")
+        for path in (f"env/valueFrom/{variable}", f"envFrom/{reference}")
+    ]
+
+
+def _at(kind: str, *paths: str, group: str = "") -> list[FieldSpec]:
+    return [FieldSpec(path, Type(group, kind=kind)) for path in paths]
+
+
+_NGINX = "metadata/annotations/nginx.ingress.kubernetes.io\\/"
+_ROLES = [*_at("Role", "rules/resourceNames"), *_at("ClusterRole", "rules/resourceNames")]
+_BINDINGS = ("RoleBinding", "ClusterRoleBinding")
+
+REFERENCES: tuple[tuple[Type, list[FieldSpec]], ...] = (
+    *(
+        (Type(kind=kind), _at("HorizontalPodAutoscaler", "spec/scaleTargetRef/name"))
+        for kind in ("Deployment", "ReplicationController", "ReplicaSet", "StatefulSet")
+    ),
+    (
+        Type("", "v1", "ConfigMap"),
+        [
+            *_in_pods(
+                _CONFIGURED,
+                "volumes/configMap/name",
+                *_sources("configMapRef", "configMapKeyRef"),
+                "volumes/projected/sources/configMap/name",
+            ),
+            *_at("Node", "spec/configSource/configMap"),
+            *_ROLES,
+            *_at("Ingress", f"{_NGINX}fastcgi-params-configmap"),
+        ],
+    ),
+    (
+        Type("", "v1", "Secret"),
+        [
+            *_in_pods(
+                _CONFIGURED,
+                "volumes/secret/secretName",
+                *_sources("secretRef", "secretKeyRef"),
+                "imagePullSecrets/name",
+                "volumes/projected/sources/secret/name",
+            ),
+            *_at("Ingress", "spec/tls/secretName", "metadata/annotations/ingress.kubernetes.io\\/auth-secret"),
+            *_at("Ingress", f"{_NGINX}auth-secret", f"{_NGINX}auth-tls-secret"),
+            *_at("ServiceAccount", "imagePullSecrets/name"),
+            *_at("StorageClass", *(f"parameters/{name}" for name in ("secretName", "adminSecretName"))),
+            *_at("StorageClass", *(f"parameters/{name}" for name in ("userSecretName", "secretRef"))),
+            *_ROLES,
+            *_at("PersistentVolume", "spec/azureFile/secretName"),
+        ],
+    ),
+    (
+        Type("", "v1", "Service"),
+        [
+            *_at("StatefulSet", "spec/serviceName", group=APPS),
+            *_at("Ingress", "spec/rules/http/paths/backend/serviceName", "spec/backend/serviceName"),
+            *_at("Ingress", "spec/rules/http/paths/backend/service/name", "spec/defaultBackend/service/name"),
+            *_at("APIService", "spec/service/name", group="apiregistration.k8s.io"),
+            *_at("ValidatingWebhookConfiguration", "webhooks/clientConfig/service"),
+            *_at("MutatingWebhookConfiguration", "webhooks/clientConfig/service"),
+            *_at("HTTPRoute", "spec/rules/backendRefs/name"),
+        ],
+    ),
+    (Type(RBAC, kind="Role"), _at("RoleBinding", "roleRef/name", group=RBAC)),
+    (Type(RBAC, kind="ClusterRole"), [spec for kind in _BINDINGS for spec in _at(kind, "roleRef/name", group=RBAC)]),
+    (
+        Type("", "v1", "ServiceAccount"),
+        [
+            *(spec for kind in _BINDINGS for spec in _at(kind, "subjects", group=RBAC)),
+            *_in_pods(_RUNNING, "serviceAccountName"),
+        ],
+    ),
+    (Type("", "v1", "PersistentVolumeClaim"), _in_pods(_RUNNING, "volumes/persistentVolumeClaim/claimName")),
+    (
+        Type("", "v1", "PersistentVolume"),
+        [*_at("PersistentVolumeClaim", "spec/volumeName"), *_at("ClusterRole", "rules/resourceNames")],
+    ),
+    (
+        Type("storage.k8s.io", "v1", "StorageClass"),
+        [
+            *_at("PersistentVolume", "spec/storageClassName"),
+            *_at("PersistentVolumeClaim", "spec/storageClassName"),
+            *_at("StatefulSet", "spec/volumeClaimTemplates/spec/storageClassName"),
+        ],
+    ),
+    (Type("scheduling.k8s.io", "v1", "PriorityClass"), _in_pods(_RUNNING, "priorityClassName")),
+)
+"""For each type of object, the fields in which other objects refer to it by name."""

@@ -1,0 +1,140 @@
+"""Copies values of one object into others. Pure."""
+
+import copy
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from ctl.lib.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Type
+from ctl.lib.kustomize.selectors import has_any_field, matches_metadata, selects
+
+NAME = "metadata.name"
+"""The default field."""
+
+
+def replace(resources: Sequence[Resource], replacement: Mapping[str, Any]) -> None:
+    """Copy the value of ``source`` to the ``targets``. Raises KustomizeError, which names a missing field."""
+    targets = replacement.get("targets")
+    source, text = replacement.get("source"), replacement.get("sourceValue")
+    if not targets or (source is None) == (text is None):
+        raise KustomizeError("replacements must specify a source and at least one target")
+    value = text if source is None else _value(resources, source)
+    for target in targets:
+        if not target.get("select"):
+            raise KustomizeError("replacements: a target must specify resources to select")
+        for resource in resources:
+            if _is_target(resource, target):
+                for path in target.get("fieldPaths") or [NAME]:
+                    _put(resource, path, value, target.get("options") or {})
+
+
+def _value(resources: Sequence[Resource], source: Mapping[str, Any]) -> Any:
+    path = source.get("fieldPath") or NAME
+    matches = [resource for resource in resources if _is_source(resource, source)]
+    if len(matches) != 1:
+        what = " ".join(str(source[key]) for key in ("kind", "name", "namespace") if source.get(key))
+        raise KustomizeError(f"replacements: {'several objects are' if matches else 'no object is'} the source {what}")
+    locations = list(_locate(matches[0].data, split(path), None))
+    if not locations or (value := locations[0][0][locations[0][1]]) in (None, "", {}, []):
+        raise KustomizeError(f"replacements: {matches[0].id} has no {path}")
+    options = source.get("options") or {}
+    if not options.get("delimiter"):
+        return value
+    parts, index = str(value).split(options["delimiter"]), options.get("index") or 0
+    if not 0 <= index < len(parts):
+        raise KustomizeError(f"replacements: {matches[0].id}: {path}: {value!r} has no part {index}")
+    return parts[index]
+
+
+def _is_source(resource: Resource, source: Mapping[str, Any]) -> bool:
+    """Whether the object is the source. Its names are compared literally, not as regular expressions."""
+    source_type = Type(*(source.get(name) or "" for name in Type._fields))
+    return any(
+        known.type.fits(source_type)
+        and source.get("name") in (None, "", known.name)
+        and source.get("namespace") in (None, "", known.namespace or DEFAULT_NAMESPACE)
+        for known in resource.ids
+    )
+
+
+def _is_target(resource: Resource, target: Mapping[str, Any]) -> bool:
+    if not selects(target["select"], resource) or not matches_metadata(target["select"], resource):
+        return False
+    for reject in target.get("reject") or []:
+        if has_any_field(reject) and selects(reject, resource):
+            return False
+        if has_any_field(reject, ("labelSelector", "annotationSelector")) and matches_metadata(reject, resource):
+            return False
+    return True
+
+
+def _put(resource: Resource, path: str, value: Any, options: Mapping[str, Any]) -> None:
+    empty = copy.deepcopy(value) if options.get("create") else None
+    locations = list(_locate(resource.data, split(path), empty))
+    if not locations:
+        raise KustomizeError(f'{resource.id}: unable to find field "{path}" in replacement target')
+    for parent, key in locations:
+        old, new = parent[key], copy.deepcopy(value)
+        if delimiter := options.get("delimiter"):
+            new = _replace_part(str(old).split(delimiter), str(value), options.get("index") or 0, delimiter)
+        parent[key] = _coerce(new, old)
+
+
+def _replace_part(parts: list[str], value: str, index: int, delimiter: str) -> str:
+    """Replace the part ``index`` by ``value``. A negative index inserts it before the first part, one that is too large
+    after the last."""
+    if 0 <= index < len(parts):
+        parts[index] = value
+    else:
+        parts.insert(0 if index < 0 else len(parts), value)
+    return delimiter.join(parts)
+
+
+def _coerce(new: Any, old: Any) -> Any:
+    """Convert ``new`` to the type of the old value: text or number."""
+    if isinstance(old, str) and isinstance(new, (int, float)):
+        return str(new).lower() if isinstance(new, bool) else str(new)
+    if type(old) is int and isinstance(new, str) and re.fullmatch(r"[-+]?\d+", new):
+        return int(new)
+    return new
+
+
+def split(path: str) -> list[str]:
+    """Split a path such as ``a.b\\.c.[name=x.y].0`` into its parts."""
+    parts = re.findall(r"(?:\[[^\]]*\]|\\.|[^.\\])+", path)
+    return [re.sub(r"\\(.)", r"\1", part) for part in parts]
+
+
+def _locate(node: Any, path: Sequence[str], empty: Any) -> Iterator[tuple[Any, Any]]:
+    """The locations of the values at ``path``: pairs of an object or list and a key in it. With ``empty``, create
+    missing ones."""
+    name, rest = path[0], path[1:]
+    keys: list[Any] = []
+    if isinstance(node, list):
+        keys = _elements(node, name, empty)
+    elif isinstance(node, dict):
+        name = name.strip("[]") if "=" not in name else name
+        if node.get(name) is None and empty is not None:
+            node[name] = empty if not rest else [] if re.fullmatch(r"\[.*=.*\]|\d+|\*", rest[0]) else {}
+        keys = [name] if name in node else []
+    for key in keys:
+        if rest:
+            yield from _locate(node[key], rest, empty)
+        else:
+            yield node, key
+
+
+def _elements(items: list[Any], name: str, empty: Any) -> list[int]:
+    if name == "*":
+        return list(range(len(items)))
+    if name.isdigit():
+        if int(name) == len(items) and empty is not None:
+            items.append({})
+        return [int(name)] if int(name) < len(items) else []
+    field, _, pattern = name.strip("[]").partition("=")
+    values = [item.get(field) if field and isinstance(item, dict) else item for item in items]
+    indexes = [at for at, value in enumerate(values) if value is not None and re.search(pattern, str(value))]
+    if not indexes and empty is not None:
+        items.append({field: pattern} if field else pattern)
+        return [len(items) - 1]
+    return indexes

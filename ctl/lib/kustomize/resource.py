@@ -1,0 +1,140 @@
+"""An object that a kustomization changes: its data and its former names. Pure."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from ctl.lib.errors import CtlError
+
+DEFAULT_NAMESPACE = "default"
+CLUSTER_SCOPE = "(cluster)"
+"""The namespace in the ids of objects that have none."""
+
+_CLUSTER_SCOPED = frozenset(
+    (group, kind)
+    for group, kinds in {
+        "": "ComponentStatus Namespace Node PersistentVolume",
+        "admissionregistration.k8s.io": "MutatingWebhookConfiguration ValidatingAdmissionPolicy "
+        "ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration",
+        "apiextensions.k8s.io": "CustomResourceDefinition",
+        "apiregistration.k8s.io": "APIService",
+        "certificates.k8s.io": "CertificateSigningRequest",
+        "flowcontrol.apiserver.k8s.io": "FlowSchema PriorityLevelConfiguration",
+        "networking.k8s.io": "IngressClass",
+        "node.k8s.io": "RuntimeClass",
+        "policy": "PodSecurityPolicy",
+        "rbac.authorization.k8s.io": "ClusterRole ClusterRoleBinding",
+        "scheduling.k8s.io": "PriorityClass",
+        "storage.k8s.io": "CSIDriver CSINode StorageClass VolumeAttachment",
+    }.items()
+    for kind in kinds.split()
+)
+
+
+class KustomizeError(CtlError):
+    """The kustomization cannot be built; the text names the file or the object, and the field."""
+
+
+class Type(NamedTuple):
+    """Group, version and kind. In a selector, "" matches all."""
+
+    group: str = ""
+    version: str = ""
+    kind: str = ""
+
+    def fits(self, selector: "Type") -> bool:
+        """Whether ``selector`` matches this type."""
+        return all(expected in ("", actual) for actual, expected in zip(self, selector, strict=True))
+
+
+class Id(NamedTuple):
+    """A current or former ID of an object. ``namespace`` is ``default`` if the object has none."""
+
+    type: Type
+    name: str
+    namespace: str
+
+    def __str__(self) -> str:
+        where = "" if self.namespace in (DEFAULT_NAMESPACE, CLUSTER_SCOPE) else f" in {self.namespace}"
+        return f"{self.type.kind} {self.name}{where}"
+
+
+def type_of(data: dict[str, Any]) -> Type:
+    """The type in an object's data."""
+    group, _, version = str(data.get("apiVersion") or "").rpartition("/")
+    return Type(group, version, str(data.get("kind") or ""))
+
+
+@dataclass(eq=False)
+class Resource:
+    """One object. ``earlier`` are its former ids in order, ``prefixes`` and ``suffixes`` those that were added to its
+    name."""
+
+    data: dict[str, Any]
+    earlier: list[Id] = field(default_factory=list)
+    prefixes: list[str] = field(default_factory=list)
+    suffixes: list[str] = field(default_factory=list)
+    behavior: str = ""
+    is_hashed: bool = False
+    """Whether the name gets a hash of the content as suffix."""
+
+    @property
+    def metadata(self) -> dict[str, Any]:
+        """The object's metadata, created if there is none."""
+        if not isinstance(self.data.get("metadata"), dict):
+            self.data["metadata"] = {}
+        metadata: dict[str, Any] = self.data["metadata"]
+        return metadata
+
+    @property
+    def name(self) -> str:
+        """The current name."""
+        return str(self.metadata.get("name") or "")
+
+    @property
+    def namespace(self) -> str:
+        """The namespace in the object; "" if there is none."""
+        return str(self.metadata.get("namespace") or "")
+
+    @property
+    def type(self) -> Type:
+        """The current type."""
+        return type_of(self.data)
+
+    @property
+    def is_namespaced(self) -> bool:
+        """Whether the kind has a namespace. Custom kinds are assumed to have one."""
+        return (self.type.group, self.type.kind) not in _CLUSTER_SCOPED
+
+    @property
+    def id(self) -> Id:
+        """The current ID."""
+        return Id(self.type, self.name, (self.namespace or DEFAULT_NAMESPACE) if self.is_namespaced else CLUSTER_SCOPE)
+
+    @property
+    def ids(self) -> list[Id]:
+        """All ids of the object, the original one first."""
+        return [*self.earlier, self.id]
+
+    @property
+    def subjects(self) -> list[dict[str, Any]]:
+        """The subjects of a role binding; empty for other kinds."""
+        subjects = self.data.get("subjects") if self.type.kind in ("RoleBinding", "ClusterRoleBinding") else None
+        return [subject for subject in subjects if isinstance(subject, dict)] if isinstance(subjects, list) else []
+
+    def remember(self) -> None:
+        """Record the current ID, so that references to it can be updated."""
+        self.earlier.append(self.id)
+
+
+def find(resources: Iterable[Resource], resource_id: Id) -> list[Resource]:
+    """The objects that have or had this id."""
+    return [resource for resource in resources if resource_id in resource.ids]
+
+
+def add(resources: list[Resource], more: Iterable[Resource]) -> None:
+    """Append ``more``. Raises KustomizeError if an object exists already."""
+    for resource in more:
+        if any(resource.id == other.id for other in resources):
+            raise KustomizeError(f"duplicate {resource.id}: may not add resource with an already registered id")
+        resources.append(resource)

@@ -1,0 +1,61 @@
+"""Finds the objects that a ``target`` or ``select`` matches. Pure."""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from control.api.formats.selectors import SelectorError, parse_labels
+from ctl.lib.kustomize.resource import KustomizeError, Resource, Type
+
+
+def select(resources: Iterable[Resource], target: Mapping[str, Any]) -> list[Resource]:
+    """The objects whose type, current or original name, labels and annotations match. Strings are regexes."""
+    return [
+        resource
+        for resource in resources
+        if fits(target, resource.type)
+        and any(_matches(target.get("namespace"), known.namespace) for known in (resource.ids[0], resource.id))
+        and any(_matches(target.get("name"), known.name) for known in (resource.ids[0], resource.id))
+        and matches_metadata(target, resource)
+    ]
+
+
+def fits(target: Mapping[str, Any], type_: Type) -> bool:
+    """Whether ``target`` matches objects of the type."""
+    return all(_matches(target.get(name), getattr(type_, name)) for name in Type._fields)
+
+
+def matches_metadata(target: Mapping[str, Any], resource: Resource) -> bool:
+    """Whether labels and annotations match those in ``target``."""
+    for member, selector in (("labels", "labelSelector"), ("annotations", "annotationSelector")):
+        try:
+            parsed = parse_labels(target.get(selector) or "")
+        except SelectorError as err:
+            raise KustomizeError(f"{selector}: {err}") from err
+        if not parsed.matches({str(k): str(v) for k, v in (resource.metadata.get(member) or {}).items()}):
+            return False
+    return True
+
+
+def selects(target: Mapping[str, Any], resource: Resource) -> bool:
+    """Whether one of the object's ids matches completely."""
+    return any(
+        fits(target, known.type)
+        and _matches(target.get("name"), known.name)
+        and _matches(target.get("namespace"), known.namespace)
+        for known in resource.ids
+    )
+
+
+def has_any_field(target: Mapping[str, Any], members: Sequence[str] = (*Type._fields, "name", "namespace")) -> bool:
+    """Whether ``target`` has any of these members."""
+    return any(target.get(member) for member in members)
+
+
+def _matches(pattern: str | None, text: str) -> bool:
+    if not pattern:
+        return True
+    try:
+        return re.fullmatch(pattern, text) is not None
+    except re.error as err:
+        raise KustomizeError(f"{pattern!r} is not a valid regular expression: {err}") from err

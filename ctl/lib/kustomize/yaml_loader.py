@@ -1,0 +1,55 @@
+"""Reads the objects in a kustomization's files. Values follow YAML 1.2, in which ``yes`` is text. Pure."""
+
+import re
+from typing import Any
+
+from control.api.codec import DecodeError
+from control.api.serialization import yaml_io
+from ctl.lib.kustomize.resource import KustomizeError
+
+BOOLEAN, FLOAT = "tag:yaml.org,2002:bool", "tag:yaml.org,2002:float"
+
+
+class _Loader(yaml_io.Loader):
+    """The API's YAML loader, with YAML 1.2's rules for booleans and numbers."""
+
+
+def _resolve_as_yaml_12() -> None:
+    _Loader.yaml_implicit_resolvers = {
+        first: [pair for pair in pairs if pair[0] not in (BOOLEAN, FLOAT)]
+        for first, pairs in yaml_io.Loader.yaml_implicit_resolvers.items()
+    }
+    number = r"[-+]?(?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:[eE][-+]?[0-9]+)?|[-+]?\.(?:inf|Inf|INF)|\.(?:nan|NaN|NAN)"
+    _Loader.add_implicit_resolver(BOOLEAN, re.compile("^(?:true|True|TRUE|false|False|FALSE)$"), list("tTfF"))
+    _Loader.add_implicit_resolver(FLOAT, re.compile(f"^(?:{number})$"), list("-+.0123456789"))
+
+
+_resolve_as_yaml_12()
+
+
+def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
+    """The objects in a file, with lists split into their items. Raises KustomizeError for an object without kind or
+    name."""
+    try:
+        documents = [_normalize(data) for data in yaml_io.load(text, _Loader)]
+    except DecodeError as err:
+        raise KustomizeError(f"{name}: {err}") from err
+    return [item for data in documents if data != {} for item in _items(name, data, is_patch)]
+
+
+def _items(name: str, data: Any, is_patch: bool) -> list[dict[str, Any]]:
+    if isinstance(data, dict) and str(data.get("kind", "")).endswith("List") and "items" in data:
+        return [obj for item in data["items"] or [] for obj in _items(name, item, is_patch)]
+    metadata = data.get("metadata") if isinstance(data, dict) else None
+    if not is_patch and not (isinstance(metadata, dict) and metadata.get("name") and data.get("kind")):
+        raise KustomizeError(f"{name}: not an object: it needs kind and metadata.name")
+    return [data]
+
+
+def _normalize(value: Any) -> Any:
+    """Convert numbers to their form in JSON: 1.0 is 1."""
+    if isinstance(value, dict):
+        return {str(key): _normalize(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_normalize(item) for item in value]
+    return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 1e21 else value

@@ -1,0 +1,201 @@
+"""Declares commands: their functions, options and help texts, as data.
+
+``parser.py`` parses command lines with the declarations, and ``helptext.py`` formats them as help pages. The
+decorators are used like click's, but click is imported only for help: it takes longer to load than most commands run.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from ctl.lib.sanitize import printable
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import Any
+
+    Function = Callable[..., Any]
+
+
+def PATH(text: str) -> Any:
+    """A parameter type: a pathlib.Path."""
+    from pathlib import Path
+
+    return Path(text)
+
+
+class Choice:
+    """A parameter type: one of ``choices``."""
+
+    def __init__(self, choices: Sequence[str], ignores_case: bool = False) -> None:
+        self.choices, self._ignores_case = choices, ignores_case
+
+    def __call__(self, text: str) -> str:
+        """Return the choice that ``text`` names. Raises ValueError if it names none."""
+        for candidate in self.choices:
+            if candidate == text or (self._ignores_case and candidate.lower() == text.lower()):
+                return candidate
+        raise ValueError(f"{text!r} is not one of {', '.join(map(repr, self.choices))}")
+
+
+def at_least(minimum: int) -> Function:
+    """A parameter type: an integer of at least ``minimum``."""
+
+    def convert(text: str) -> int:
+        if not text.isdecimal() or int(text) < minimum:
+            raise ValueError(f"{text!r} is not an integer of at least {minimum}")
+        return int(text)
+
+    return convert
+
+
+def choice(*values: str) -> Choice:
+    """One of ``values``."""
+    return Choice(values)
+
+
+class Parameter:
+    """An option or argument. As a decorator it adds itself to the parameters of a function.
+
+    ``attributes``, as in click: ``help metavar hidden show_default required default multiple nargs is_flag flag_value
+    envvar``, and ``type``, a function that converts the text or raises ValueError.
+    """
+
+    def __init__(self, kind: str, names: tuple[str, ...], attributes: Mapping[str, Any]) -> None:
+        self.kind, self.names, self.attributes = kind, names, attributes
+        bare, long = [name for name in names if name[0] != "-"], [name for name in names if name.startswith("--")]
+        self.name = (bare or long or names)[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
+        """The function's name for it: the name without dashes if there is one, else the first long option."""
+
+    def __call__(self, function: Function) -> Function:
+        """Prepend this parameter to the function's parameters."""
+        function.__dict__["parameters"] = [self, *function.__dict__.get("parameters", ())]
+        return function
+
+    @property
+    def is_flag(self) -> bool:
+        """Whether it takes no value."""
+        return bool(self.attributes.get("is_flag", any("/" in name for name in self.names)))
+
+    @property
+    def is_many(self) -> bool:
+        """Whether its value is a tuple."""
+        return "multiple" in self.attributes or "nargs" in self.attributes
+
+    @property
+    def is_required(self) -> bool:
+        """Whether the parameter is required."""
+        is_needed = self.kind == "argument" and not self.is_many and "default" not in self.attributes
+        return bool(self.attributes.get("required", is_needed))
+
+    @property
+    def default(self) -> Any:
+        """The value if the command line has none."""
+        return self.attributes.get("default", False if self.is_flag else None)
+
+
+class Ignored(Parameter):
+    """A hidden option that is accepted for compatibility. Using it prints a warning."""
+
+    def __init__(self, *names: str, **attributes: Any) -> None:
+        super().__init__("option", names, {**attributes, "hidden": True, "default": None})
+
+
+class Implied(Parameter):
+    """An option that requests what ctl does anyway, so no command reads it. Its help says why."""
+
+    def __init__(self, *names: str, **attributes: Any) -> None:
+        super().__init__("option", names, attributes)
+
+
+def option(*names: str, **attributes: Any) -> Parameter:
+    """An option, declared as with ``click.option``."""
+    return Parameter("option", names, attributes)
+
+
+def options(*decorators: Function) -> Callable[[Function], Function]:
+    """Several options as one decorator, in reading order."""
+
+    def add(function: Function) -> Function:
+        for decorator in reversed(decorators):
+            function = decorator(function)
+        return function
+
+    return add
+
+
+def argument(name: str, **attributes: Any) -> Parameter:
+    """An argument, declared as with ``click.argument``."""
+    return Parameter("argument", (name,), attributes)
+
+
+class Command:
+    """A command: its function takes the :class:`ctl.client.context.Context`, then its parameters by name."""
+
+    def __init__(
+        self,
+        function: Function,
+        name: str = "",
+        run: Function | None = None,
+        short_help: str = "",
+        options_first: bool = False,
+        usage_code: int = 1,
+    ) -> None:
+        """``function`` has the parameters and the help text. It also runs as the command, unless ``run`` is given.
+
+        ``short_help`` is for the group's help page. With ``options_first``, the first argument ends the options, since
+        the words after it belong to another program. An invalid command line exits with ``usage_code``.
+        """
+        self.run, self.short_help, self.options_first = run or function, short_help or None, options_first
+        self.usage_code = usage_code
+        self.name = name or function.__name__.replace("_", "-")
+        self.text = function.__doc__
+        self.parameters: Sequence[Parameter] = function.__dict__.get("parameters", ())
+
+
+def command(name: str = "", **attributes: Any) -> Callable[[Function], Command]:
+    """Register a function as a command."""
+    return lambda function: Command(function, name, **attributes)
+
+
+class Group:
+    """Commands by name. Each is a :class:`Command`, a group, or the location of one (``module:name``), imported on
+    first use."""
+
+    def __init__(
+        self,
+        text: str,
+        commands: dict[str, Any],
+        aliases: Mapping[str, str] | None = None,
+        parameters: Sequence[Parameter] = (),
+        alone: Command | None = None,
+        begin: Function | None = None,
+    ) -> None:
+        """``text`` is the group's help; ``aliases`` are other names of its commands.
+
+        ``alone`` runs if the command line names none of the commands. The group has the options of ``alone``.
+        Otherwise ``begin`` gets the values of its own options, before a command runs.
+        """
+        self.text, self.commands, self.aliases = text, commands, aliases or {}
+        self.alone, self.begin = alone, begin
+        self.parameters = alone.parameters if alone else parameters
+
+    def find(self, name: str) -> Any:
+        """The command with this name or alias, imported; None if there is none."""
+        command = self.commands.get(self.aliases.get(name, name))
+        return load(command) if isinstance(command, str) else command
+
+
+def load(location: str) -> Any:
+    """Import the object at ``module:name``."""
+    module, _, name = location.partition(":")
+    __import__(module)
+    return getattr(sys.modules[module], name)
+
+
+def echo(text: str | int = "", nl: bool = True, err: bool = False, raw: bool = False) -> None:
+    """Print and flush, since the reader of a pipe may wait for the text. Escape control characters, unless the text is
+    ``raw``: data for programs, or ctl's own terminal codes."""
+    output = str(text) if raw else printable(str(text))
+    print(output, end="\n" if nl else "", file=sys.stderr if err else sys.stdout, flush=True)

@@ -1,0 +1,195 @@
+"""The flags that several commands have in common, as decorators."""
+
+from __future__ import annotations
+
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from typing import Any
+
+    Function = Callable[..., Any]
+
+FORMATS = (
+    "wide|yaml|kyaml|json|name|jsonpath=TEMPLATE|jsonpath-as-json=TEMPLATE|jsonpath-file=FILE|go-template=TEMPLATE|"
+    "go-template-file=FILE|custom-columns=NAME:PATH,...|custom-columns-file=FILE"
+)
+"""The formats of ``-o`` for commands that print any object."""
+
+
+CASCADES = ("background", "foreground", "orphan")
+"""The values of ``--cascade``: delete what an object owns afterwards, before, or never."""
+
+
+class Format(str):
+    """The value of ``-o``, with that of ``--template`` in it."""
+
+    owners = False
+    """Whether ``--show-managed-fields`` was given."""
+
+
+def warn_ignored(reason: str, flags: Mapping[str, object]) -> None:
+    """Warn about flags that have no effect, for a ``reason`` such as "without --prune". A true value means given."""
+    for name, is_given in flags.items():
+        if is_given:
+            cli.echo(f"Warning: {name} has no effect {reason}", err=True)
+
+
+def refuse_with(other: str, flags: Mapping[str, object]) -> None:
+    """Raise CtlError for a flag that cannot be combined with the flag ``other``. A true value means given."""
+    for name, is_given in flags.items():
+        if is_given:
+            raise CtlError(f"{name} cannot be used with {other}")
+
+
+def all_namespaces(function: Function) -> Function:
+    """Add ``-A``."""
+    return cli.option("-A", "--all-namespaces", is_flag=True, help="List resources of all namespaces.")(function)
+
+
+def selectors(function: Function) -> Function:
+    """Add ``-l`` and ``--field-selector``."""
+    label = cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
+    field = cli.option(
+        "--field-selector", default="", metavar="FIELDS", help="Field selector, such as status.phase=Running."
+    )
+    return label(field(function))
+
+
+def filenames(function: Function) -> Function:
+    """Add ``-f`` (repeatable), ``-R`` and ``-k``. The value of ``-k`` becomes one of ``files``, see
+    :func:`ctl.client.command.resolve_files`."""
+    files = cli.option(
+        "-f",
+        "--filename",
+        "files",
+        multiple=True,
+        metavar="FILE",
+        help="A manifest, a directory of them, a URL, or - (stdin).",
+    )
+    recursive = cli.option("-R", "--recursive", is_flag=True, help="With -f: also process subdirectories.")
+    kustomization = cli.option(
+        "-k", "--kustomize", "kustomization", default="", metavar="DIRECTORY", help="Process a kustomization directory."
+    )
+    return files(recursive(kustomization(function)))
+
+
+def selection(function: Function) -> Function:
+    """Add the options that select objects: ``-f``, ``-R``, ``-l``, ``--field-selector`` and ``--all``."""
+    everything = cli.option(
+        "--all", "everything", is_flag=True, help="Select all objects of these types in the namespace."
+    )
+    return filenames(selectors(everything(function)))
+
+
+def deletion(function: Function) -> Function:
+    """Add the options that control how objects are deleted, for commands that may delete them."""
+    cascade = cli.option("--cascade", type=cli.choice(*CASCADES), default="background", flag_value="background")
+    grace = cli.option(
+        "--grace-period",
+        type=int,
+        default=-1,
+        metavar="S",
+        help="Seconds that deleted objects get to terminate; default their own grace period.",
+    )
+    wait = cli.option("--wait/--no-wait", default=False, help="Wait until deleted objects are gone.")
+    limit = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
+    return cascade(grace(wait(limit(function))))
+
+
+def dry_run(function: Function) -> Function:
+    """Add ``--dry-run``. Without a value it means ``client``, as it did in kubectl."""
+    return cli.option(
+        "--dry-run",
+        type=cli.choice("none", "client", "server"),
+        default="none",
+        is_flag=False,
+        flag_value="client",
+        help="Print the object without storing it: as sent (client), or after defaulting and validation (server).",
+    )(function)
+
+
+def output(formats: str = "json|yaml|name|jsonpath=...") -> Callable[[Function], Function]:
+    """Add ``-o``, ``--template`` and ``--show-managed-fields``. The function gets all three as one :class:`Format`."""
+
+    def decorate(function: Function) -> Function:
+        def command(*arguments: Any, output_format: str, template: str, owners: bool, **values: Any) -> Any:
+            form = Format(_with_template(output_format, template))
+            form.owners = owners
+            return function(*arguments, output_format=form, **values)
+
+        command.__name__, command.__doc__ = function.__name__, function.__doc__
+        command.__dict__.update(function.__dict__)
+        form = cli.option("-o", "--output", "output_format", default="", metavar="FORMAT", help=f"One of: {formats}.")
+        return form(_TEMPLATE(_OWNERS(command)))
+
+    return decorate
+
+
+_TEMPLATE = cli.option("--template", default="", metavar="TEMPLATE", help="Template for -o; a Go template without -o.")
+_OWNERS = cli.option(
+    "--show-managed-fields", "owners", is_flag=True, help="Keep managedFields in JSON and YAML output."
+)
+
+
+def _with_template(form: str, template: str) -> str:
+    """The value of ``-o`` with the template, if the format takes one and has none. Otherwise warn."""
+    is_open = not form or ("=" not in form and form.startswith(("go-template", "template", "jsonpath")))
+    warn_ignored(
+        f"with --output {form.partition('=')[0]}{'=...' * ('=' in form)}", {"--template": template and not is_open}
+    )
+    return f"{form or 'go-template'}={template}" if template and is_open else form
+
+
+def validation(function: Function) -> Function:
+    """Add ``--validate``: what to do about fields that do not exist, or occur twice."""
+    return cli.option(
+        "--validate",
+        type=_validation,
+        default="strict",
+        flag_value="strict",
+        metavar="strict|warn|ignore",
+        help="Refuse manifests with unknown or duplicate fields (strict, the default), warn of them, or ignore them.",
+    )(function)
+
+
+def implied_validation(function: Function) -> Function:
+    """Add ``--validate`` to a command that reads no manifest, and so never sends an unknown field."""
+    return cli.Implied(
+        "--validate",
+        type=_validation,
+        flag_value="strict",
+        metavar="strict|warn|ignore",
+        help="Accepted for compatibility; what this command sends has no unknown fields.",
+    )(function)
+
+
+def save_config(function: Function) -> Function:
+    """Add ``--save-config``."""
+    return cli.option(
+        "--save-config", "saves", is_flag=True, help="Save the manifest in an annotation, as 'ctl apply' does."
+    )(function)
+
+
+def local(function: Function) -> Function:
+    """Add ``--local``. The command's client is None then."""
+    return cli.option(
+        "--local", is_flag=True, help="Modify the objects in the files without contacting the server; print with -o."
+    )(function)
+
+
+def expected_version(function: Function) -> Function:
+    """Add ``--resource-version``."""
+    return cli.option(
+        "--resource-version", "version", default="", metavar="VERSION", help="Fail if the object has another version."
+    )(function)
+
+
+def _validation(text: str) -> str:
+    """A level of validation; ``true`` and ``false`` are strict and ignore, as in kubectl. Raises ValueError."""
+    level = {"true": "strict", "false": "ignore"}.get(text, text)
+    if level not in ("strict", "warn", "ignore"):
+        raise ValueError(f"{text!r} is not one of 'strict' (or 'true'), 'warn', 'ignore' (or 'false')")
+    return level

@@ -1,0 +1,262 @@
+"""Parses command lines, by the rules of Go's flag library, which kubectl, docker and crictl use."""
+
+from __future__ import annotations
+
+import os
+
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing.cli import Choice, Command, Group, Ignored, Parameter, echo
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+    from typing import Any
+
+Names = dict[str, tuple[Parameter, bool | None]]
+"""The option that has this name, and the value that the name sets. None: the value follows the name."""
+RawValues = dict[Parameter, list[str | bool]]
+"""The values that the command line has for each parameter."""
+
+HELP = Parameter("option", ("-h", "--help"), {"is_flag": True})
+
+BOOLEANS = {
+    **dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), True),
+    **dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), False),
+}
+"""The values of a flag, as in ``--wait=false``."""
+VARIABLES = {**BOOLEANS, "yes": True, "on": True, "no": False, "off": False}
+"""The values of a flag in an environment variable, in lower case."""
+
+FILES = (".yaml", ".yml", ".json")
+"""File extensions of manifests."""
+
+
+class UsageError(CtlError):
+    """The command line is invalid."""
+
+
+class UnknownOption(UsageError):
+    """The command has no option ``name``."""
+
+    def __init__(self, name: str, hint: str) -> None:
+        super().__init__(f"No such option '{name}'{hint}")
+        self.name = name
+
+
+class HelpRequested(Exception):
+    """The command line asks for the help of the command that ``path`` leads to."""
+
+    def __init__(self, *path: str) -> None:
+        super().__init__(*path)
+        self.path = path
+
+
+def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> tuple[Command, Any, dict[str, Any]]:
+    """The command that ``words`` name, its context object, and the values of its parameters.
+
+    ``context_of`` creates the context object from the values of ``root``'s options. These options may also follow a
+    command, unless the command has an option of the same name. Raises UsageError, HelpWanted.
+    """
+    command: Any = root
+    path: list[str] = []
+    try:
+        raw, rest = _split(root.parameters, words, options_first=True)
+        context = context_of(**_values(root.parameters, raw, ()))
+        while isinstance(command, Group):
+            if command.alone and not rest:
+                return command.alone, context, _values(command.parameters, raw, ())
+            if not rest:
+                raise HelpRequested
+            _enter(command, root, context, raw, rest[0])
+            command = _find(command, rest[0], path)
+            context.command_path = path
+            options_first = isinstance(command, Group) or command.options_first
+            raw, rest = _split([*root.parameters, *command.parameters], rest[1:], options_first)
+            for option in root.parameters:
+                if option in raw:
+                    setattr(context, option.name, _value(option, raw[option]))
+        return command, context, _values(command.parameters, raw, rest)
+    except UsageError as err:
+        raise _with_hint(err, command, path) from None
+    except HelpRequested:
+        raise HelpRequested(*path) from None
+
+
+def _enter(group: Group, root: Group, context: Any, raw: RawValues, name: str) -> None:
+    """Process the options of a group that precede the command ``name``."""
+    if group.begin:
+        group.begin(context, **_values(group.parameters, raw, ()))
+    elif group_options := [option for option in raw if option not in root.parameters]:
+        if name not in group.commands and name not in group.aliases:
+            raise UsageError(f"Got unexpected extra argument ({name})")
+        raise UsageError(f"{group_options[0].names[0]} must follow {name}, or be used without it")
+
+
+def _find(group: Group, name: str, path: list[str]) -> Any:
+    """The command of a group, whose name is added to ``path``. Raises UsageError with a suggestion."""
+    command = group.find(name)
+    if command is None:
+        known = [candidate for candidate in (*group.commands, *group.aliases) if not candidate.startswith("_")]
+        hint = _replacement_hint(path, name) or _suggestion(name, known)
+        raise UsageError(f'unknown command "{name}" for "{" ".join(["ctl", *path])}"{hint}')
+    path.append(group.aliases.get(name, name))
+    return command
+
+
+def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError:
+    """Add the help command to the error message, and set the exit code of ``command``."""
+    if isinstance(err, UnknownOption) and (hint := _replacement_hint(path, err.name)):
+        err = UnknownOption(err.name, hint)
+    if path == ["run"] and str(err).startswith(("Missing option '--image'", "No such option")):
+        err = UsageError(f"{err}\nTo run an image as 'docker run' does, use 'ctl container run'")
+    flag = "--help" if "-h" in _names(command.parameters) else "-h"
+    hinted = UsageError(f"{err}\nSee '{' '.join(['ctl', *path])} {flag}' for help and examples")
+    hinted.code = getattr(command, "usage_code", 1)
+    return hinted
+
+
+def _replacement_hint(path: Sequence[str], name: str) -> str:
+    """A hint for a docker command or option, or for a kind or file name that was used as a command."""
+    from ctl.lib.parsing.docker_hints import advice
+
+    hint = f"specify files with -f, as in -f {name}" if name.endswith(FILES) else advice(path, name)
+    if not hint and not path and not name.startswith("-"):
+        from control.api.kinds import UnknownKind, by_name
+
+        try:
+            by_name(name)
+            hint = f"use 'ctl get {name}'"
+        except UnknownKind:
+            pass
+    return f": {hint}" if hint else ""
+
+
+def _suggestion(name: str, known: Sequence[str]) -> str:
+    from difflib import get_close_matches
+
+    matches = get_close_matches(name, known, 1)
+    return f"; did you mean {matches[0]}?" if matches else ""
+
+
+def _names(parameters: Iterable[Parameter]) -> Names:
+    names: Names = {}
+    for parameter in parameters:
+        for name in parameter.names if parameter.kind == "option" else ():
+            on, _, off = name.partition("/")
+            names |= {on: (parameter, True if parameter.is_flag else None), off: (parameter, False)}
+    return names
+
+
+def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[RawValues, list[str]]:
+    """Separate the options from the other words. ``options_first``: the first other word ends the options.
+
+    Raises UsageError, HelpWanted.
+    """
+    names = _names([HELP, *parameters])
+    raw: RawValues = {}
+    others: list[str] = []
+    remaining = [*words]
+    while remaining:
+        word = remaining.pop(0)
+        if word == "--":
+            break
+        if word.startswith("-") and word != "-":
+            option, value = _take(names, word, remaining)
+            if option is HELP:
+                raise HelpRequested
+            if isinstance(option, Ignored):
+                echo(f"Warning: {option.names[0]} has no effect in ctl", err=True)
+            raw.setdefault(option, []).append(value)
+            continue
+        others.append(word)
+        if options_first:
+            break
+    return raw, [*others, *remaining]
+
+
+def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str | bool]:
+    """The option at the beginning of ``word``, and its value, which is in the same word or in the next one."""
+    name = word.partition("=")[0] if word.startswith("--") else word[:2]
+    if name not in names:
+        raise UnknownOption(name, _suggestion(name, [*names]))
+    option, value = names[name]
+    is_alone, is_set = name == word, word.startswith("=", len(name))
+    text = word[len(name) + is_set :]
+    if value is None:
+        return option, _next_value(option, name, remaining) if is_alone else text
+    if is_set:
+        if text not in BOOLEANS:
+            raise UsageError(f'invalid argument "{text}" for "{name}": must be true or false')
+        return option, value is BOOLEANS[text]
+    if not is_alone:
+        remaining.insert(0, f"-{text}")  # -it is -i -t
+    return option, value
+
+
+def _next_value(option: Parameter, name: str, remaining: list[str]) -> str:
+    """The value of an option that ends its word."""
+    if "flag_value" in option.attributes and not (remaining and _is_valid_value(option, remaining[0])):
+        return str(option.attributes["flag_value"])
+    if not remaining:
+        raise UsageError(f"Option '{name}' requires an argument")
+    return remaining.pop(0)
+
+
+def _is_valid_value(option: Parameter, text: str) -> bool:
+    """Whether the text is a valid value for an option whose value is optional. If not, it is an argument."""
+    try:
+        _convert(option, text)
+    except UsageError:
+        return False
+    return True
+
+
+def _values(parameters: Sequence[Parameter], raw: RawValues, words: Iterable[str]) -> dict[str, Any]:
+    """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
+    values, remaining = {}, [*words]
+    for parameter in parameters:
+        texts = raw.get(parameter, [])
+        if parameter.kind == "argument" and remaining:
+            texts = [remaining.pop(0)]
+            if parameter.attributes.get("nargs") == -1:
+                texts += remaining
+                remaining.clear()
+        values[parameter.name] = _value(parameter, texts)
+    if remaining:
+        takes_files = any("--filename" in parameter.names for parameter in parameters)
+        hint = f"; specify files with -f, as in -f {remaining[0]}" if takes_files else ""
+        raise UsageError(f"Got unexpected extra argument{'s' if remaining[1:] else ''} ({' '.join(remaining)}){hint}")
+    return values
+
+
+def _value(parameter: Parameter, texts: Sequence[str | bool]) -> Any:
+    """The value of a parameter, from the command line, the environment, or the default."""
+    if not texts and (text := os.environ.get(parameter.attributes.get("envvar", ""))):
+        texts = [VARIABLES.get(text.lower(), text) if parameter.is_flag else text]
+    if not texts and parameter.is_required:
+        raise UsageError(f"Missing {parameter.kind} {_display_name(parameter)}")
+    if parameter.is_many:
+        return tuple(_convert(parameter, item) for item in texts)
+    return _convert(parameter, texts[-1]) if texts else parameter.default
+
+
+def _convert(parameter: Parameter, value: str | bool) -> Any:
+    """Convert a text to the type of the parameter."""
+    kind = parameter.attributes.get("type", str)
+    if isinstance(value, bool) or kind is str:
+        return value
+    try:
+        return BOOLEANS[value] if kind is bool else kind(value)
+    except (KeyError, ValueError) as err:
+        names = {int: "integer", float: "number", bool: "boolean"}
+        reason = f"{value!r} is not a valid {names[kind]}" if kind in names else str(err)
+        raise UsageError(f"Invalid value for {_display_name(parameter)}: {reason}") from None
+
+
+def _display_name(parameter: Parameter) -> str:
+    """The names of an option, or what help calls an argument; with the choices if there are any."""
+    if parameter.kind == "option":
+        return " / ".join(f"'{name}'" for name in parameter.names if name.startswith("-"))
+    kind = parameter.attributes.get("type")
+    choices = f" ({', '.join(kind.choices)})" if isinstance(kind, Choice) else ""
+    return f"'{parameter.attributes.get('metavar') or parameter.name.upper()}'{choices}"

@@ -1,0 +1,124 @@
+"""Formats output like crictl: tables, ages, sizes and JSON. Pure, except for the functions that print."""
+
+import json
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.sanitize import cell
+from knarr.units import human_duration
+
+MIN_WIDTH, PADDING = 20, 3
+ID_LENGTH = 13
+SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
+
+
+def table(rows: Sequence[Sequence[str]]) -> str:
+    """A table like crictl's: columns are at least 20 characters wide, with three spaces between them. The last one is
+    not padded."""
+    rows = [list(map(cell, row)) for row in rows]
+    count = max(map(len, rows), default=0)
+    widths = [max(MIN_WIDTH, PADDING + max(len(row[i]) for row in rows)) for i in range(count - 1)]
+    return "".join("".join([*(c.ljust(w) for c, w in zip(row, widths, strict=False)), row[-1]]) + "\n" for row in rows)
+
+
+def short_id(text: str) -> str:
+    """The short form of an id or a digest."""
+    return text.rpartition(":")[2][:ID_LENGTH]
+
+
+def ago(created_ns: int) -> str:
+    """How long ago, in one unit, worded like docker and crictl."""
+    return human_duration(time.time() - created_ns / 1e9) + " ago"
+
+
+def human_size(size: float, precision: int = 4) -> str:
+    """Bytes in decimal units: ``12.5MB``. Source: docker/go-units HumanSizeWithPrecision."""
+    unit = 0
+    while size >= 1000 and unit < len(SIZE_UNITS) - 1:
+        size, unit = size / 1000, unit + 1
+    return f"{size:.{precision}g}{SIZE_UNITS[unit]}"
+
+
+def timestamp(nanoseconds: int) -> str:
+    """A time in RFC 3339 format, local, without trailing zeros; Go's zero time for 0."""
+    if nanoseconds == 0:
+        return "0001-01-01T00:00:00Z"
+    seconds, fraction = divmod(nanoseconds, 1_000_000_000)
+    local = datetime.fromtimestamp(seconds).astimezone()
+    digits = f".{fraction:09d}".rstrip("0").rstrip(".")
+    zone = local.strftime("%z")
+    return f"{local:%Y-%m-%dT%H:%M:%S}{digits}" + ("Z" if zone == "+0000" else f"{zone[:3]}:{zone[3:]}")
+
+
+def go_time(nanoseconds: int) -> str:
+    """A time as Go prints it: ``2026-11-24 21:54:11.961137976 +0000 UTC``."""
+    seconds, fraction = divmod(nanoseconds, 1_000_000_000)
+    when = datetime.fromtimestamp(seconds).astimezone()
+    digits = f".{fraction:09d}".rstrip("0").rstrip(".")
+    return f"{when:%Y-%m-%d %H:%M:%S}{digits} {when:%z %Z}"
+
+
+def to_dict(message: Any) -> dict[str, Any]:
+    """A message as protobuf JSON, including default values."""
+    from google.protobuf.json_format import MessageToDict
+
+    return MessageToDict(message, always_print_fields_with_no_presence=True)
+
+
+def fields_set(message: Any) -> dict[str, Any]:
+    """A message in the form in which crictl prints handlers and features: with the field names of its definition,
+    without unset fields."""
+    from google.protobuf.json_format import MessageToDict
+
+    return MessageToDict(message, preserving_proto_field_name=True)
+
+
+def info_of(info: Mapping[str, str]) -> dict[str, Any]:
+    """Parse a verbose response's ``info`` map: each value is JSON, or plain text."""
+    return {key: _parse_value(value) for key, value in info.items()}
+
+
+def _parse_value(value: str) -> Any:
+    try:
+        return json.loads(value)
+    except ValueError:
+        return value.strip('"')
+
+
+def print_data(data: Any, form: str, sort: bool = False) -> None:
+    """Print a document as ``json``, ``yaml`` or ``go-template=TEXT``. Raises CtlError for another form."""
+    if form == "json":
+        cli.echo(json.dumps(data, indent=2, sort_keys=sort, ensure_ascii=False))
+    elif form == "yaml":
+        import yaml
+
+        cli.echo(yaml.safe_dump(data, sort_keys=True, allow_unicode=True), nl=False)
+    elif form.startswith("go-template="):
+        from ctl.lib.printing.go_template import render
+
+        cli.echo(render(form.removeprefix("go-template="), data), raw=True)
+    else:
+        raise CtlError(f'unsupported output format "{form}": use json, yaml or table')
+
+
+def print_statuses(statuses: Sequence[dict[str, Any]], form: str) -> None:
+    """Print the documents of inspect: a single one as it is, several as a list."""
+    print_data(statuses[0] if len(statuses) == 1 else list(statuses), form, sort=True)
+
+
+def print_fields(pairs: Iterable[tuple[str, object]]) -> None:
+    """Print ``Key: value`` lines. A mapping becomes a block of sorted ``key -> value`` lines; an empty one is
+    skipped."""
+    for key, value in pairs:
+        if isinstance(value, Mapping) and not value:
+            continue
+        if isinstance(value, Mapping):
+            cli.echo(f"{key}:")
+            for name in sorted(value):
+                cli.echo(f"\t{name} -> {value[name]}")
+        else:
+            cli.echo(f"{key}: {value}")

@@ -1,0 +1,38 @@
+"""Checks of the host's clock. Pure."""
+
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.finding import Finding, error, note, ok, warning
+
+TOLERANCE_S = 300
+ENABLE_NTP = "timedatectl set-ntp true"
+
+
+def time(facts: Facts) -> Iterator[Finding]:
+    """Whether the clock is behind. Then new certificates are not valid yet, and leases last too long."""
+    issued_s = max((certificate.not_before_s for certificate in facts.certificates), default=0.0)
+    if facts.now_s < issued_s:
+        lag = _format_duration(issued_s - facts.now_s)
+        message = f"the clock is {lag} behind the cluster's certificates, which are not valid yet"
+        yield error(message, f"if the clock is correct, '{facts.ctl} up' reissues them; otherwise set it: {ENABLE_NTP}")
+    elif facts.now_s < facts.store_written_s - TOLERANCE_S:
+        lag = _format_duration(facts.store_written_s - facts.now_s)
+        message = f"the clock is {lag} behind the last write of the cluster's store"
+        yield warning(message, f"if the clock is wrong, set it: {ENABLE_NTP}")
+    else:
+        yield ok("the clock is not behind the cluster's files")
+
+
+def synchronised(facts: Facts) -> Iterator[Finding]:
+    """Whether the clock is synchronized. Certificates and tokens of registries depend on it."""
+    if facts.is_clock_synchronised:
+        yield ok("the clock is synchronized")
+    else:
+        yield note("the clock is not synchronized: registry certificates and logins fail once it drifts", ENABLE_NTP)
+
+
+def _format_duration(seconds: float) -> str:
+    if seconds >= 2 * 86400:
+        return f"{seconds / 86400:.0f} days"
+    return f"{seconds / 3600:.0f} hours" if seconds >= 2 * 3600 else f"{seconds / 60:.0f} minutes"

@@ -1,0 +1,85 @@
+"""Checks of the cluster in the state directory, if it is up. Pure."""
+
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.finding import Finding, error, ok, warning
+from ctl.local.state.layout import ETCD, ETCD_CA
+
+DAY_S = 86400
+RUNTIME = "cri_runtime"
+RENEWED_BEFORE_S = 30 * DAY_S
+"""The supervisor and ``ctl up`` renew a certificate that expires within this time."""
+
+
+def components(facts: Facts) -> Iterator[Finding]:
+    """Whether all components are healthy, or none is running. Runtimes may run alone: ``ctl image`` and
+    ``ctl container`` start them."""
+    states = facts.components
+    if all(state == "Stopped" for name, state in states.items() if not name.startswith(RUNTIME)):
+        states = {name: state for name, state in states.items() if state != "Stopped"}
+    unhealthy = {name: state for name, state in states.items() if state != "Healthy"}
+    if not states:
+        yield ok("no cluster is up here")
+    elif not unhealthy:
+        yield ok("all running components are healthy")
+    for name, state in unhealthy.items():
+        message = f"the {name} is not running" if state == "Stopped" else f"the {name} is running but unhealthy"
+        yield error(message, f"{facts.ctl} up; the reason is in {facts.logs / name}.log")
+
+
+def store(facts: Facts) -> Iterator[Finding]:
+    """Whether the store responds, if it is an external etcd cluster."""
+    if facts.etcd is None:
+        yield ok("the cluster uses the built-in store")
+        return
+    is_usable, detail = facts.etcd
+    yield ok(f"the store is {detail}") if is_usable else error(detail, "start or repair that etcd cluster")
+
+
+def runtime(facts: Facts) -> Iterator[Finding]:
+    """Whether the node's runtime can run pods, if it is an external one."""
+    if facts.foreign_runtime is None:
+        yield ok("the node uses the built-in runtime")
+        return
+    is_usable, detail = facts.foreign_runtime
+    yield ok(f"the node's runtime is {detail}") if is_usable else error(detail, "start or repair that runtime")
+
+
+def keys(facts: Facts) -> Iterator[Finding]:
+    """Whether the cluster's keys are private."""
+    if not facts.exposed_keys:
+        yield ok("the cluster's keys are not accessible to other users")
+        return
+    remedy = f"{facts.ctl} up; if they may have been copied, {facts.ctl} recover --new-keys"
+    yield warning(f"other users may read or change {', '.join(map(str, facts.exposed_keys))}", remedy)
+
+
+def certificates(facts: Facts) -> Iterator[Finding]:
+    """Whether certificates expire soon. They are valid for a year, and renewed automatically, except those for an
+    etcd cluster."""
+    left_s = {certificate.name: certificate.not_after_s - facts.now_s for certificate in facts.certificates}
+    expiring = {name: left for name, left in left_s.items() if left < RENEWED_BEFORE_S}
+    if external := [name for name in (ETCD, ETCD_CA) if expiring.pop(name, None) is not None]:
+        remedy = f"{facts.ctl} up --store-ca FILE --store-certificate FILE --store-key FILE, with new ones"
+        yield warning(
+            f"certificates for etcd expire within {RENEWED_BEFORE_S // DAY_S} days: {', '.join(external)}", remedy
+        )
+    if not expiring:
+        yield ok(f"no certificate expires within {RENEWED_BEFORE_S // DAY_S} days")
+        return
+    names = ", ".join(sorted(expiring))
+    if min(expiring.values()) <= 0:
+        yield error(f"some of these certificates have expired: {names}", f"{facts.ctl} up")
+    else:
+        yield warning(f"certificates expire in {min(expiring.values()) // DAY_S:.0f} days: {names}", f"{facts.ctl} up")
+
+
+def renewal(facts: Facts) -> Iterator[Finding]:
+    """Whether renewals succeed, and each running component serves its current certificate."""
+    if facts.renewal_failure:
+        yield error(f"certificates cannot be renewed: {facts.renewal_failure}", f"fix the cause, then {facts.ctl} up")
+    for name, problem in facts.served_certificates.items():
+        yield error(f"{name}: {problem}", f"{facts.ctl} up")
+    if not (facts.renewal_failure or facts.served_certificates):
+        yield ok("no renewal has failed, and running components serve their current certificates")

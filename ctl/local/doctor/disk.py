@@ -1,0 +1,73 @@
+"""Checks of the state directory's disk. Pure."""
+
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.facts.host_platform import CONTAINER
+from ctl.local.doctor.finding import Finding, error, note, ok, warning
+
+NO_UPPER = {
+    *("overlay", "aufs", "squashfs", "iso9660", "ecryptfs"),
+    *("nfs", "nfs4", "cifs", "smb3", "9p", "ceph", "glusterfs", "vboxsf", "virtiofs"),
+    *("vfat", "exfat", "msdos", "ntfs", "ntfs3", "hfs", "hfsplus"),
+}
+"""File systems that cannot hold the upper layer of overlayfs. FUSE file systems cannot either. Source: the kernel's
+documentation of overlayfs."""
+EVICTION_BYTES, EVICTION_SHARE = 1 << 30, 0.10
+INODES_SHARE = 0.05
+"""The kubelet evicts pods when less than this is free. Free bytes must be below both thresholds."""
+LOW_SPACE_BYTES = 5 << 30
+
+
+def space(facts: Facts) -> Iterator[Finding]:
+    """Whether there is space for images and logs."""
+    disk = facts.disk
+    free = f"{disk.free_bytes / (1 << 30):.1f} GiB are free in {disk.path}"
+    if disk.free_bytes < min(EVICTION_BYTES, disk.total_bytes * EVICTION_SHARE):
+        yield error(f"{free}: pods are evicted", _other_disk_remedy("free up space"))
+    elif disk.free_bytes < LOW_SPACE_BYTES:
+        yield note(f"{free}, enough for only a few images", f"{facts.ctl} image prune -a")
+    else:
+        yield ok(free)
+
+
+def inodes(facts: Facts) -> Iterator[Finding]:
+    """Whether there are free inodes; each file needs one. Some file systems, such as btrfs, have no limit."""
+    disk = facts.disk
+    if disk.total_inodes and disk.free_inodes < disk.total_inodes * INODES_SHARE:
+        message = f"{disk.free_inodes} inodes are free in {disk.path}: pods are evicted"
+        yield error(message, _other_disk_remedy("delete directories with many small files"))
+    else:
+        yield ok(f"{disk.free_inodes} inodes are free" if disk.total_inodes else "inodes are not limited")
+
+
+def upper_layer(facts: Facts) -> Iterator[Finding]:
+    """Whether overlayfs can write to the state directory, which has the upper layers of containers."""
+    disk = facts.disk
+    if "ro" in disk.options:
+        yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())
+    elif disk.filesystem in NO_UPPER or disk.filesystem.startswith("fuse"):
+        message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: containers do not start"
+        volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
+        yield error(message, volume if CONTAINER in facts.places else _other_disk_remedy())
+    else:
+        yield ok(f"overlayfs can write to {disk.filesystem}")
+
+
+def mount_options(facts: Facts) -> Iterator[Finding]:
+    """Mount options that restrict the volumes of pods. The containers' own files are not affected."""
+    disk = facts.disk
+    options = [option for option in ("noexec", "nodev") if option in disk.options]
+    if "noexec" in options:
+        message = (
+            f"{disk.mounted_on} is mounted with {', '.join(options)}: programs in a pod's volumes cannot be executed"
+        )
+        yield warning(message, f"mount -o remount,exec,dev {disk.mounted_on}")
+    elif options:
+        yield note(f"{disk.mounted_on} is mounted with nodev: device files in volumes cannot be opened")
+    else:
+        yield ok(f"programs on {disk.mounted_on} can be executed")
+
+
+def _other_disk_remedy(instead: str = "") -> str:
+    return f"{instead + ', or ' if instead else ''}keep the cluster on another disk: ctl --state-dir DIR up"

@@ -1,0 +1,81 @@
+"""Checks of Python and its installed packages. Pure."""
+
+import re
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.finding import Finding, error, note, ok
+
+TESTED = ((3, 11), (3, 14))
+"""The oldest and the newest Python that knarr is tested with."""
+OWN_ENVIRONMENT = "install knarr in its own virtual environment, for example with 'pipx install'"
+
+
+def python(facts: Facts) -> Iterator[Finding]:
+    """Whether the version of Python is supported."""
+    text = ".".join(map(str, facts.python))
+    oldest, newest = TESTED
+    if facts.python[:2] < oldest:
+        yield error(f"Python {text} is older than {oldest[0]}.{oldest[1]}", OWN_ENVIRONMENT)
+    elif facts.python[:2] > newest:
+        yield note(f"Python {text} is newer than the latest tested version, {newest[0]}.{newest[1]}")
+    else:
+        yield ok(f"Python {text}")
+
+
+def system_calls(facts: Facts) -> Iterator[Finding]:
+    """Whether this Python can make the system calls that every component needs."""
+    if failure := facts.system_call_failure:
+        remedy = "use a Python with the module ctypes, on Linux 5.3 or newer, without a seccomp filter against the call"
+        yield error(f"Python cannot make a system call that knarr needs: {failure}", remedy)
+    else:
+        yield ok("pidfd_open, pidfd_send_signal, memfd_create and posix_spawn work")
+
+
+def dependencies(facts: Facts) -> Iterator[Finding]:
+    """Whether the installed packages have the versions that knarr requires."""
+    bad = 0
+    for requirement, installed in facts.requirements.items():
+        if not installed or not satisfies(installed, requirement):
+            bad += 1
+            message = f"{requirement} is needed, and {f'{installed} is' if installed else 'none is'} installed"
+            yield error(message, f"{facts.interpreter} -m pip install '{requirement}'")
+    if not bad:
+        yield ok(f"all {len(facts.requirements)} required packages are installed")
+
+
+def names(facts: Facts) -> Iterator[Finding]:
+    """Whether other packages conflict with knarr's, whose names are common words."""
+    for name, path in facts.foreign_packages.items():
+        message = f"knarr's package '{name}' is shadowed by another package of the same name, {path}"
+        yield error(message, OWN_ENVIRONMENT)
+    for name, distribution in facts.shared_packages.items():
+        message = f"the package {distribution} is installed in the same directory '{name}' as knarr"
+        yield error(message, f"{facts.interpreter} -m pip uninstall {distribution}, then reinstall knarr")
+    if not facts.foreign_packages and not facts.shared_packages:
+        yield ok("no other package conflicts with knarr's packages")
+
+
+def satisfies(version: str, requirement: str) -> bool:
+    """Whether a version is in the range of a requirement such as ``name>=1.2,<2``. Source: PEP 440, plain releases."""
+    actual = _release(version)
+    for operator, bound in re.findall(r"([<>=!]=|[<>])\s*([\w.]+)", requirement):
+        limit = _release(bound)
+        size = max(len(actual), len(limit))
+        one, other = (release + (0,) * (size - len(release)) for release in (actual, limit))
+        results = {
+            ">=": one >= other,
+            "<=": one <= other,
+            "==": one == other,
+            "!=": one != other,
+            ">": one > other,
+            "<": one < other,
+        }
+        if not results[operator]:
+            return False
+    return True
+
+
+def _release(version: str) -> tuple[int, ...]:
+    match = re.match(r"\d+(\.\d+)*", version)
+    return tuple(map(int, match[0].split("."))) if match else ()

@@ -1,0 +1,116 @@
+"""Facts about the existing cluster."""
+
+import asyncio
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from ctl.local.doctor.facts.installation import Program
+from ctl.local.state.addresses import is_local
+from ctl.local.state.components import Component, components
+from ctl.local.state.layout import ETCD
+
+
+class Certificate(NamedTuple):
+    """The validity of one of the cluster's certificates, in seconds since 1970."""
+
+    name: str
+    not_before_s: float
+    not_after_s: float
+
+
+class Cluster(Program):
+    """The cluster's components and files."""
+
+    @cached_property
+    def components(self) -> dict[str, str]:
+        """The state of each component, as in ``ctl status``; empty if there never was a cluster."""
+        if not self.layout.settings.exists():
+            return {}
+        all_components = components(self.layout, self.settings)
+        return asyncio.run(
+            self._states([component for component in all_components if not self.user or _is_forwarded(component)])
+        )
+
+    @cached_property
+    def etcd(self) -> tuple[bool, str] | None:
+        """Whether the external etcd cluster is usable, and its version or the error; None without one."""
+        if not self.layout.settings.exists() or not self.settings.store:
+            return None
+        from ctl.local.external_etcd.connection import health
+
+        return asyncio.run(health(self.layout, self.settings))
+
+    @cached_property
+    def foreign_runtime(self) -> tuple[bool, str] | None:
+        """The same for an external container runtime."""
+        if not self.layout.settings.exists() or not self.settings.runtime:
+            return None
+        from ctl.local.host.external_runtime import health
+
+        return health(self.settings.runtime)
+
+    async def _states(self, to_check: list[Component]) -> dict[str, str]:
+        from ctl.local.host import processes
+        from ctl.local.host.health import is_healthy
+
+        async def state(component: Component) -> str:
+            if processes.find(component, self.layout) is None:
+                return "Stopped"
+            return "Healthy" if await is_healthy(component, self.layout) else "Unhealthy"
+
+        states = await asyncio.gather(*map(state, to_check))
+        return {component.name: result for component, result in zip(to_check, states, strict=True)}
+
+    @cached_property
+    def certificates(self) -> list[Certificate]:
+        """The certificates that the cluster's components use."""
+        from cryptography import x509
+
+        from ctl.local.host.certificates import files_in_use
+
+        certificates = []
+        for path in [*files_in_use(self.layout, self.settings), self.layout.tls(ETCD).cert, self.layout.tls(ETCD).ca]:
+            with suppress(FileNotFoundError):
+                certificate = x509.load_pem_x509_certificate(path.read_bytes())
+                span = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
+                name = path.stem if path.parent == self.layout.pki else f"{path.parent.name}/{path.stem}"
+                certificates.append(Certificate(name, *span))
+        return certificates
+
+    @cached_property
+    def served_certificates(self) -> dict[str, str]:
+        """What is wrong with the certificates that running components present, by component."""
+        from ctl.local.host.certificates import served_problem
+
+        running = [name for name, state in self.components.items() if state != "Stopped"]
+        to_check = [component for component in components(self.layout, self.settings) if component.name in running]
+        problems = {component.name: asyncio.run(served_problem(component, self.layout)) for component in to_check}
+        return {name: problem for name, problem in problems.items() if problem}
+
+    @cached_property
+    def renewal_failure(self) -> str:
+        """Why the supervisor cannot renew certificates; empty if it can."""
+        from ctl.local.host.supervisor_client import renewal_failure
+
+        return renewal_failure(self.layout)
+
+    @cached_property
+    def exposed_keys(self) -> list[Path]:
+        """The keys that other users have permission to access."""
+        from ctl.local.state.pki import find_exposed_keys
+
+        return find_exposed_keys(self.layout.pki)
+
+    @cached_property
+    def store_written_s(self) -> float:
+        """The time of the last change to the store's files; 0 without a store."""
+        with suppress(FileNotFoundError):
+            return max((file.stat().st_mtime for file in (self.layout.state_dir / "store").iterdir()), default=0.0)
+        return 0.0
+
+
+def _is_forwarded(component: Component) -> bool:
+    """Whether a component of a rootless cluster is reachable from the host. The kubelets of extra nodes are not."""
+    return component.address.startswith("unix:") or is_local(component.address.rpartition(":")[0].strip("[]"))

@@ -1,0 +1,67 @@
+"""``python -m ctl.local.doctor.facts.container_check``: performs the steps of a container start, in temporary namespaces.
+
+It prints the first step that the kernel refuses, and the reason on a second line. A real test is needed because no file
+shows everything that can deny a step: capabilities, seccomp filters, AppArmor, masked paths.
+"""
+
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from cri_runtime.linux.namespace import unshare
+from knarr.linux import constants as linux
+from knarr.linux.mount import mount, mount_sysfs
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.nft import GETTABLE, dump
+from knarr.linux.rights import read_rights
+
+USER, NAMESPACES, NETWORK = "create a user namespace", "create namespaces", "change the network"
+MOUNT, SYSTEM, OVERLAY = "mount file systems", "use its own /proc and /sys", "mount overlayfs"
+
+
+def steps() -> Iterator[str]:
+    """Yield the name of each step before it is done. Raises OSError."""
+    if user := os.geteuid():
+        yield USER
+        group = os.getegid()
+        unshare(linux.CLONE_NEWUSER)
+        for name, text in (("setgroups", "deny"), ("uid_map", f"0 {user} 1"), ("gid_map", f"0 {group} 1")):
+            Path("/proc/self", name).write_text(text)
+        unshare(linux.CLONE_NEWNET)
+    yield NAMESPACES
+    with Netlink(NETLINK_NETFILTER) as host_netlink:
+        unshare(linux.CLONE_NEWNS | linux.CLONE_NEWNET | linux.CLONE_NEWPID | linux.CLONE_NEWUTS | linux.CLONE_NEWIPC)
+        yield NETWORK
+        host_netlink.request(dump(GETTABLE))
+    if os.fork():  # only a child is in the new pid namespace
+        sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
+    yield MOUNT
+    mount("", "/", "", linux.MS_REC | linux.MS_PRIVATE)
+    yield SYSTEM
+    Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+    inert = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
+    mount("proc", "/proc", "proc", inert)
+    mount_sysfs("/sys", inert)
+    yield OVERLAY
+    mount("trial", "/sys", "tmpfs", inert)
+    for name in ("lower", "upper", "work"):
+        Path("/sys", name).mkdir()
+    xattr_option = ",userxattr" if read_rights().is_confined else ""  # RIGHTS describes the previous namespace
+    mount(
+        "trial", "/sys/lower", "overlay", 0, f"lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work{xattr_option}"
+    )
+
+
+def main() -> None:
+    """Run the steps."""
+    started = []
+    try:
+        for step in steps():
+            started.append(step)
+    except OSError as err:
+        print(started[-1], os.strerror(err.errno or 0), sep="\n")
+
+
+if __name__ == "__main__":
+    main()

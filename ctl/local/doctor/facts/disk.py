@@ -1,0 +1,61 @@
+"""Facts about the disk and the clock."""
+
+import os
+import time
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from ctl.local.doctor.facts.kernel import Kernel
+from ctl.local.doctor.facts.parsing import mount_of
+
+
+class Disk(NamedTuple):
+    """The file system of the state directory. ``path`` is the directory itself, or its nearest parent that exists."""
+
+    path: Path
+    mounted_on: str
+    filesystem: str
+    options: frozenset[str]
+    free_bytes: int
+    total_bytes: int
+    free_inodes: int
+    total_inodes: int
+
+
+class DiskAndClock(Kernel):
+    """The disk of the state directory, and the system clock."""
+
+    @cached_property
+    def disk(self) -> Disk:
+        """The disk on which the state directory is or will be."""
+        path = self.layout.state_dir.absolute()
+        while not path.exists():
+            path = path.parent
+        mount = mount_of(str(path.resolve()), reversed(self.mounts))
+        stats = os.statvfs(path)
+        return Disk(
+            path=path,
+            mounted_on=mount.target,
+            filesystem=mount.filesystem,
+            options=mount.options,
+            free_bytes=stats.f_bavail * stats.f_frsize,
+            total_bytes=stats.f_blocks * stats.f_frsize,
+            free_inodes=stats.f_favail,
+            total_inodes=stats.f_files,
+        )
+
+    @cached_property
+    def now_s(self) -> float:
+        """Seconds since 1970."""
+        return time.time()
+
+    @cached_property
+    def is_clock_synchronised(self) -> bool:
+        """Whether a program synchronises the clock, such as systemd-timesyncd or chronyd. Source: adjtimex(2)."""
+        import ctypes
+
+        from knarr.linux.libc import syscall
+
+        timex_bytes, time_error = 208, 5
+        return syscall("adjtimex", ctypes.create_string_buffer(timex_bytes)) != time_error

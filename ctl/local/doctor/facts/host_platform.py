@@ -1,0 +1,143 @@
+"""Facts about the platform that the cluster runs on, such as a container, and about the user's privileges there."""
+
+import errno
+import json
+import os
+import subprocess
+import sys
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+from ctl.lib.defaults import rootless_user
+from ctl.local.doctor.facts.kernel import PROC, Kernel, read_sysctl
+from ctl.local.doctor.facts.parsing import FactUnavailable
+from ctl.local.host.port_forwarder import start as outside
+from ctl.local.host.rootless import cgroup, id_mapping
+from knarr.linux.constants import CLONE_NEWUSER
+from knarr.linux.rights import RIGHTS
+
+CONTAINER, CHROOT, USER_NAMESPACE, WSL, PI = "a container", "a chroot", "a user namespace", "WSL", "a Raspberry Pi"
+USERNS_SYSCTLS = {
+    "kernel.apparmor_restrict_unprivileged_userns": 1,
+    "kernel.unprivileged_userns_clone": 0,
+    "user.max_user_namespaces": 0,
+}
+"""The sysctls that can disable unprivileged user namespaces, each with the value that does."""
+
+
+class Platform(Kernel):
+    """The platform that the cluster runs on."""
+
+    @cached_property
+    def places(self) -> list[str]:
+        """The special environments that this process runs in, the innermost first."""
+        is_in = {
+            USER_NAMESPACE: RIGHTS.is_confined and not rootless_user(),
+            CHROOT: self._is_chroot(),
+            CONTAINER: self._is_container(),
+            WSL: "microsoft" in self.release.lower(),
+            PI: "Raspberry Pi" in _text(Path("/sys/firmware/devicetree/base/model")),
+        }
+        return [place for place in is_in if is_in[place]]
+
+    def _is_container(self) -> bool:
+        """Whether systemd reports a container, or an engine has mounted /etc/hosts.
+
+        /.dockerenv is not reliable: it also ends up in the disk images of virtual machines.
+        """
+        by_systemd = _text(Path("/run/systemd/container")).strip() not in ("", "wsl")
+        return by_systemd or any(mount.target == "/etc/hosts" for mount in self.mounts)
+
+    def _is_chroot(self) -> bool:
+        """Whether / is not a mount point, or is a mount that PID 1 sees elsewhere. The fields are ID and target."""
+        own, first = (
+            {line.split()[0]: line.split()[4] for line in _text(PROC / pid / "mountinfo").splitlines()}
+            for pid in ("self", "1")
+        )
+        return not any(target == "/" and first.get(mount, "/") == "/" for mount, target in own.items())
+
+    @cached_property
+    def refusal(self) -> tuple[str, str] | None:
+        """The first step of a container's start that the kernel refuses, and why; see ``container_check.py``."""
+        if os.geteuid() and not self.user:
+            raise PermissionError(errno.EPERM, "the cluster belongs to root")
+        argv = [sys.executable, "-P", "-m", "ctl.local.doctor.facts.container_check"]
+        result = subprocess.run(argv, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise FactUnavailable(f"the container test exited with code {result.returncode}")
+        step, _, reason = result.stdout.strip().partition("\n")
+        return (step, reason) if step else None
+
+    @cached_property
+    def blocking_sysctls(self) -> list[str]:
+        """Those of ``USERNS_SYSCTLS`` that deny user namespaces."""
+        closed = []
+        for name, value in USERNS_SYSCTLS.items():
+            with suppress(OSError):
+                closed += [name] if read_sysctl(name.replace(".", "/")) == value else []
+        return closed
+
+    @cached_property
+    def has_subordinate_ids(self) -> bool:
+        """Whether a rootless cluster has, or would get, subordinate IDs. Raises LabError if newuidmap fails."""
+        if self.is_held:
+            return bool(self._record.ranges)
+        if ranges := id_mapping.subordinate_ranges():
+            from ctl.local.host.rootless.namespaces import KEEPER_SCRIPT
+
+            argv = [sys.executable, "-I", "-S", str(KEEPER_SCRIPT), "doctor", str(CLONE_NEWUSER)]
+            with subprocess.Popen(argv, stdout=subprocess.PIPE) as keeper:
+                try:
+                    if keeper.stdout and keeper.stdout.readline() == b"0\n":
+                        id_mapping.write_maps(keeper.pid, ranges)
+                finally:
+                    keeper.kill()
+        return bool(ranges)
+
+    @cached_property
+    def has_cgroup(self) -> bool:
+        """Whether a rootless cluster has, or would get, a cgroup from the user's systemd."""
+        from ctl.local.host.systemd import unit_name
+
+        return bool(self._record.has_cgroup if self.is_held else cgroup.scope_command(unit_name(self.layout)))
+
+    @cached_property
+    def delegated(self) -> frozenset[str]:
+        """The controllers that the user's systemd has."""
+        service = f"user.slice/user-{self.user}.slice/user@{self.user}.service" if os.geteuid() else ""
+        return frozenset((cgroup.TOP / service / "cgroup.controllers").read_text().split())
+
+    @cached_property
+    def lingers(self) -> bool:
+        """Whether the user's systemd keeps running after the last logout."""
+        import pwd
+
+        with suppress(KeyError):
+            return Path("/var/lib/systemd/linger", pwd.getpwuid(self.user).pw_name).exists()
+        return False
+
+    @cached_property
+    def is_held(self) -> bool:
+        """Whether the namespaces of a rootless cluster exist."""
+        return bool(self._record.holder.alive())
+
+    @cached_property
+    def forwarded(self) -> dict[str, Any] | None:
+        """The forwarder's report; None if the forwarder does not run."""
+        if not outside.is_running(self._record.pid):
+            return None
+        return dict(json.loads((self.layout.logs / outside.REPORT).read_text()))
+
+    @cached_property
+    def _record(self) -> Any:
+        from ctl.local.host.rootless.namespaces import read_record
+
+        return read_record(self.layout)
+
+
+def _text(path: Path) -> str:
+    with suppress(OSError):
+        return path.read_text(errors="replace")
+    return ""

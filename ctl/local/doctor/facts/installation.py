@@ -1,0 +1,111 @@
+"""Facts about the program and its environment."""
+
+import os
+import re
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from ctl.lib.defaults import rootless_user
+from ctl.lib.sudo import as_typed, with_sudo
+from ctl.local.doctor.facts.parsing import FactUnavailable
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings, resolve_settings
+from knarr import ours
+from knarr.linux import compat
+
+
+class Program:
+    """The facts that all others may need."""
+
+    def __init__(self, layout: Layout, settings: Settings | None = None) -> None:
+        self.layout = layout
+        if settings is not None:
+            self.__dict__["settings"] = settings
+
+    @cached_property
+    def user(self) -> int:
+        """The id of the user whose cluster this is or will be; 0 for root."""
+        is_roots = os.access(self.layout.settings, os.F_OK) and not os.access(self.layout.rootless, os.F_OK)
+        return 0 if is_roots else rootless_user()
+
+    @cached_property
+    def as_root(self) -> str:
+        """The command line that runs this command as root."""
+        return with_sudo([*self._state_dir_args, "doctor"])
+
+    @cached_property
+    def ctl(self) -> str:
+        """The command line of ``ctl`` for this cluster."""
+        return as_typed(self._state_dir_args)
+
+    @property
+    def _state_dir_args(self) -> list[str]:
+        return [] if self.layout.is_default else ["--state-dir", str(self.layout.state_dir)]
+
+    @cached_property
+    def settings(self) -> Settings:
+        """The cluster's stored settings, or those that it would choose now. Raises LabError."""
+        is_isolated = (
+            self.user and self.layout.settings.exists() and self.layout.run.exists()
+        )  # it has its own addresses
+        return read_settings(self.layout) if is_isolated else resolve_settings(self.layout)
+
+    @cached_property
+    def logs(self) -> Path:
+        """The directory of the components' logs."""
+        return self.layout.logs
+
+    @cached_property
+    def environment(self) -> Mapping[str, str]:
+        """The environment variables."""
+        return os.environ
+
+    @cached_property
+    def interpreter(self) -> str:
+        """The path of the running Python interpreter."""
+        return sys.executable
+
+    @cached_property
+    def python(self) -> tuple[int, ...]:
+        """The version of Python."""
+        return tuple(sys.version_info[:3])
+
+    @cached_property
+    def system_call_failure(self) -> str:
+        """The error from testing the system calls that a build of Python may lack; empty if they work."""
+        try:
+            os.close(compat.memfd_create("doctor"))
+            with os.fdopen(compat.pidfd_open(os.getpid())) as pidfd:
+                compat.pidfd_send_signal(pidfd.fileno(), 0)
+            os.waitpid(compat.spawn_session([sys.executable, "-I", "-S", "-c", ""], os.environ, []), 0)
+        except (OSError, ImportError) as err:
+            return str(err)
+        return ""
+
+    @cached_property
+    def requirements(self) -> dict[str, str]:
+        """The package's unconditional requirements, and their installed versions; empty for those that are missing."""
+        from importlib import metadata
+
+        try:
+            needed = [requirement for requirement in metadata.requires("knarr") or () if ";" not in requirement]
+        except metadata.PackageNotFoundError as err:
+            raise FactUnavailable("knarr is running without being installed") from err
+        versions = dict.fromkeys(needed, "")
+        for requirement in needed:
+            with suppress(metadata.PackageNotFoundError):
+                versions[requirement] = metadata.version(re.split(r"[^\w.-]", requirement, maxsplit=1)[0])
+        return versions
+
+    @cached_property
+    def foreign_packages(self) -> dict[str, str]:
+        """The names of knarr's packages that another package shadows, each with that package's path."""
+        return ours.find_shadowed()
+
+    @cached_property
+    def shared_packages(self) -> dict[str, str]:
+        """The directories of knarr's packages that another distribution shares, each with its name."""
+        return ours.find_shared_directories()

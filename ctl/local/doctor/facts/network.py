@@ -1,0 +1,69 @@
+"""Facts about the network: addresses, routes, packet filters and name servers."""
+
+import errno
+import os
+from functools import cached_property
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ctl.local.host import ports
+from ctl.local.state import addresses
+from ctl.local.state.components import components
+from ctl.local.state.errors import AddressTaken
+from knarr.linux import resolver
+
+if TYPE_CHECKING:
+    from knarr.linux.firewall.plan import Obstacle
+
+from ctl.local.doctor.facts.installation import Program
+
+CNI = Path("/etc/cni/net.d")
+
+
+class Network(Program):
+    """The features of the host's network that pods and services need."""
+
+    @cached_property
+    def ports_taken(self) -> list[AddressTaken]:
+        """The addresses that stopped components need, but that other programs are using."""
+        from ctl.local.host.converge import missing
+
+        errors = []
+        for component in missing(self.layout, components(self.layout, self.settings)):
+            try:
+                ports.check_ports([component])
+            except AddressTaken as err:
+                errors.append(err)
+        return errors
+
+    @cached_property
+    def to_shift_ports(self) -> str:
+        """The command that starts the cluster on free ports."""
+        return f"{self.ctl} up --port-offset {ports.free_shift()}"
+
+    @cached_property
+    def routes(self) -> dict[IPv4Network, str]:
+        """The routes to networks other than the cluster's, each with its interface."""
+        return {route.network: route.card for route in addresses.routes()}
+
+    @cached_property
+    def obstacles(self) -> "list[Obstacle]":
+        """The packet filters that drop packets of pods and services, or will when the cluster is up. Raises
+        PermissionError."""
+        from ctl.local.host import firewall
+
+        if os.geteuid() != 0:
+            raise PermissionError(errno.EPERM, "the packet filter", "the packet filter")
+        is_up = Path("/sys/class/net", self.settings.bridge).exists()
+        return (firewall.obstacles if is_up else firewall.predict_obstacles)(self.settings)
+
+    @cached_property
+    def resolver(self) -> resolver.PodResolvConf:
+        """The name servers of pods."""
+        return resolver.read_for_pods()
+
+    @cached_property
+    def cni_files(self) -> list[str]:
+        """The CNI configurations that runtimes would use."""
+        return sorted(path.name for path in CNI.glob("*") if path.suffix in (".conf", ".conflist", ".json"))

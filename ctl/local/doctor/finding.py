@@ -1,0 +1,86 @@
+"""Defines findings and checks, and runs checks. Pure."""
+
+import errno
+from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum
+from typing import NamedTuple
+
+from ctl.local.doctor.facts import Facts, FactUnavailable
+from ctl.local.state.errors import LabError
+
+
+class Level(IntEnum):
+    """The severity of a finding."""
+
+    OK = 0
+    NOTE = 1
+    """For information; no action is needed."""
+    WARNING = 2
+    """A cluster starts, but a part of it will not work."""
+    ERROR = 3
+    """A cluster does not start, or cannot run pods."""
+
+    def __str__(self) -> str:
+        return self.name.lower()
+
+
+class Finding(NamedTuple):
+    """``remedy`` is a command to type or a change to make; empty if no action is needed."""
+
+    level: Level
+    text: str
+    remedy: str = ""
+    is_unseen: bool = False
+    """Whether the check was not possible because a fact is unknown."""
+
+
+class Check(NamedTuple):
+    """``look`` is a pure function of facts. ``is_quick``: ``ctl up`` runs it too."""
+
+    name: str
+    look: Callable[[Facts], Iterable[Finding]]
+    is_quick: bool = False
+
+
+class Result(NamedTuple):
+    """A finding, and the check that produced it."""
+
+    check: str
+    finding: Finding
+
+
+def ok(text: str) -> Finding:
+    """A finding without a problem."""
+    return Finding(Level.OK, text)
+
+
+def note(text: str, remedy: str = "") -> Finding:
+    """See :class:`Level`."""
+    return Finding(Level.NOTE, text, remedy)
+
+
+def warning(text: str, remedy: str) -> Finding:
+    """See :class:`Level`."""
+    return Finding(Level.WARNING, text, remedy)
+
+
+def error(text: str, remedy: str) -> Finding:
+    """See :class:`Level`."""
+    return Finding(Level.ERROR, text, remedy)
+
+
+def run_checks(checks: Iterable[Check], facts: Facts) -> list[Result]:
+    """Run ``checks`` in order. If the facts for a check are unavailable, report that and continue."""
+    return [Result(check.name, finding) for check in checks for finding in _run_check(check, facts)]
+
+
+def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
+    try:
+        return list(check.look(facts))
+    except LabError as err:  # the cluster's settings are unknown; the message has the remedy
+        return [error(str(err), "")]
+    except (FactUnavailable, OSError, ValueError) as err:  # ValueError: a file on this host has unexpected content
+        if isinstance(err, OSError) and err.errno in (errno.EPERM, errno.EACCES):
+            message = f"not checked: requires root ({err.filename or err.strerror})"
+            return [Finding(Level.NOTE, message, facts.as_root, is_unseen=True)]
+        return [Finding(Level.NOTE, f"not checked: {err}", is_unseen=True)]

@@ -1,0 +1,112 @@
+"""Checks of the features that the kernel must have. Pure."""
+
+import re
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.facts.host_platform import CONTAINER, WSL
+from ctl.local.doctor.finding import Finding, error, ok, warning
+
+OLDEST = (5, 10)
+ARCHITECTURES = ("x86_64", "aarch64")
+NAMESPACES = ("mnt", "uts", "ipc", "net", "pid", "cgroup")
+FEATURES = {
+    "VETH": ("veth", "pods' network devices"),
+    "BRIDGE": ("bridge", "the network between pods"),
+    "NF_TABLES": ("nf_tables", "the packet filter"),
+    "NFT_CT": ("nft_ct", "rules about connections"),
+    "NFT_NAT": ("nft_nat", "published ports"),
+    "NFT_MASQ": ("nft_masq", "outbound traffic of pods"),
+    "NFT_FIB_INET": ("nft_fib_inet", "published ports"),
+    "NF_CONNTRACK": ("nf_conntrack", "published ports, and outbound traffic of pods"),
+}
+"""Options of the kernel's configuration: the module of each, and what a cluster needs it for."""
+ROOTLESS_FEATURES = {"INET_DIAG": ("inet_diag", "the ports of a rootless cluster")}
+
+
+def version(facts: Facts) -> Iterator[Finding]:
+    """Whether the kernel is new enough for the runtime's system calls, and the architecture is supported."""
+    number = tuple(map(int, re.findall(r"\d+", facts.release)[:2]))
+    if facts.release.endswith("-Microsoft"):
+        yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")
+    elif number < OLDEST:
+        yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade_remedy(facts))
+    elif facts.machine not in ARCHITECTURES:
+        yield error(f"this host is {facts.machine}", f"use a 64-bit system on {' or '.join(ARCHITECTURES)}")
+    else:
+        yield ok(f"Linux {facts.release} on {facts.machine}")
+
+
+def overlay(facts: Facts) -> Iterator[Finding]:
+    """Whether there is overlayfs, which containers' file systems need."""
+    if "overlay" in facts.filesystems or "overlay" in facts.modules_on_disk or CONTAINER in facts.places:
+        yield ok("overlayfs is available")
+    else:
+        yield error("there is no overlayfs, which container file systems require", _load_remedy("overlay", facts))
+
+
+def namespaces(facts: Facts) -> Iterator[Finding]:
+    """Whether all namespaces exist. Only some pods need user namespaces."""
+    missing = [name for name in NAMESPACES if name not in facts.namespaces]
+    if missing:
+        yield error(f"the kernel does not support these namespaces: {', '.join(missing)}", _upgrade_remedy(facts))
+    elif facts.user:
+        yield ok("all container namespaces are available")  # place-rights tests the user namespace
+    elif "user" not in facts.namespaces:
+        yield warning("there are no user namespaces: pods with hostUsers: false do not start", _upgrade_remedy(facts))
+    elif facts.user_namespaces_max == 0:
+        message = "user namespaces are disabled: pods with hostUsers: false do not start"
+        yield warning(message, "sysctl -w user.max_user_namespaces=15000")
+    else:
+        yield ok("all namespaces are available")
+
+
+def seccomp(facts: Facts) -> Iterator[Finding]:
+    """Whether the kernel can filter system calls."""
+    if facts.has_seccomp:
+        yield ok("system calls can be filtered")
+    else:
+        yield error("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)", _upgrade_remedy(facts))
+
+
+def features(facts: Facts) -> Iterator[Finding]:
+    """Whether the network features exist. Distributions for small devices leave some out."""
+    needed = FEATURES | (ROOTLESS_FEATURES if facts.user else {})
+    state = {option: facts.kernel_config.get(option, "n") for option in needed}
+    absent = {
+        module: purpose
+        for option, (module, purpose) in needed.items()
+        if state[option] == "n" or (state[option] == "m" and not _can_load(module, facts))
+    }
+    for module, purpose in absent.items():
+        yield error(f"the kernel has no {module}, needed for {purpose}", _load_remedy(module, facts))
+    if not absent:
+        yield ok("bridges, nftables and connection tracking are available")
+
+
+def modules(facts: Facts) -> Iterator[Finding]:
+    """Whether modules can be loaded. A kernel upgrade removes those of the running kernel."""
+    if {CONTAINER, WSL} & {*facts.places}:
+        yield ok("the host provides the modules")
+    elif facts.has_modules and not facts.modules_on_disk:
+        message = f"/lib/modules has nothing for the running kernel, {facts.release}: no more modules can be loaded"
+        yield warning(message, "if the kernel was upgraded since the last boot: reboot")
+    else:
+        yield ok("modules can be loaded" if facts.has_modules else "the kernel needs no modules")
+
+
+def _can_load(module: str, facts: Facts) -> bool:
+    """The kernel loads modules from the host's files, which a container does not see."""
+    return module in facts.modules_loaded or module in facts.modules_on_disk or CONTAINER in facts.places
+
+
+def _upgrade_remedy(facts: Facts) -> str:
+    if WSL in facts.places:
+        return "in Windows, run: wsl --update, and then: wsl --shutdown"
+    return f"upgrade the {'host' if CONTAINER in facts.places else 'distribution'}'s kernel, then run: reboot"
+
+
+def _load_remedy(module: str, facts: Facts) -> str:
+    if facts.has_modules and not facts.modules_on_disk and not {CONTAINER, WSL} & {*facts.places}:
+        return "the running kernel's modules are not on the disk, as after an upgrade. Run: reboot"
+    return f"modprobe {module}" if module in facts.modules_on_disk else _upgrade_remedy(facts)

@@ -1,0 +1,60 @@
+"""Checks of kernel limits, and of how much of them is used. Pure."""
+
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.finding import Finding, error, note, ok, warning
+
+WARNING_RATIO = 0.8
+INOTIFY_INSTANCES_LOW, INOTIFY_WATCHES_LOW = 256, 16_384
+FILES_MIN, FILES_LOW = 1024, 8192
+
+
+def inotify(facts: Facts) -> Iterator[Finding]:
+    """Inotify limits. When they are reached, programs that watch files fail with "too many open files"."""
+    instances, watches, used = facts.inotify_instances_max, facts.inotify_watches_max, facts.inotify_instances_used
+    remedy = f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}"
+    if used >= instances * WARNING_RATIO:
+        yield warning(f"{used} of {instances} inotify instances are used", remedy)
+    elif instances < INOTIFY_INSTANCES_LOW:
+        yield note(f"the limit of {instances} inotify instances is low for many pods that watch files", remedy)
+    if watches < INOTIFY_WATCHES_LOW:
+        yield note(f"the limit of {watches} inotify watches is low for pods that watch files", _WATCHES)
+    if used < instances * WARNING_RATIO and instances >= INOTIFY_INSTANCES_LOW and watches >= INOTIFY_WATCHES_LOW:
+        yield ok(f"{used} of {instances} inotify instances are used")
+
+
+_WATCHES = "sysctl -w fs.inotify.max_user_watches=524288"
+
+
+def open_files(facts: Facts) -> Iterator[Finding]:
+    """Limits of open files. Each connection counts as one. Components raise their own limit as far as they may."""
+    limit, used, host_limit = facts.open_files_max, facts.files_used, facts.files_max
+    if limit < FILES_LOW:
+        message = f"a process may have only {limit} open files, including connections"
+        yield (error if limit < FILES_MIN else warning)(message, "ulimit -n 65536")
+    elif used >= host_limit * WARNING_RATIO:
+        yield warning(f"{used} of {host_limit} files are open on this host", f"sysctl -w fs.file-max={host_limit * 2}")
+    else:
+        yield ok(f"a process may have {limit} open files")
+
+
+def pids(facts: Facts) -> Iterator[Finding]:
+    """The limit of threads."""
+    used, limit = facts.threads_used, facts.threads_max
+    if used >= limit * WARNING_RATIO:
+        remedy = f"sysctl -w kernel.pid_max={min(limit * 4, 4_194_304)} kernel.threads-max={limit * 4}"
+        yield warning(f"{used} of {limit} threads are running", remedy)
+    else:
+        yield ok(f"{used} of {limit} threads are running")
+
+
+def connections(facts: Facts) -> Iterator[Finding]:
+    """The limit of tracked connections. When it is reached, the kernel drops all new connections, not only the
+    cluster's."""
+    used, limit = facts.conntrack_used, facts.conntrack_max
+    if limit and used >= limit * WARNING_RATIO:
+        remedy = f"sysctl -w net.netfilter.nf_conntrack_max={limit * 4}"
+        yield warning(f"{used} of {limit} connections are tracked; beyond that, new ones are dropped", remedy)
+    else:
+        yield ok(f"{used} of {limit} connections are tracked" if limit else "no connections are tracked yet")

@@ -1,0 +1,127 @@
+"""Checks of ports, address ranges, packet filters, name servers and proxies. Pure."""
+
+from collections.abc import Iterable, Iterator
+from ipaddress import IPv4Network
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.finding import Finding, error, note, ok, warning
+from ctl.local.state.settings import NETWORKS, Settings
+from knarr.http_proxy import is_exempt
+from knarr.linux import resolver
+
+PROXIES = ("http_proxy", "https_proxy", "all_proxy")
+
+
+def ports(facts: Facts) -> Iterator[Finding]:
+    """Whether another program uses the port of a component."""
+    for taken in facts.ports_taken:
+        owner = taken.holder or "another program"
+        yield error(f"{owner} is using port {taken.port}, which the {taken.component} needs", facts.to_shift_ports)
+    if not facts.ports_taken:
+        yield ok("the cluster's ports are free or in use by the cluster")
+
+
+def ranges(facts: Facts) -> Iterator[Finding]:
+    """Whether another network, for example of a company or a VPN, uses addresses of the cluster's ranges."""
+    taken = {network: device for network, device in facts.routes.items() if network.prefixlen}
+    if not (overlaps := _overlaps(facts.settings, taken)):
+        yield ok("no other network overlaps the cluster's address ranges")
+        return
+    free = [number for number in range(NETWORKS) if not _overlaps(Settings("", "", network=number), taken)]
+    move = f"a new cluster can use other ranges: {facts.ctl} up --network {free[0]}" if free else ""
+    if facts.settings.joined or facts.settings.members:  # all hosts use the same ranges
+        move = ""
+    for other, overlapping in overlaps.items():
+        message = f"{other} on {taken[other]} overlaps the cluster's addresses ({', '.join(map(str, overlapping))})"
+        renumber = f"change the addresses of the network on {taken[other]}"
+        if all(
+            network.prefixlen > other.prefixlen for network in overlapping
+        ):  # the kernel prefers the more specific route
+            yield note(f"{message}: hosts with these addresses on that network are unreachable from here", move)
+        else:
+            yield warning(f"{message}: pods or services with these addresses are unreachable", move or renumber)
+
+
+def _overlaps(settings: Settings, taken: Iterable[IPv4Network]) -> dict[IPv4Network, list[IPv4Network]]:
+    """The networks of ``taken`` that overlap with the cluster's ranges, and these ranges."""
+    overlaps = {other: [own for own in _cluster_ranges(settings) if own.overlaps(other)] for other in taken}
+    return {other: own for other, own in overlaps.items() if own}
+
+
+def _cluster_ranges(settings: Settings) -> list[IPv4Network]:
+    return [IPv4Network(cidr) for cidr in settings.ranges]
+
+
+def firewall(facts: Facts) -> Iterator[Finding]:
+    """Packet filters that drop the cluster's packets despite the cluster's own rules."""
+    if facts.user:
+        yield ok("the host's packet filter treats the cluster like your other programs")
+        return
+    for obstacle in facts.obstacles:
+        message = f"{obstacle.consequence}: {obstacle.place} drops the packets"
+        yield warning(message, obstacle.remedy.removeprefix("Run: "))
+    if not facts.obstacles:
+        yield ok("no packet filter blocks the cluster")
+
+
+def port_forwarding(facts: Facts) -> Iterator[Finding]:
+    """Whether the ports of a rootless cluster are published on the host."""
+    if not facts.user or not facts.is_held:
+        yield ok("no ports need to be forwarded")
+        return
+    if facts.forwarded is None:
+        yield error("the port forwarder has exited: the cluster has no network", f"{facts.ctl} up")
+        return
+    for port in facts.forwarded["ports"]:
+        requested, published = (port[side].partition(":")[2] for side in ("cluster", "machine"))
+        if port["problem"]:
+            message = f"the cluster's {port['cluster']} is not published on {port['machine']}: {port['problem']}"
+            yield warning(message, "stop the program that is using the port, or choose another port")
+        elif requested != published:
+            remedy = (
+                "for privileged ports, ask an administrator to run: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
+            )
+            yield note(f"the cluster's {port['cluster']} is published on {port['machine']}", remedy)
+    if program := facts.forwarded["program"]:
+        yield ok(f"{program} carries outgoing traffic")
+    else:
+        remedy = f"for ping, ask an administrator to install passt or slirp4netns; see {facts.logs / 'outside.log'}"
+        yield note("knarr itself carries outgoing traffic, TCP and UDP only", remedy)
+
+
+def name_servers(facts: Facts) -> Iterator[Finding]:
+    """The name servers that builds and pods use for external names."""
+    if missing := facts.resolver.missing:
+        message = missing.partition("; ")[0]
+        yield warning(
+            f"builds and pods: {message}", "add a server of your network to /etc/resolv.conf: nameserver ADDRESS"
+        )
+    else:
+        yield ok(f"builds and pods use {', '.join(resolver.servers(facts.resolver.text))}")
+
+
+def proxies(facts: Facts) -> Iterator[Finding]:
+    """Whether requests to the cluster's addresses would go to a proxy, which cannot reach them. A proxy's URL may
+    contain a password, so it is not shown."""
+    # The lower-case variable takes precedence.
+    lower = {name.lower(): value for name, value in sorted(facts.environment.items())}
+    named = [name for name in PROXIES if lower.get(name)]
+    exempt = lower.get("no_proxy", "")
+    networks = [str(network) for network in _cluster_ranges(facts.settings)]
+    proxied = [network for network in networks if not _is_covered(IPv4Network(network), exempt)]
+    if not named:
+        yield ok("no proxy is set")
+    elif not proxied:
+        yield ok("the cluster's addresses bypass the proxy")
+    else:
+        message = f"{', '.join(named)} also applies to the cluster's {', '.join(proxied)}, which the proxy cannot reach"
+        covering = _join_unique(exempt, "localhost,127.0.0.1,.svc,.cluster.local", *proxied)
+        yield warning(message, f"export NO_PROXY='{covering}' no_proxy='{covering}'")
+
+
+def _join_unique(*parts: str) -> str:
+    return ",".join(dict.fromkeys(word for part in parts for word in part.replace(" ", ",").split(",") if word))
+
+
+def _is_covered(network: IPv4Network, exempt: str) -> bool:
+    return all(is_exempt(str(address), 80, exempt) for address in (network[1], network[-2]))

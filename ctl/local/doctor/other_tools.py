@@ -1,0 +1,58 @@
+"""Checks for other container tools on the host. Pure."""
+
+from collections.abc import Iterator
+
+from ctl.local.doctor.facts import Facts
+from ctl.local.doctor.finding import Finding, note, ok, warning
+
+ENGINES = {
+    "dockerd": ("Docker", "docker save IMAGE | ctl image load"),
+    "podman": ("podman", "podman save IMAGE | ctl image load"),
+    "containerd": ("containerd", "ctr images export - IMAGE | ctl image load"),
+    "crio": ("CRI-O", "skopeo copy containers-storage:IMAGE docker-archive:/dev/stdout | ctl image load"),
+}
+"""By process name: the engine's name, and the command that copies an image from it."""
+CLUSTERS = {
+    "kubelet": "systemctl disable --now kubelet",
+    "k3s-server": "systemctl disable --now k3s",
+    "k3s-agent": "systemctl disable --now k3s-agent",
+    "k0s": "k0s stop",
+    "kubelite": "microk8s stop",
+}
+"""By process name: the command that stops another Kubernetes node."""
+
+
+def engines(facts: Facts) -> Iterator[Finding]:
+    """Other container engines. They do not conflict with knarr, but have their own images."""
+    installed = [name for name in ENGINES if name in facts.programs]
+    if "dockerd" in installed and "containerd" in installed:
+        installed.remove("containerd")  # it is part of Docker
+    for name in installed:
+        engine, copy = ENGINES[name]
+        yield note(f"{engine} is also running, and has its own images", f"to copy one of them: {copy}")
+    if not installed:
+        yield ok("no other container engine is running")
+
+
+def clusters(facts: Facts) -> Iterator[Finding]:
+    """Other Kubernetes nodes. They use the same ports and directories."""
+    installed = [name for name in CLUSTERS if name in facts.programs]
+    for name in installed:
+        message = (
+            f"this host is a node of another Kubernetes cluster ({name} is running): ports and /var/log/pods are shared"
+        )
+        yield warning(message, CLUSTERS[name])
+    if not installed:
+        yield ok("this host is not a node of another Kubernetes cluster")
+
+
+def cni(facts: Facts) -> Iterator[Finding]:
+    """CNI configurations. A cluster does not use them, because it has its own network, but a runtime that is started by
+    hand can."""
+    if facts.user:
+        yield ok("a rootless cluster has its own network")
+    elif facts.cni_files:
+        message = f"/etc/cni/net.d has {', '.join(facts.cni_files)}: 'ctl up' creates its own network instead"
+        yield note(message, "to use it, start the runtime alone: python -m cri_runtime --cni-conf-dir /etc/cni/net.d")
+    else:
+        yield ok("no CNI configuration found in /etc/cni/net.d")

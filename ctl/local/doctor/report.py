@@ -1,0 +1,61 @@
+"""Formats findings as text and as JSON. Pure."""
+
+import json
+from collections.abc import Sequence
+
+from ctl.lib.printing.table import render
+from ctl.local.doctor.finding import Level, Result
+
+
+def as_json(results: Sequence[Result]) -> str:
+    """An object with all findings, and whether a cluster can come up."""
+    findings = [
+        {
+            "check": result.check,
+            "level": str(result.finding.level),
+            "text": result.finding.text,
+            "remedy": result.finding.remedy,
+        }
+        for result in results
+    ]
+    return json.dumps({"ready": is_ready(results), "findings": findings}, indent=2)
+
+
+def as_text(results: Sequence[Result]) -> str:
+    """A table of all findings, then the remedies, then the conclusion."""
+    rows = [(str(result.finding.level), result.check, result.finding.text) for result in results]
+    table = render(("LEVEL", "CHECK", "FINDING"), rows)
+    to_do: dict[str, list[str]] = {}
+    for result in results:
+        if result.finding.remedy:
+            to_do.setdefault(result.finding.remedy, []).append(result.check)
+    lines = [f"  {', '.join(dict.fromkeys(checks))}: {remedy}\n" for remedy, checks in to_do.items()]
+    return table + "".join(["\nWhat to do:\n", *lines] if lines else []) + f"\n{verdict(results)}"
+
+
+def verdict(results: Sequence[Result]) -> str:
+    """The conclusion in one sentence."""
+    errors, warnings = (
+        sum(result.finding.level is level for result in results) for level in (Level.ERROR, Level.WARNING)
+    )
+    skipped = sum(result.finding.is_unseen for result in results)
+    counts = [_count(errors, "error")] if errors else []
+    counts += [_count(warnings, "warning"), *([f"{_count(skipped, 'check')} skipped"] if skipped else [])]
+    return f"This host is {'not ready' if errors else 'ready'} for a cluster: {', '.join(counts)}."
+
+
+def is_ready(results: Sequence[Result]) -> bool:
+    """Whether nothing prevents a cluster."""
+    return all(result.finding.level < Level.ERROR for result in results)
+
+
+def warnings(results: Sequence[Result]) -> str:
+    """The warnings and errors with their remedies; empty if there are none."""
+    problems = [result.finding for result in results if result.finding.level >= Level.WARNING]
+    return "".join(
+        f"warning: {finding.text}\n{f'  {finding.remedy}{chr(10)}' if finding.remedy else ''}" for finding in problems
+    )
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"

@@ -1,0 +1,85 @@
+"""The membership list of a cluster that uses an external etcd: each control plane registers itself there.
+
+It implements the methods of ``raftstore.peerclient.Members`` that the membership commands use for the built-in store.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import Sequence
+from typing import Self
+
+from ctl.local.external_etcd.connection import client, to_user_error
+from ctl.local.external_etcd.ownership import INTERNAL_PREFIX, claim
+from ctl.local.host.clients import api_server_of
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from protos.etcd.rpc_pb2 import Member
+from raftstore import errors
+from raftstore.client import Client, prefix_end
+from raftstore.peerclient import Report
+
+MEMBERS_PREFIX = INTERNAL_PREFIX + b"control-planes/"
+"""One key per control plane, by name; the value is its URL in ``Settings.members``."""
+TIMEOUT_S = 3.0
+
+
+class ControlPlanes:
+    """The registered control planes. An async context manager; methods raise EtcdError."""
+
+    def __init__(self, layout: Layout, settings: Settings) -> None:
+        self._etcd, self._layout, self._settings = client(layout, settings), layout, settings
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._etcd.aclose()
+
+    async def note(self) -> None:
+        """Register this host as a control plane."""
+        await self._etcd.put(MEMBERS_PREFIX + self._settings.node_name.encode(), self._settings.store_peer.encode())
+
+    async def list(self) -> Sequence[Member]:
+        """All control planes, sorted by name."""
+        kvs = (await self._etcd.range(MEMBERS_PREFIX, prefix_end(MEMBERS_PREFIX))).kvs
+        names = [pair.key.removeprefix(MEMBERS_PREFIX).decode() for pair in kvs]
+        return [
+            Member(ID=id_of(name), name=name, peerURLs=[pair.value.decode()])
+            for name, pair in zip(names, kvs, strict=True)
+        ]
+
+    async def reports(self) -> Sequence[Report]:
+        """All control planes, with the URLs of those whose API servers respond."""
+        return await asyncio.gather(*map(self._report, await self.list()))
+
+    async def _report(self, plane: Member) -> Report:
+        server = f"https://{api_server_of(plane.peerURLs[0])}"
+        try:
+            async with Client([server], self._layout.admin_tls(), TIMEOUT_S) as api:
+                await api.status()
+        except (errors.EtcdError, OSError):
+            return Report(plane)
+        return Report(plane, plane.peerURLs[0])
+
+    async def remove(self, id: int) -> None:
+        """Unregister a control plane."""
+        for plane in await self.list():
+            if id == plane.ID:
+                await self._etcd.delete_range(MEMBERS_PREFIX + plane.name.encode())
+
+
+async def register(layout: Layout, settings: Settings) -> None:
+    """Claim the objects in etcd for this cluster, and register this host as a control plane, if there are several.
+    Raises LabError."""
+    await claim(layout, settings)
+    if settings.members:
+        async with ControlPlanes(layout, settings) as planes:
+            try:
+                await planes.note()
+            except errors.EtcdError as err:
+                raise to_user_error(settings, err) from err
+
+
+def id_of(name: str) -> int:
+    """The member ID for a name, the same on all hosts. Pure."""
+    return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])

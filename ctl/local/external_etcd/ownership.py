@@ -1,0 +1,124 @@
+"""Records which cluster owns the objects in an external etcd cluster.
+
+An owner key next to the objects holds the hash of that cluster's CA, so that no cluster adopts or overwrites the
+objects of another.
+"""
+
+import asyncio
+import shutil
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from control.api.security.jointokens import hash_of_ca
+from ctl.local.external_etcd.connection import client, member_statuses, to_user_error
+from ctl.local.external_etcd.flags import NO_FILES, Files, install_tls_files
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import ETCD, ETCD_CA, Layout
+from ctl.local.state.settings import Settings
+from protos.etcd import rpc_pb2 as pb
+from raftstore import errors
+from raftstore.client import Client, op_put, op_range, prefix_end
+
+ROOT = b"/registry/"
+"""The prefix of all objects, as in Kubernetes. It follows the prefix that the user chose."""
+INTERNAL_PREFIX = ROOT + b"."
+"""The prefix of the API servers' internal keys. They are of no use in another store."""
+OWNER_KEY = INTERNAL_PREFIX + b"cluster"
+"""The key with the hash of the CA, and the name of the first node."""
+WAIT_S, RETRY_S = 300.0, 1.0
+"""How long a cluster that starts at boot waits for etcd, in seconds."""
+
+
+def check(layout: Layout, settings: Settings, files: Files = NO_FILES, is_new: bool = False) -> None:
+    """Raise LabError if etcd cannot be used with these settings and files, or has objects that are not this cluster's.
+    Changes nothing. ``is_new``: there must be no objects at all, not even this cluster's."""
+    with tempfile.TemporaryDirectory() as scratch:
+        trial = Layout(Path(scratch))
+        trial.pki.mkdir(mode=0o700)
+        for name in (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key"):
+            with suppress(FileNotFoundError):
+                shutil.copy(layout.pki / name, trial.pki / name)
+        install_tls_files(trial.pki, settings, files)
+        asyncio.run(_check(trial, settings, "" if is_new else _identity(layout), layout.config.exists()))
+
+
+async def _check(trial: Layout, settings: Settings, own: str, was_up: bool) -> None:
+    await member_statuses(trial, settings)
+    async with client(trial, settings) as etcd:
+        try:
+            mark = (await etcd.range(OWNER_KEY)).kvs
+            count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
+        except errors.EtcdError as err:
+            raise to_user_error(settings, err) from err
+    _check_ownership(settings, mark[0].value.decode() if mark else "", count, own, was_up)
+
+
+def _identity(layout: Layout) -> str:
+    """The hash of the cluster's CA; empty before it has one."""
+    try:
+        return hash_of_ca((layout.pki / "ca.crt").read_bytes())
+    except FileNotFoundError:
+        return ""
+
+
+def ownership_conflict(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> str:
+    """Why this cluster cannot use the existing keys; empty if it can. Pure.
+
+    ``mark``: the owner key's value, or empty. ``count``: of keys. ``own``: the hash of the cluster's CA. ``was_up``:
+    whether the cluster had objects before.
+    """
+    prefix = f"{settings.store_prefix}{ROOT.decode()}"
+    owner, _, node = mark.partition(" ")
+    if owner and owner == own:
+        return ""
+    if count:
+        owner_name = f"another knarr cluster, which was created on {node}" if owner else "another application"
+        return (
+            f"the etcd cluster at {settings.store} has objects of {owner_name}, below {prefix}: choose another "
+            f"--store-prefix, such as /knarr-{settings.node_name}. If they are not needed, '{removal_command(settings)}' "
+            "removes them"
+        )
+    if was_up:
+        return (
+            f"the etcd cluster at {settings.store} has none of this cluster's objects below {prefix}: specify the one "
+            "that has them. If they are lost, copy the volumes and backups that you need out of the state directory, "
+            "then run 'ctl down --purge', and 'ctl backup restore'"
+        )
+    return ""
+
+
+def _check_ownership(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> None:
+    if reason := ownership_conflict(settings, mark, count, own, was_up):
+        raise LabError(reason)
+
+
+def removal_command(settings: Settings) -> str:
+    """The command that removes a cluster's objects from etcd. Pure."""
+    return f"etcdctl --endpoints={settings.store} del --prefix {settings.store_prefix}{ROOT.decode()}"
+
+
+async def claim(layout: Layout, settings: Settings) -> None:
+    """Claim the keys for this cluster, if there are none yet. Waits for etcd. Raises LabError."""
+    deadline = asyncio.get_running_loop().time() + WAIT_S
+    async with client(layout, settings) as etcd:
+        while True:
+            try:
+                return await _claim(etcd, settings, _identity(layout), layout.config.exists())
+            except errors.Unavailable as err:
+                if asyncio.get_running_loop().time() > deadline:
+                    raise to_user_error(settings, err) from err
+            except errors.EtcdError as err:
+                raise to_user_error(settings, err) from err
+            await asyncio.sleep(RETRY_S)
+
+
+async def _claim(etcd: Client, settings: Settings, own: str, was_up: bool) -> None:
+    if not was_up:
+        no_keys = pb.Compare(key=ROOT, range_end=prefix_end(ROOT), target=pb.Compare.CREATE, create_revision=0)
+        mark = f"{own} {settings.node_name}".encode()
+        if (await etcd.txn([no_keys], [op_put(OWNER_KEY, mark)], [op_range(OWNER_KEY)])).succeeded:
+            return
+    response = await etcd.range(OWNER_KEY)
+    count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
+    _check_ownership(settings, response.kvs[0].value.decode() if response.kvs else "", count, own, was_up)

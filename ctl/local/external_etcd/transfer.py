@@ -1,0 +1,65 @@
+"""Exports the objects of a cluster from an external etcd cluster, and imports them into one."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any
+
+from ctl.local.external_etcd.connection import client, to_user_error
+from ctl.local.external_etcd.ownership import INTERNAL_PREFIX, ROOT, claim
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from raftstore import errors
+from raftstore.client import op_put, prefix_end
+
+PAGE = 500
+OPS_MAX, BYTES_MAX = 100, 1 << 20
+"""The size of a transaction: etcd accepts 128 operations, and 1.5 MiB."""
+
+
+def is_copied(pair: Any) -> bool:
+    """Whether to copy a key to another store. Leased keys and the API servers' internal keys are skipped. Pure."""
+    return bool(pair.key.startswith(ROOT) and not pair.key.startswith(INTERNAL_PREFIX) and not pair.lease)
+
+
+async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, bytes]]:
+    """All objects at one revision, as keys and values. Raises LabError."""
+    pairs: list[tuple[bytes, bytes]] = []
+    start, revision, more = ROOT, 0, True
+    async with client(layout, settings) as etcd:
+        try:
+            while more:
+                page = await etcd.range(start, prefix_end(ROOT), revision=revision, limit=PAGE)
+                pairs += [(pair.key, pair.value) for pair in page.kvs if is_copied(pair)]
+                revision, more = revision or page.header.revision, page.more
+                start = page.kvs[-1].key + b"\0" if page.kvs else start
+        except errors.EtcdError as err:
+            raise to_user_error(settings, err) from err
+    return pairs
+
+
+async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tuple[bytes, bytes]]) -> None:
+    """Write objects to an etcd that has none; if that fails, remove them again. Raises LabError."""
+    await claim(layout, settings)
+    async with client(layout, settings) as etcd:
+        try:
+            for part in batches(objects):
+                await etcd.txn([], [op_put(key, value) for key, value in part])
+        except BaseException as err:
+            with suppress(errors.EtcdError):
+                await etcd.delete_range(ROOT, prefix_end(ROOT))
+            if isinstance(err, errors.EtcdError):
+                raise to_user_error(settings, err) from err
+            raise
+
+
+def batches(objects: Sequence[tuple[bytes, bytes]]) -> list[list[tuple[bytes, bytes]]]:
+    """Split objects into batches that etcd accepts as transactions. Pure."""
+    parts: list[list[tuple[bytes, bytes]]] = [[]]
+    size = 0
+    for key, value in objects:
+        size += len(key) + len(value)
+        if parts[-1] and (len(parts[-1]) == OPS_MAX or size > BYTES_MAX):
+            parts.append([])
+            size = len(key) + len(value)
+        parts[-1].append((key, value))
+    return parts if parts[0] else []

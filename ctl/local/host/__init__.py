@@ -1,0 +1,1 @@
+"""The cluster's processes: startup, health checks, supervision and cleanup."""

@@ -1,0 +1,101 @@
+"""Checks the certificates that components serve, and those in their files, for ``ctl status`` and ``ctl doctor``."""
+
+import asyncio
+import socket
+import ssl
+import time
+from contextlib import suppress
+from pathlib import Path
+
+from cryptography import x509
+
+from ctl.local.host import supervisor_client
+from ctl.local.host.health import CHECK_TIMEOUT_S
+from ctl.local.state import pki
+from ctl.local.state.components import SERVING, Component
+from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT, Layout
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings
+
+OVERDUE_S = pki.RENEW_BEFORE.total_seconds() - 86400
+"""A certificate that expires within this time has missed a day of renewals."""
+
+
+def files_in_use(layout: Layout, settings: Settings) -> list[Path]:
+    """The certificates that this host's components use and renew. Pure."""
+    if settings.joined:
+        names = ["ca", nodes(settings)[0].kubelet, SERVING]
+    else:
+        names = ["ca", *(identity.name for identity in pki.identities(settings))]
+        names += [] if settings.store else [STORE_CA, PEER, STORE_CLIENT]
+    engine_names = ("ca", "server", "client") if settings.docker_tcp else ()
+    return [
+        *(layout.pki / f"{name}.crt" for name in names),
+        *(layout.docker_pki / f"{name}.crt" for name in engine_names),
+    ]
+
+
+def describe_validity(certificate: x509.Certificate, now: float) -> str:
+    """What is wrong with the validity of a certificate, as a predicate; empty if nothing is. Pure."""
+    begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if now < begin.timestamp():
+        return f"is not valid before {begin:%Y-%m-%d %H:%M} UTC"
+    if end.timestamp() - now < OVERDUE_S:
+        return f"{'expired' if end.timestamp() < now else 'expires'} on {end:%Y-%m-%d %H:%M} UTC"
+    return ""
+
+
+def overdue_files(layout: Layout, settings: Settings) -> dict[Path, str]:
+    """The certificates in use that should have been renewed, each with the reason."""
+    reasons = {}
+    for path in files_in_use(layout, settings):
+        with suppress(OSError, ValueError):  # not issued yet, or another user's
+            reasons[path] = describe_validity(x509.load_pem_x509_certificate(path.read_bytes()), time.time())
+    return {path: reason for path, reason in reasons.items() if reason}
+
+
+def renewal_problem(layout: Layout, settings: Settings) -> str:
+    """Why the certificates of a running cluster are not up to date; empty if they are."""
+    if failure := supervisor_client.renewal_failure(layout):
+        return f"cannot renew certificates: {failure}"
+    for path, reason in overdue_files(layout, settings).items() if layout.config.exists() else ():
+        remedy = f"see {layout.log(nodes(settings)[0].kubelet)}" if settings.joined else "'ctl up' renews it"
+        return f"{path} {reason}: {remedy}"
+    return ""
+
+
+async def served_problem(component: Component, layout: Layout) -> str:
+    """What is wrong with the certificate that a running component presents on one of its ports; empty if nothing is."""
+    file, addresses = _tls_ports(component, layout)
+    for address in addresses:
+        with suppress(OSError, ValueError):  # the health check reports a port that does not respond
+            served = await _fetch(address)
+            if reason := describe_validity(served, time.time()):
+                return f"the certificate served at {address} {reason}"
+            if served != x509.load_pem_x509_certificate(file.read_bytes()):
+                return f"{address} does not serve {file}: 'ctl up' replaces a damaged key, 'ctl upgrade' an old version"
+    return ""
+
+
+def _tls_ports(component: Component, layout: Layout) -> tuple[Path, list[str]]:
+    """The file of a component's serving certificate, and the addresses with TLS. Pure."""
+    flags = dict(word.split("=", 1) for word in component.argv if "=" in word)
+    if file := flags.get("--tls-cert-file") or flags.get("--cert-file"):
+        return Path(file), list(dict.fromkeys((component.address, *component.listens)))
+    return layout.docker_pki / "server.crt", [flags["--engine-tcp"]] if flags.get("--engine-tcp") else []
+
+
+async def _fetch(address: str) -> x509.Certificate:
+    """The certificate that a server presents, valid or not. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    host, _, port = address.rpartition(":")
+
+    def handshake() -> bytes:
+        with (
+            socket.create_connection((host.strip("[]"), int(port)), CHECK_TIMEOUT_S) as plain,
+            context.wrap_socket(plain) as secure,
+        ):
+            return secure.getpeercert(binary_form=True) or b""
+
+    return x509.load_der_x509_certificate(await asyncio.to_thread(handshake))

@@ -1,0 +1,132 @@
+"""Finds what a cluster leaves in the kernel, and removes what no running process would remove.
+
+The runtime removes its own resources (``python -m cri_runtime --teardown``). The proxy leaves the routes to other
+hosts, and if it was killed also those of services. The kubelet's cgroups and the mounts for sub-paths of volumes stay,
+because the kubelet stops before the pods do. This module removes all of these.
+"""
+
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_network
+from pathlib import Path
+from typing import Any
+
+from pyroute2 import IPRoute
+from pyroute2.netlink.exceptions import NetlinkError
+
+from cri_runtime.cgroups.detect import NO_CGROUPS
+from ctl.local.host.ports import network_owner
+from ctl.local.state.components import POD_LOGS, runtime
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings
+from knarr import tunnels
+from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
+from knarr.linux.mount import umount2
+
+LOCAL_TABLE = 255
+
+
+def remove_routes(settings: Settings) -> None:
+    """Remove the local routes of the service address ranges, and the routes and tunnels to other hosts' pods."""
+    with IPRoute() as ip:
+        _remove_pod_routes(ip, settings)
+        for cidr, route in _service_routes(ip, settings):
+            with suppress(NetlinkError):  # it may be gone already; leftovers() reports it if not
+                ip.route("del", dst=cidr, **{key: route[key] for key in ("table", "type", "scope", "proto")})
+
+
+def _remove_pod_routes(ip: IPRoute, settings: Settings) -> None:
+    pods = ip_network(settings.cluster_cidr)
+    for route in list(ip.get_routes(family=socket.AF_INET, proto=RTPROT_PODS)):
+        cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"
+        is_unknown_range = settings.is_guest and not settings.pods
+        if route["proto"] == RTPROT_PODS and (is_unknown_range or pods.overlaps(ip_network(cidr))):
+            with suppress(NetlinkError):
+                ip.route("del", dst=cidr, proto=RTPROT_PODS)
+    for device in tunnels.devices_of(",".join(filter(None, (settings.service_cidr, settings.load_balancer_cidr)))):
+        with suppress(NetlinkError):
+            for index in ip.link_lookup(ifname=device):
+                ip.link("del", index=index)
+
+
+def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:
+    ranges = {settings.service_cidr, settings.load_balancer_cidr}
+    routes = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
+    return [(cidr, route) for cidr, route in routes if cidr in ranges]
+
+
+def remove_pod_cgroups(layout: Layout) -> None:
+    """Remove pods' cgroups that are not in use. The kernel refuses to remove one with a process or a child in it."""
+    for top in _pod_cgroups(layout):
+        for path, _, _ in os.walk(top, topdown=False):
+            with suppress(OSError):
+                Path(path).rmdir()
+
+
+def has_pod_cgroups(layout: Layout) -> bool:
+    """Whether there are cgroups of pods, in use or not."""
+    return bool(_pod_cgroups(layout))
+
+
+def _pod_cgroups(layout: Layout) -> list[Path]:
+    tops = (hierarchy / layout.cgroup_root.lstrip("/") for hierarchy in _hierarchies())
+    return [top for top in tops if top.is_dir()]
+
+
+def unmount_volumes(layout: Layout) -> None:
+    """Unmount the sub-paths that the kubelet has bind-mounted, the file systems of the engine's volumes, and any tmpfs
+    that a killed engine has left in a container's directory."""
+    for point in mounts_below(layout):
+        if any(point.is_relative_to(top.resolve()) for top in (layout.kubelet, layout.volumes, layout.containers)):
+            with suppress(OSError):  # leftovers() reports it if that fails
+                umount2(str(point), MNT_DETACH | UMOUNT_NOFOLLOW)
+
+
+def remove_pod_logs(layout: Layout) -> None:
+    """Remove pod logs that are outside the node's own directories. They are found by the pods' uids."""
+    from control.kubelet.logs.paths import remove_logs  # imported late: it is large and rarely needed
+
+    pods = layout.kubelet / "pods"
+    for pod in [*pods.iterdir()] if pods.is_dir() else []:
+        remove_logs([Path(POD_LOGS)], pod.name)
+
+
+def _hierarchies() -> list[Path]:
+    """Mount points of cgroup hierarchies, v1 and v2."""
+    fields = [*map(str.split, Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines())]
+    if any(mount[0] == NO_CGROUPS for mount in fields):  # it hides the host's, and goes away with the namespaces
+        return []
+    return [Path(mount[1]) for mount in fields if mount[2] in ("cgroup", "cgroup2")]
+
+
+def leftovers(layout: Layout, settings: Settings) -> Iterator[str]:
+    """Everything that is left of this cluster, one line each."""
+    yield from (f"mount {point}" for point in mounts_below(layout))
+    all_nodes = nodes(settings)
+    yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(layout)))
+    if network_owner(runtime(layout, settings, all_nodes[0])):
+        return  # another cluster got this network while this one was down
+    with IPRoute() as ip:
+        yield from (f"route local {cidr} dev lo" for cidr, _ in _service_routes(ip, settings))
+        for node in all_nodes:
+            with suppress(NetlinkError):
+                if ip.link_lookup(ifname=node.bridge):
+                    yield f"bridge {node.bridge}"
+
+
+def mounts_below(layout: Layout) -> list[Path]:
+    """Mount points inside the cluster's directories, deepest first."""
+    lines = Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
+    points = [Path(_unescape(line.split()[4])) for line in lines]
+    roots = (layout.state_dir.resolve(), layout.run.resolve())
+    inside = [point for point in points if any(point.is_relative_to(root) and point != root for root in roots)]
+    return sorted(inside, key=lambda point: len(point.parts), reverse=True)
+
+
+def _unescape(text: str) -> str:
+    """Undo the escapes of mountinfo, which has blank, tab, newline and backslash as three octal digits."""
+    raw = os.fsencode(text)
+    return os.fsdecode(raw.decode("unicode_escape").encode("latin-1")) if b"\\" in raw else text

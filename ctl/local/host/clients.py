@@ -1,0 +1,78 @@
+"""How commands reach the API servers and the store. The kubelet keeps a file with all API servers up to date."""
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+from ctl.local.state.layout import STORE_CLIENT, Layout
+from ctl.local.state.settings import PORTS, Settings, store_of
+
+if TYPE_CHECKING:
+    from control.client import Client
+    from knarr.rpc.tls import TLS
+
+
+def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
+    """A client of the cluster's API with the permissions of this host's administrator."""
+    from control.client import Client
+
+    if settings.is_guest:
+        from control.client.http.login import Login
+
+        tls = layout.admin_tls()
+        return Client("", login=Login(settings.joined, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
+    more = layout.servers if settings.joined else None
+    return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=more, **options)
+
+
+def store_access(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
+    """The URLs of the running store, and the credentials that it accepts."""
+    return store_of(layout, settings) if settings.store else ([f"https://{settings.store_client}"], store_tls(layout))
+
+
+def store_tls(layout: Layout) -> "TLS":
+    """The credentials for this host's store. Until ``ctl upgrade``, a store of an older version expects the admin's."""
+    from ctl.local.host import processes  # imported late, because it loads asyncio
+
+    admin, process = layout.admin_tls(), processes.read_pid_file(layout.pid_file("store"))
+    is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
+    return admin if is_older else layout.tls(STORE_CLIENT)
+
+
+def api_servers(layout: Layout, settings: Settings) -> list[str]:
+    """The addresses of all known API servers, at which every host of the cluster reaches them."""
+    with suppress(OSError):
+        if known := layout.servers.read_text().split():
+            return known
+    if settings.is_guest:  # it has no API server with knarr's gRPC protocol
+        return []
+    return settings.joined.split(",") if settings.joined else [settings.at(settings.node_ip, "apiserver")]
+
+
+async def other_nodes(layout: Layout, settings: Settings, **options: Any) -> list[Any]:
+    """The nodes with knarr's kubelet on other hosts. Raises ApiError."""
+    from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
+    from protos.k8s.core_v1_pb2 import Node
+
+    async with client_of(layout, settings, **options) as client:
+        nodes = (await client.list(Node, label_selector=f"!{HOLLOW}")).items
+    return [node for node in nodes if runs_knarr_kubelet(node) and host_address(node) not in ("", settings.node_ip)]
+
+
+def kubelet_of(node: Any) -> str:
+    """The address of a node's kubelet. Pure."""
+    host = next((entry.address for entry in node.status.addresses if entry.type == "InternalIP"), "")
+    return f"{f'[{host}]' if ':' in host else host}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"
+
+
+def api_server_of(url: str) -> str:
+    """The address of the API server next to the member with this peer URL. Pure."""
+    parts = urlsplit(url)
+    host, port = parts.hostname or "", (parts.port or 0) - PORTS["store-peer"] + PORTS["apiserver"]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def peer_of(server: str) -> str:
+    """The peer URL of the member next to the API server with this address. Pure."""
+    host, _, port = server.rpartition(":")
+    return f"https://{host}:{int(port) - PORTS['apiserver'] + PORTS['store-peer']}"

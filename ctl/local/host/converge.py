@@ -1,0 +1,183 @@
+"""Starts the components that are stopped, waits until they are healthy, and stops them again if one fails."""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+
+from ctl.local.host import docker_socket, health, processes, supervisor_client
+from ctl.local.host.ports import check_available
+from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from ctl.local.state.components import Component, audit_policy_file, components
+from ctl.local.state.errors import ComponentFailed, LabError, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.mirror import write_registries
+from ctl.local.state.nodes import nodes
+from ctl.local.state.reservations import reserve
+from ctl.local.state.settings import Settings, read_settings, write_settings
+from knarr.files import replace_file
+
+HEALTH_DEADLINE_S = 360.0
+"""The timeout for a component that hangs; one that exits is reported at once. Waits for CPU or disk do not count."""
+STOP_GRACE_S = 5.0
+SOCKET_PATH_MAX = 107
+"""Bytes of a unix socket's path: the size of ``sun_path`` without its terminating zero."""
+
+Reporter = Callable[[str], None]
+Launch = Callable[[Component, Layout], processes.Running]
+ReadyCheck = Callable[[Sequence[str]], Awaitable[None]]
+"""An additional condition to wait for. It gets the names of the components that were started."""
+
+
+def prepare(layout: Layout, settings: Settings) -> None:
+    """Create the directories and files that the components use. Raises NotWritable, LabError."""
+    node_layouts = [node.files(layout) for node in nodes(settings)]
+    if len(os.fsencode(longest := node_layouts[-1].runtime_socket)) > SOCKET_PATH_MAX:
+        raise LabError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
+    try:
+        layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
+        for files in node_layouts:
+            _prepare_node(files)
+        write_settings(layout, settings)
+        reserve(settings.bridge, layout.settings)
+        write_registries(layout, settings)
+        docker_socket.prepare(layout, settings)
+        if settings.audit:
+            from control.api.security import (
+                auditpolicy,  # imported late: commands that only start the runtime load no API types
+            )
+
+            replace_file(audit_policy_file(layout, settings), settings.audit_policy or auditpolicy.DEFAULT, 0o600)
+        layout.foreign_socket.unlink(missing_ok=True)
+        if settings.runtime:
+            layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+
+
+def _prepare_node(layout: Layout) -> None:
+    layout.run.mkdir(mode=0o755, parents=True, exist_ok=True)
+    for directory in (layout.kubelet, layout.containers, layout.volumes):
+        directory.mkdir(mode=0o700, exist_ok=True)
+        directory.chmod(0o700)  # pods' volumes hold secrets, containers may hold setuid programs
+
+
+def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
+    """The components of ``desired`` that are not running.
+
+    Raises LabError if one is running with different flags. If only the version of knarr differs, the running component
+    is accepted.
+    """
+    absent, before = [], stored_command_lines(layout)
+    for component in desired:
+        process = processes.find(component, layout)
+        if process is None:
+            absent.append(component)
+        elif before.get(component.name) != component.argv[1:] and (changed := changed_flags(component, process)):
+            raise LabError(
+                f"{component.name} runs with other settings ({', '.join(changed)} would change): "
+                "take the cluster down first ('ctl down')"
+            )
+    return absent
+
+
+def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
+    """The command line, without the interpreter, by which this version runs each component with the stored settings."""
+    try:
+        return {component.name: component.argv[1:] for component in components(layout, read_settings(layout))}
+    except (LabError, OSError):  # no cluster was up, or its settings cannot be read
+        return {}
+
+
+def changed_flags(component: Component, process: processes.Process) -> list[str]:
+    """The flags in which a running component differs from the desired one. The interpreter, and the flag ``-P`` for its
+    import path, may differ."""
+    running = processes.command_line(process.pid)
+    return [flag for flag in component.argv[1:] if flag not in (*running, "-P")] if running else []
+
+
+async def converge(
+    layout: Layout,
+    desired: Sequence[Component],
+    report: Reporter,
+    then: ReadyCheck | None = None,
+    launch: Launch = supervisor_client.launch,
+) -> list[str]:
+    """Start the components of ``desired`` that are not running, each after its dependencies. Wait until all are
+    healthy, and for ``then``.
+
+    Returns the names of the started ones. If one fails, or ``then`` does, stop all that this call started. Raises
+    AddressTaken or NetworkTaken before it starts anything, later ComponentFailed (in a group) and what ``then`` raises.
+    """
+    absent = missing(layout, desired)
+    check_available(absent)
+    ready = {component.name: asyncio.Event() for component in desired}
+    started: list[processes.Running] = []
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for component in desired:
+                starts = launch if component in absent else None
+                tasks.create_task(_bring_up(component, starts, layout, ready, started, report))
+        names = [running.component.name for running in started]
+        if then is not None:
+            await then(names)
+    except BaseException:
+        await _stop_started(layout, started)
+        raise
+    finally:
+        for running in started:
+            running.release()
+    return names
+
+
+async def _bring_up(
+    component: Component,
+    launch: Launch | None,
+    layout: Layout,
+    ready: dict[str, asyncio.Event],
+    started: list[processes.Running],
+    report: Reporter,
+) -> None:
+    for name in component.needs:
+        if name in ready:
+            await ready[name].wait()
+    log = layout.log(component.name)
+    since = processes.log_size(log)
+    if launch is not None:
+        started.append(running := launch(component, layout))
+        await _wait_healthy_or_exited(running, layout, log, since)
+        report(f"{component.name} is up (pid {running.process.pid})")
+    else:
+        await _wait_healthy(component, layout, log, since)
+    ready[component.name].set()
+
+
+async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, log: Path, since: int) -> None:
+    """Wait until the component is healthy. Raises ComponentFailed as soon as its process exits, or on timeout."""
+    healthy = asyncio.create_task(_wait_healthy(running.component, layout, log, since))
+    exited = asyncio.create_task(running.ended())
+    try:
+        await asyncio.wait((healthy, exited), return_when=asyncio.FIRST_COMPLETED)
+        if healthy.done():
+            return healthy.result()
+        raise ComponentFailed(running.component.name, exited.result(), log, processes.log_tail(log, since))
+    finally:
+        healthy.cancel()
+        exited.cancel()
+
+
+async def _wait_healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
+    try:
+        healthy = health.wait_until_healthy(component, layout)
+        with waiting_for(f"{component.name} to become healthy", log):
+            await wait_adjusted_for_load(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
+    except TimeoutError:
+        reason = f"was not healthy after {HEALTH_DEADLINE_S:.0f} s"
+        raise ComponentFailed(component.name, reason, log, processes.log_tail(log, since)) from None
+
+
+async def _stop_started(layout: Layout, started: Sequence[processes.Running]) -> None:
+    """Stop the processes in the reverse order of their start."""
+    for running in reversed(started):
+        await processes.stop(running.process, STOP_GRACE_S)
+        layout.pid_file(running.component.name).unlink(missing_ok=True)

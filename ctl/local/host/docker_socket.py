@@ -1,0 +1,146 @@
+"""Lets Docker clients find the engine without ``ctl env``: at Docker's default socket, through systemd, or over TCP."""
+
+import asyncio
+import grp
+import shutil
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from ctl.lib.defaults import rootless_user
+from ctl.lib.parsing import cli
+from ctl.local.host import systemd
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from knarr import subprocesses
+from knarr.files import replace_file
+
+DEFAULT_SOCKET = Path("/run/docker.sock")
+"""The default socket of Docker clients, also known as /var/run/docker.sock."""
+UNIT, SYSTEMD_FD, IDLE_S = "knarr-docker", 3, 60.0
+SOCKET_UNIT = """\
+[Unit]
+Description=Docker's socket, served by knarr
+
+[Socket]
+ListenStream=%t/docker.sock
+SocketMode=0660
+{group}RemoveOnStop=yes
+
+[Install]
+WantedBy=sockets.target
+"""
+SERVICE_UNIT = """\
+[Unit]
+Description=Starts knarr's node runtime for Docker's clients
+
+[Service]
+ExecStart={start}
+# The runtime and its containers outlive this service.
+KillMode=process
+OOMPolicy=continue
+TasksMax=infinity
+"""
+
+
+def prepare(layout: Layout, settings: Settings) -> None:
+    """Link Docker's socket path to the default cluster's engine if this host has no Docker, and issue the certificates
+    for TCP if it is enabled. Raises OSError."""
+    if layout.is_default and not rootless_user() and not shutil.which("dockerd"):
+        with suppress(FileExistsError):
+            DEFAULT_SOCKET.symlink_to(layout.engine_socket)
+    if settings.docker_tcp:
+        from ctl.local.state.pki import ensure_docker_pki
+
+        ensure_docker_pki(layout.docker_pki, settings)
+
+
+def unlink(layout: Layout) -> None:
+    """Remove the link that :func:`prepare` created."""
+    with suppress(OSError):  # there is none, or it is Docker's socket
+        if DEFAULT_SOCKET.readlink() == layout.engine_socket:
+            DEFAULT_SOCKET.unlink()
+
+
+@cli.command("socket")
+@cli.option("--remove", "is_removed", is_flag=True, help="Remove the units again.")
+def service(context: Any, is_removed: bool) -> None:
+    """Have systemd listen on Docker's socket, so that the first docker command starts the node runtime.
+
+    The socket is /var/run/docker.sock, and without root $XDG_RUNTIME_DIR/docker.sock. Anyone who can open it has the
+    privileges of its owner.
+    """
+    if is_removed:
+        cli.echo(f"removed {UNIT}.socket" if remove(context.layout) else f"{UNIT}.socket is not installed")
+        return
+    if not systemd.RUNNING.is_dir():
+        raise LabError("socket activation needs systemd, which is not running here: 'ctl up' also creates the socket")
+    if not systemd.IS_USER_UNIT:
+        unlink(context.layout)
+        if DEFAULT_SOCKET.exists() and not (systemd.UNITS / f"{UNIT}.socket").exists():
+            raise LabError(f'{DEFAULT_SOCKET} belongs to Docker: use eval "$(ctl env)" to point its clients at knarr')
+    systemd.UNITS.mkdir(parents=True, exist_ok=True)
+    for suffix, text in units(context.layout).items():
+        replace_file(systemd.UNITS / f"{UNIT}.{suffix}", text)
+    systemd.systemctl("daemon-reload")
+    systemd.systemctl("enable", "--quiet", "--now", f"{UNIT}.socket")
+    cli.echo(f"installed {UNIT}.socket")
+
+
+def units(layout: Layout) -> dict[str, str]:
+    """The texts of the socket unit and of its service, by suffix."""
+    has_group = not systemd.IS_USER_UNIT and any(group.gr_name == "docker" for group in grp.getgrall())
+    return {
+        "socket": SOCKET_UNIT.format(group="SocketGroup=docker\n" if has_group else ""),
+        "service": SERVICE_UNIT.format(start=systemd.command(_action("docker", layout))),
+    }
+
+
+def remove(layout: Layout) -> bool:
+    """Remove the units if they are this state directory's. Returns whether they were. Raises LabError."""
+    file = systemd.UNITS / f"{UNIT}.service"
+    if (
+        not file.exists()
+        or systemd.command(["docker", str(layout.state_dir.absolute())]) + "\n" not in file.read_text()
+    ):
+        return False
+    systemd.systemctl("disable", "--quiet", "--now", f"{UNIT}.socket")
+    systemd.systemctl("stop", file.name)
+    for unit_file in (file, file.with_suffix(".socket")):
+        unit_file.unlink(missing_ok=True)
+    systemd.systemctl("daemon-reload")
+    return True
+
+
+def _action(name: str, layout: Layout) -> list[str]:
+    return [sys.executable, "-P", "-m", "ctl.local.service", name, str(layout.state_dir.absolute())]
+
+
+async def serve_socket(layout: Layout) -> None:
+    """The service: proxy the connections of systemd's socket to the engine, and exit when idle."""
+    from cri_runtime.build.ssh_agent import join
+
+    starting, clients = asyncio.Lock(), set()
+
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        clients.add(writer)
+        try:
+            try:
+                await join(layout.engine_socket, reader, writer)
+            except (FileNotFoundError, ConnectionRefusedError):  # nothing was copied yet
+                async with starting:
+                    await subprocesses.wait_for_exit(subprocesses.start(_action("runtime", layout)))
+                await join(layout.engine_socket, reader, writer)
+        except OSError as err:
+            print(f"a connection has failed: {err}", file=sys.stderr)
+        finally:
+            writer.close()
+            clients.remove(writer)
+
+    async with await asyncio.start_server(forward, sock=socket.socket(fileno=SYSTEMD_FD)):
+        await asyncio.sleep(IDLE_S)
+        while clients:  # noqa: ASYNC110 - the service need not exit promptly
+            await asyncio.sleep(IDLE_S)

@@ -1,0 +1,85 @@
+"""Checks whether packet filters of other programs (Docker, ufw, firewalld) drop the cluster's packets.
+
+The runtime and the proxy add rules of their own against that. This module warns of filters that still drop packets, and
+removes the rules that a killed proxy left.
+"""
+
+import errno
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+
+from ctl.lib.parsing import cli
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.settings import Settings, read_settings
+from knarr.linux import nft
+from knarr.linux.firewall import kernel, ruleset
+from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
+from knarr.linux.firewall.plan import Obstacle, foreseen
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+
+MISSING = frozenset({errno.ENOENT})
+
+
+def obstacles(settings: Settings) -> list[Obstacle]:
+    """The filters that drop packets of the cluster now. Empty if it has no network, and if the user is not root.
+
+    Filters that only concern services count once the proxy has run: it adds the rules against them.
+    """
+    with suppress(OSError):
+        active = [node for node in nodes(settings) if (kernel.DEVICES / node.bridge).exists()]
+        return (
+            kernel.find_obstacles(list(_packets(settings, active, with_services=_has_proxy(settings))))
+            if active
+            else []
+        )
+    return []
+
+
+def _has_proxy(settings: Settings) -> bool:
+    with Netlink(NETLINK_NETFILTER) as socket:
+        known = ruleset.tables(socket.request(nft.dump(nft.GETTABLE)))
+    return any(table.name == f"knarr_services_{_suffix(settings)}" for table in known)
+
+
+def _suffix(settings: Settings) -> str:
+    """The suffix of the names of the proxy's tables."""
+    return settings.service_cidr.partition("/")[0].replace(".", "_")
+
+
+def predict_obstacles(settings: Settings) -> list[Obstacle]:
+    """The filters that will drop packets of the cluster although it adds its own rules."""
+    with suppress(OSError), Netlink(NETLINK_NETFILTER) as socket:
+        return foreseen(kernel.read(socket), list(_packets(settings, nodes(settings))))
+    return []
+
+
+@contextmanager
+def firewall_warnings(layout: Layout) -> Iterator[None]:
+    """Warn of such filters at the end of the block, even if it failed, because they may be the reason."""
+    try:
+        yield
+    finally:
+        with suppress(LabError, OSError):  # there is no cluster
+            for obstacle in obstacles(read_settings(layout)):
+                cli.echo(f"warning: {obstacle}", err=True)
+
+
+def _packets(settings: Settings, cluster_nodes: Iterable[Node], with_services: bool = True) -> Iterator[Packet]:
+    uplink, service = kernel.uplink(), settings.service_cidr.partition("/")[0]
+    for node in (node for node in cluster_nodes if node.pod_cidr):
+        pod = node.pod_cidr.partition("/")[0].removesuffix(".0") + ".2"
+        yield from pod_packets(node.bridge, pod, uplink)
+        if with_services:
+            yield from service_packets(node.bridge, pod, service, uplink)
+
+
+def remove(settings: Settings) -> None:
+    """Remove the proxy's tables from the packet filter, and its rules from the tables of other programs."""
+    with Netlink(NETLINK_NETFILTER) as socket:
+        with suppress(OSError):
+            kernel.Firewall(f"services of {settings.service_cidr}", socket).close()
+        for kind in ("policy", "services", "outside", "pods"):
+            with suppress(OSError):
+                socket.request(*nft.transaction([nft.delete_table(f"knarr_{kind}_{_suffix(settings)}", MISSING)]))

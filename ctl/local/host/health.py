@@ -1,0 +1,85 @@
+"""Checks the health of components."""
+
+import asyncio
+from contextlib import suppress
+
+import grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from ctl.local.host.clients import store_tls
+from ctl.local.state.components import Component, Probe
+from ctl.local.state.layout import Layout
+from knarr.rpc.serving import TLS, open_channel
+
+RETRY_S = 0.05
+"""Pause between requests to an HTTP component. It has no event for "it is up now", unlike a gRPC channel."""
+
+CHECK_TIMEOUT_S = 10.0
+"""The timeout of a health check. A slow host needs seconds for a TLS connection."""
+
+FAST_RECONNECT = [("grpc.max_reconnect_backoff_ms", 200)]
+SERVING = health_pb2.HealthCheckResponse.SERVING
+
+
+async def wait_until_healthy(component: Component, layout: Layout) -> None:
+    """Return when ``component`` reports that it is serving. The caller sets the deadline."""
+    if component.probe is Probe.HTTP:
+        while not await _http_ok(component.address):  # noqa: ASYNC110 - another process's readiness has no Event
+            await asyncio.sleep(RETRY_S)
+        return
+    async with open_channel(component.address, _tls(component, layout), FAST_RECONNECT) as channel:
+        stub = health_pb2_grpc.HealthStub(channel)
+        while not await _watch_until_serving(stub):
+            pass
+
+
+async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
+    """Watch a component's health until it is serving. Returns False if the stream breaks; then try again."""
+    with suppress(grpc.RpcError):
+        async for response in stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True):
+            if response.status == SERVING:
+                return True
+    await asyncio.sleep(RETRY_S)
+    return False
+
+
+async def is_healthy(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> bool:
+    """Whether ``component`` is serving now."""
+    if component.probe is Probe.HTTP:
+        return await _http_ok(component.address)
+    async with open_channel(component.address, _tls(component, layout)) as channel:
+        try:
+            stub = health_pb2_grpc.HealthStub(channel)
+            response = await stub.Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
+        except grpc.RpcError:
+            return False
+        return bool(response.status == SERVING)
+
+
+async def disk_trouble(store: Component, layout: Layout) -> str:
+    """The message of this host's store while it waits for disk space; otherwise empty."""
+    from raftstore.client import Client
+
+    async with Client([f"https://{store.address}"], store_tls(layout)) as client:
+        return await client.disk_trouble(CHECK_TIMEOUT_S)
+
+
+def _tls(component: Component, layout: Layout) -> TLS | None:
+    if component.name == "store":
+        return store_tls(layout)
+    return layout.admin_tls() if component.probe is Probe.GRPC_TLS else None
+
+
+async def _http_ok(address: str) -> bool:
+    host, _, port = address.rpartition(":")
+    try:
+        reader, writer = await asyncio.open_connection(host, int(port))
+    except OSError:
+        return False
+    try:
+        writer.write(f"GET /v2/ HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode())
+        return b" 200 " in await reader.readline()
+    except OSError:
+        return False
+    finally:
+        writer.close()

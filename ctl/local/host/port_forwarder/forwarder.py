@@ -1,0 +1,139 @@
+"""The port forwarder: lists the ports of the host and of the cluster, and keeps a relay for each on the other side."""
+
+import asyncio
+import json
+import logging
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from socket import IPPROTO_TCP
+
+from cri_runtime.linux.namespace import setns
+from ctl.local.host.port_forwarder import gateway, sockets
+from ctl.local.host.port_forwarder.gateway import Gateway
+from ctl.local.host.port_forwarder.plan import ANY, Port, is_loopback, plan_inward, plan_outward
+from ctl.local.host.port_forwarder.relay import Endpoint, Hop, Relay, RouteFunc
+from ctl.local.host.port_forwarder.sockets import NETLINK_SOCK_DIAG, NetworkNamespace
+from ctl.local.state.addresses import interfaces, source_for
+from knarr.files import replace_file
+from knarr.linux import resolver
+from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux.netlink import Netlink
+from knarr.linux.socket_owner import OTHER_USER_ADDRESS, owner_of
+
+log = logging.getLogger(__name__)
+
+POLL_INTERVAL_S = 0.2
+"""How often to list the ports. The kernel does not report that a socket begins to listen."""
+DUMMY_ADDRESS = "192.0.0.8"
+"""The cluster's address if the host has no default route: the dummy address of RFC 7600."""
+LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+
+
+async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Callable[[], None]) -> None:
+    """Connect the network ``namespace`` until the process of ``keeper_pidfd`` exits. Raises OSError."""
+    asyncio.get_running_loop().add_reader(keeper_pidfd, os._exit, 0)  # the kernel frees everything this process created
+    async with asyncio.TaskGroup() as tasks:
+        forwarder = Forwarder(namespace, report, tasks)
+        forwarder.reconcile()
+        on_ready()
+        while True:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            try:
+                forwarder.reconcile()
+            except OSError as err:
+                log.warning("cannot list the ports", extra={"cause": str(err)})
+
+
+class Relays:
+    """The relays on one side. ``plan`` has the target port of each, ``refused`` the reasons why some are not open."""
+
+    def __init__(self, side: NetworkNamespace, choose: RouteFunc, tasks: asyncio.TaskGroup) -> None:
+        self._side, self._choose, self._tasks = side, choose, tasks
+        self._diag = side.call(Netlink, NETLINK_SOCK_DIAG)
+        self._open: dict[Port, Relay] = {}
+        self.plan: dict[Port, Port] = {}
+        self.refused: dict[Port, str] = {}
+
+    def others(self) -> set[Port]:
+        """Return the ports on which other programs listen on this side. Raises OSError."""
+        return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
+
+    def reconcile(self) -> None:
+        """Close the relays that ``plan`` does not have, and try to open those that are missing."""
+        self.refused = {}
+        for port in self._open.keys() - self.plan.keys():
+            self._open.pop(port).close()
+        for port in self.plan:
+            try:
+                if port not in self._open:
+                    self._open[port] = Relay(self._side, port, self._choose, self._tasks)
+                self._open[port].maintain()
+            except OSError as err:
+                self.refused[port] = err.strerror or str(err)
+
+
+class Forwarder:
+    """The three network namespaces, and the relays between them."""
+
+    def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
+        """Give the cluster the host's addresses and a default route. Raises OSError."""
+        first = source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
+        addresses = [DUMMY_ADDRESS if is_loopback(first) else first, *(str(address.ip) for address in interfaces())]
+        self._shared = list(dict.fromkeys(addresses))
+        self._host, self._cluster = NetworkNamespace(), NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
+        self._gateway = Gateway(self._cluster, namespace, self._shared)
+        self._published = self._cluster.call(sockets.HostPorts)
+        self._inward = Relays(self._host, self._route_to_cluster, tasks)
+        self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._host, local), tasks)
+        self._outgoing = Relays(self._gateway, self._route_to_internet, tasks)
+        self._outgoing.plan = {port: port for port in gateway.RELAYS}
+        self._seen: object = None
+        self._report = report
+        self._reported: dict[str, object] = {}
+        tasks.create_task(self._gateway.serve_uplink(), name="uplink")
+
+    def reconcile(self) -> None:
+        """Bring the relays and the report up to date. Raises OSError."""
+        # A container engine serves 127.0.0.11:53 without a socket there.
+        names = [
+            Port(protocol, server, 53) for server in resolver.servers(resolver.read()) for protocol in sockets.STATES
+        ]
+        host_ports, cluster_ports = (
+            self._inward.others() | {*names},
+            self._outward.others() | {*self._published.ports()},
+        )
+        lowest = int(LOWEST_PORT.read_text())
+        if (host_ports, cluster_ports, lowest) != self._seen:
+            self._seen = host_ports, cluster_ports, lowest
+            self._outward.plan = plan_outward(host_ports, self._shared)
+            self._inward.plan = plan_inward(cluster_ports, {*self._shared} - {DUMMY_ADDRESS}, lowest)
+        for relays in (self._outward, self._inward, self._outgoing):
+            relays.reconcile()
+        ports = [
+            {"machine": str(port), "cluster": str(target), "problem": self._inward.refused.get(port, "")}
+            for port, target in self._inward.plan.items()
+        ]
+        report: dict[str, object] = {"program": self._gateway.program, "uplink": self._gateway.uplink, "ports": ports}
+        if report != self._reported:
+            with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
+                replace_file(self._report, json.dumps(report, indent=2) + "\n")
+                self._reported = report
+
+    def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
+        """The cluster sees a client on another host with its own address, and another local user as ``OTHER_USER_ADDRESS``."""
+        if (target := self._inward.plan.get(port)) is None:
+            raise ConnectionRefusedError
+        is_known = local[0] in self._shared or is_loopback(local[0])
+        address = target.address if target.address != ANY else local[0] if is_known else self._shared[0]
+        if not (is_loopback(client[0]) or client[0] in self._shared):
+            return Hop(self._gateway, (address, target.number), client[0])
+        is_stranger = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
+        return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_stranger else "")
+
+    def _route_to_internet(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
+        server = self._gateway.original_destination(port, client)
+        if server[0] in (ANY, gateway.ADDRESS) or is_loopback(server[0]):
+            raise ConnectionRefusedError
+        return Hop(self._host, server)

@@ -1,0 +1,108 @@
+"""Keeps the port forwarder running: ``python -I -S monitor.py KEEPER_PID REPORT RESTARTS``.
+
+The cluster's supervisor cannot do this: it runs in the cluster's network namespace, and may not leave it. Three locks
+coordinate the monitor with commands, and work on a full disk:
+
+- the user namespace's: held by the monitor (its standard input), so that there is only one;
+- the network namespace's: held by the forwarder, likewise;
+- the log's: held while a forwarder is being started, so that commands wait until the network is up.
+
+The first start happens under the log lock of the command that launched the monitor; a line on standard output ends it.
+"""
+
+import fcntl
+import json
+import os
+import select
+import sys
+import time
+from contextlib import suppress
+
+ADOPTED_POLL_S = 0.5
+"""How often to check a forwarder that is not our child."""
+
+
+class Monitor:
+    """Starts forwarders for the namespaces of the process ``keeper_pid``, and exits with it."""
+
+    def __init__(self, keeper_pid: int, report: str, restarts: str) -> None:
+        from knarr.linux import compat  # run as a script, this module can import others only once sys.path is set
+
+        self._keeper_pid, self._report, self._restarts_file = keeper_pid, report, restarts
+        self._keeper_pidfd = compat.pidfd_open(keeper_pid)
+        self._log = os.open("/proc/self/fd/2", os.O_WRONLY | os.O_APPEND)  # a lock of our own needs a new descriptor
+
+    def run(self) -> None:
+        """Run until the namespace keeper exits."""
+        from ctl.supervisor import children, policy
+        from ctl.supervisor.spec import describe_exit, exit_reason
+
+        log, restarts, failures = "/proc/self/fd/2", 0, 0
+        while True:
+            started_at, log_size = time.monotonic(), children.size_of(log)
+            pid = self._start()
+            if not restarts:
+                with suppress(BrokenPipeError):  # the command was interrupted
+                    os.write(1, b"started\n")
+            fcntl.flock(self._log, fcntl.LOCK_UN)
+            code = self._wait_for_exit(pid)
+            fcntl.flock(self._log, fcntl.LOCK_EX)
+            outcome = "exited with an unknown code" if code is None else describe_exit(code)
+            restarts, failures = restarts + 1, policy.failures_after(failures, time.monotonic() - started_at)
+            self._record(restarts, exit_reason(outcome, code, children.last_line(log, log_size)))
+            self._sleep(policy.backoff_s(failures, policy.BACKOFF_SHORT_S))
+
+    def _start(self) -> int:
+        """Start a forwarder and wait until it is ready or has failed. Returns its pid; 0 if another one runs."""
+        from knarr.linux import compat
+
+        if (namespace := self._lock_network()) is None:
+            return 0
+        response, ready = os.pipe()
+        argv = [sys.executable, "-P", "-m", "ctl.local.host.port_forwarder", str(self._keeper_pid), self._report]
+        streams = [(os.POSIX_SPAWN_DUP2, namespace, 0), (os.POSIX_SPAWN_DUP2, ready, 1)]
+        pid = compat.spawn_session(argv, os.environ, streams)
+        os.close(namespace)  # the forwarder has inherited the lock
+        os.close(ready)
+        with os.fdopen(response, "rb") as lines:
+            if not lines.readline():
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # until then, its lock shows it as running
+        return pid
+
+    def _lock_network(self) -> int | None:
+        """Return a locked descriptor of the network namespace; None if a forwarder has the lock."""
+        namespace = os.open(f"/proc/{self._keeper_pid}/ns/net", os.O_RDONLY)
+        try:
+            fcntl.flock(namespace, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(namespace)
+            return None
+        return namespace
+
+    def _wait_for_exit(self, pid: int) -> int | None:
+        """Return the forwarder's exit code; None if it was not our child."""
+        if not pid:
+            while (namespace := self._lock_network()) is None:
+                self._sleep(ADOPTED_POLL_S)
+            os.close(namespace)
+            return None
+        status = os.waitpid(pid, 0)[1]  # it also exits with the keeper
+        self._sleep(0)
+        return os.waitstatus_to_exitcode(status)
+
+    def _sleep(self, seconds: float) -> None:
+        """Wait, and exit if the keeper has exited."""
+        if select.select([self._keeper_pidfd], [], [], seconds)[0]:
+            sys.exit(0)
+
+    def _record(self, restarts: int, reason: str) -> None:
+        history = {"holder": self._keeper_pid, "restarts": restarts, "reason": reason, "ended_at": time.time()}
+        with suppress(OSError), open(self._restarts_file, "w") as file:  # noqa: PTH123 - pathlib would take memory
+            json.dump(history, file)
+
+
+if __name__ == "__main__":
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
+    os.chdir("/")
+    sys.path.append(os.path.abspath(f"{__file__}/../../../../.."))  # noqa: PTH100 - pathlib would take memory
+    Monitor(int(sys.argv[1]), *sys.argv[2:]).run()

@@ -1,0 +1,102 @@
+"""Opens sockets in several network namespaces, and lists the ports on which each of them listens.
+
+Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits every connection of the host.
+"""
+
+import errno
+import socket
+import struct
+from collections.abc import Callable, Container, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from socket import IPPROTO_TCP, IPPROTO_UDP
+from typing import Any, TypeVar
+
+from cri_runtime.network.hostports import list_host_ports
+from ctl.local.host.port_forwarder.plan import ANY, Port
+from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
+from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
+
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, INET_DIAG_SKV6ONLY = 4, 20, 11
+STATES = {IPPROTO_TCP: 1 << 10, IPPROTO_UDP: 1 << 7}
+"""The state of a TCP socket that listens, and of a UDP socket that is not connected."""
+FIRST_EPHEMERAL = 32768
+"""UDP sockets from this port on count as clients."""
+MISSING = frozenset({errno.ENOENT})
+MAPPED = bytes(10) + b"\xff\xff"
+
+T = TypeVar("T")
+
+
+class NetworkNamespace:
+    """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
+
+    def __init__(self, enter: Callable[[], None] | None = None) -> None:
+        """``enter`` moves the calling thread into the namespace; without it, this process's own is used."""
+        self._thread = ThreadPoolExecutor(1) if enter else None
+        if enter:
+            self.call(enter)
+
+    def call(self, function: Callable[..., T], *args: Any) -> T:
+        """Run a short function in the namespace."""
+        return self._thread.submit(function, *args).result() if self._thread else function(*args)
+
+    def open(self, protocol: int) -> socket.socket:
+        """Return a new non-blocking IPv4 socket. Raises OSError."""
+        kind = socket.SOCK_STREAM if protocol == IPPROTO_TCP else socket.SOCK_DGRAM
+        return self.call(socket.socket, socket.AF_INET, kind | socket.SOCK_NONBLOCK, protocol)
+
+
+def listening(kernel: Netlink, excluded: Container[int]) -> Iterator[Port]:
+    """Yield the ports that IPv4 clients can reach, except those of the sockets with the inodes ``excluded``."""
+    for protocol, states in STATES.items():
+        for family in (socket.AF_INET, socket.AF_INET6):
+            body = struct.pack("=BBxxI48x", family, protocol, states)
+            tolerated = MISSING if protocol == IPPROTO_UDP else frozenset()  # small kernels lack udp_diag
+            for message in kernel.request(
+                Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets", tolerated)
+            ):
+                number, (inode,) = int.from_bytes(message.payload[4:6]), struct.unpack_from("=I", message.payload, 68)
+                is_server = inode not in excluded and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
+                if is_server and (address := _ipv4_of(message.payload)):
+                    yield Port(protocol, address, number)
+
+
+def _ipv4_of(message: bytes) -> str:
+    """The IPv4 address on which the socket of an ``inet_diag_msg`` listens; empty if it has none."""
+    address = message[8:24]
+    if message[0] == socket.AF_INET:
+        return socket.inet_ntoa(address[:4])
+    if address.startswith(MAPPED):
+        return socket.inet_ntoa(address[12:])
+    return "" if any(address) or parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
+
+
+class HostPorts:
+    """The host ports of pods and containers. They have no sockets: they are entries of the runtime's maps."""
+
+    def __init__(self) -> None:
+        """Watch the packet filter of the calling thread's namespace. Raises OSError."""
+        self._kernel = Netlink(NETLINK_NETFILTER)
+        self._changes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
+        self._changes.bind((0, NFNLGRP_NFTABLES))
+        self._ports: list[Port] | None = None
+
+    def ports(self) -> list[Port]:
+        """Return the ports. They are read again only after the kernel has reported a change. Raises OSError."""
+        with suppress(BlockingIOError):
+            while True:
+                try:
+                    self._changes.recv(1)
+                except OSError as err:
+                    if err.errno != errno.ENOBUFS:  # ENOBUFS means that notifications were lost
+                        raise
+                self._ports = None
+        if self._ports is None:
+            self._ports = list(self._read())
+        return self._ports
+
+    def _read(self) -> Iterator[Port]:
+        for port in list_host_ports(self._kernel):
+            if port.protocol in STATES:
+                yield Port(port.protocol, port.host_ip or ANY, port.host_port)

@@ -1,0 +1,41 @@
+"""Finds a free ``--port-offset`` for clusters that programs start."""
+
+import socket
+from collections.abc import Iterable
+
+from ctl.local.host.ports import check_ports
+from ctl.local.state.components import components
+from ctl.local.state.errors import AddressTaken, LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import claim
+from ctl.local.state.settings import Settings, node_address
+
+_claimed: dict[int, socket.socket] = {}
+
+
+def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
+    """The first of ``offsets`` with which every port is free.
+
+    The offset is reserved until ``release_offset`` or until this process exits. Otherwise a cluster that starts at the
+    same time would find the same ports free, because no component is listening yet. Raises AddressTaken or LabError if
+    there is no free offset.
+    """
+    failure: LabError | None = None
+    for offset in offsets:
+        if (reservation := claim(f"port offset {offset}")) is None:
+            continue
+        try:
+            check_ports(components(layout, Settings("probe", node_address(), offset, rest=True)))
+        except AddressTaken as err:
+            reservation.close()
+            failure = failure or err
+        else:
+            _claimed[offset] = reservation
+            return offset
+    raise failure or LabError("every port offset is taken by clusters that are starting: try again")
+
+
+def release_offset(offset: int) -> None:
+    """Release an offset. Offsets that were not reserved here are ignored."""
+    if offset in _claimed:
+        _claimed.pop(offset).close()

@@ -1,0 +1,274 @@
+"""Starts, finds and stops the components' processes. A process is identified by its pid and its start time, because the
+kernel reuses pids."""
+
+import asyncio
+import errno
+import json
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Protocol
+
+from ctl.local.state.components import Component
+from ctl.local.state.layout import Layout
+from knarr.files import replace_file
+from knarr.linux import compat
+from knarr.stored_records import from_stored
+
+TAIL_LINES = 15
+
+ENVIRONMENT = {
+    "PYTHONUNBUFFERED": "1",
+    # Use two malloc arenas instead of one per thread. A process with many idle threads needs a third less memory.
+    "MALLOC_ARENA_MAX": "2",
+    # Components never fork, and gRPC's support for fork takes a lock on every event.
+    "GRPC_ENABLE_FORK_SUPPORT": "0",
+}
+
+
+@dataclass(frozen=True)
+class Process:
+    """One run of a program: its pid, and when it started, in clock ticks since boot (field 22 of /proc/PID/stat)."""
+
+    pid: int
+    started_ticks: int
+
+    def alive(self) -> bool:
+        """Whether it still runs; a zombie does not."""
+        stat = _stat(self.pid)
+        return stat is not None and stat.started_ticks == self.started_ticks and stat.state not in "ZX"
+
+    def uptime_s(self) -> float:
+        """Seconds since the process started."""
+        up = float(Path("/proc/uptime").read_text().split()[0])
+        return max(0.0, up - self.started_ticks / os.sysconf("SC_CLK_TCK"))
+
+    def memory_bytes(self) -> int:
+        """Proportional set size: private pages, and a share of the pages that other processes use, too."""
+        try:
+            rollup = Path(f"/proc/{self.pid}/smaps_rollup").read_text()
+        except OSError:
+            return 0
+        return sum(int(line.split()[1]) << 10 for line in rollup.splitlines() if line.startswith("Pss:"))
+
+
+@dataclass(frozen=True)
+class _Stat:
+    state: str
+    started_ticks: int
+
+
+def _stat(pid: int) -> _Stat | None:
+    try:
+        text = Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return None
+    fields = text[text.rindex(")") + 2 :].split()  # the name in parentheses may hold anything
+    return _Stat(state=fields[0], started_ticks=int(fields[19]))
+
+
+def identify(pid: int) -> Process | None:
+    """The process that has ``pid`` now."""
+    stat = _stat(pid)
+    return Process(pid, stat.started_ticks) if stat and stat.state not in "ZX" else None
+
+
+def start(component: Component, layout: Layout) -> "Started":
+    """Start ``component`` in its own session, with its output appended to its log.
+
+    Raises OSError when the program cannot be started.
+    """
+    with layout.log(component.name).open("ab") as log:
+        child = subprocess.Popen(
+            component.argv,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            cwd="/",
+            env=environment(),
+            start_new_session=True,
+        )
+    process = identify(child.pid) or Process(child.pid, 0)
+    wait_for_command_line(process)
+    _write_pid(layout.pid_file(component.name), process)
+    return Started(component, process, child)
+
+
+def wait_for_command_line(process: Process) -> None:
+    """Return when the command line of a started process can be read, or the process has exited.
+
+    Popen and posix_spawn(3) return while execve(2) still runs, before the kernel has stored the arguments.
+    """
+    while not command_line(process.pid) and process.alive():
+        time.sleep(0)
+
+
+def environment() -> dict[str, str]:
+    """The environment for components: the caller's, without variables that concern only ctl itself.
+
+    Proxy settings and PYTHONPATH stay.
+    """
+    return {key: value for key, value in os.environ.items() if not key.startswith("KNARR_")} | ENVIRONMENT
+
+
+class Running(Protocol):
+    """A component that was just started."""
+
+    @property
+    def component(self) -> Component:
+        """The component."""
+
+    @property
+    def process(self) -> Process:
+        """Its process."""
+
+    async def ended(self) -> str:
+        """Wait for it to exit, and describe how it exited."""
+
+    def release(self) -> None:
+        """Stop waiting for it to exit."""
+
+
+@dataclass(frozen=True)
+class Started:
+    """A component that this process has started. ``child`` is kept to detect its exit and reap it."""
+
+    component: Component
+    process: Process
+    child: "subprocess.Popen[bytes]"
+
+    async def ended(self) -> str:
+        """Wait for it to exit, and describe how it exited."""
+        await wait_for_exit(self.process.pid)
+        code = self.child.wait()
+        return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+
+    def release(self) -> None:
+        """Nothing to do: the component continues without this process."""
+
+
+def _write_pid(path: Path, process: Process) -> None:
+    """Record a process, if possible: without the file, ``find`` uses the command line.
+
+    The user may lack permission to write it, or the disk may be full.
+    """
+    with suppress(OSError):
+        replace_file(path, json.dumps(asdict(process)) + "\n", durable=False)
+
+
+def find(component: Component, layout: Layout) -> Process | None:
+    """The process of ``component``: from its pid file, or else by its command line, since a crash may lose the pid
+    file."""
+    process = read_pid_file(layout.pid_file(component.name))
+    if process is not None:
+        return process
+    for pid in pids():
+        if command_line(pid) == list(component.argv) and (process := identify(pid)):
+            if layout.run.is_dir():
+                _write_pid(layout.pid_file(component.name), process)
+            return process
+    return None
+
+
+def read_pid_file(path: Path) -> Process | None:
+    """The process in a pid file, if it still runs."""
+    try:
+        process = from_stored(Process, json.loads(path.read_text()))
+    except (OSError, ValueError, TypeError):
+        return None
+    return process if process.alive() else None
+
+
+def pids() -> Iterator[int]:
+    """The pids of all processes."""
+    return (int(name) for name in os.listdir("/proc") if name.isdigit())  # noqa: PTH208 - names are all it takes
+
+
+def command_line(pid: int) -> Sequence[str]:
+    """The command line of a process; empty if it cannot be read."""
+    try:
+        words = Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0")  # a forked component's is padded with zeros
+    except (OSError, UnicodeDecodeError):
+        return []
+    return words.split("\0") if words else []
+
+
+def variable(pid: int, name: str) -> str:
+    """An environment variable with which a process has started; empty without it, or if that cannot be read."""
+    try:
+        words = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+    except OSError:
+        return ""
+    prefix = os.fsencode(f"{name}=")
+    return next((os.fsdecode(word.removeprefix(prefix)) for word in words if word.startswith(prefix)), "")
+
+
+async def stop(process: Process, grace_s: float, first: signal.Signals = signal.SIGTERM) -> bool:
+    """Send the signal ``first``, and after ``grace_s`` SIGKILL. Returns whether the process exited without SIGKILL."""
+    for number, timeout_s in ((first, grace_s), (signal.SIGKILL, 10.0)):
+        if not _signal(process, number):
+            return True
+        try:
+            async with asyncio.timeout(timeout_s):
+                await wait_for_exit(process.pid)
+            return number != signal.SIGKILL
+        except TimeoutError:
+            continue
+    return False
+
+
+def _signal(process: Process, number: signal.Signals) -> bool:
+    """Signal this process; False if it has exited."""
+    try:
+        pidfd = compat.pidfd_open(process.pid)
+    except ProcessLookupError:
+        return False
+    try:
+        if not process.alive():  # checked after pidfd_open, which keeps the pid from being reused
+            return False
+        compat.pidfd_send_signal(pidfd, number)
+    except ProcessLookupError:
+        return False
+    finally:
+        os.close(pidfd)
+    return True
+
+
+async def wait_for_exit(pid: int) -> None:
+    """Return when the process has exited, or if there is none."""
+    try:
+        pidfd = compat.pidfd_open(pid)
+    except OSError as err:
+        if err.errno == errno.ESRCH:
+            return
+        raise
+    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(pidfd, exited.set)
+    try:
+        await exited.wait()
+    finally:
+        loop.remove_reader(pidfd)
+        os.close(pidfd)
+
+
+def log_size(path: Path) -> int:
+    """The current size of a log. New lines of a component come after it."""
+    try:
+        return path.stat().st_size
+    except OSError:
+        return 0
+
+
+def log_tail(path: Path, since: int = 0, lines: int = TAIL_LINES) -> list[str]:
+    """The last lines of a log, but none before byte ``since``."""
+    try:
+        with path.open("rb") as file:
+            file.seek(since)
+            return file.read().decode(errors="replace").splitlines()[-lines:]
+    except OSError:
+        return []

@@ -1,0 +1,111 @@
+"""Replaces the components of another version of knarr, while pods continue to run."""
+
+import os
+import signal
+import time
+from collections.abc import Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from ctl.local.host import processes, supervisor_client
+from ctl.local.host.clients import api_servers, store_tls
+from ctl.local.host.connection_hold import hold_connections
+from ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
+from ctl.local.state.components import Component, components
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from knarr.ours import HOME, NAMES
+
+
+def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
+    """The components to restart, in order: all running ones, if one of them has the flags of another version.
+
+    Components whose flags differ because of new settings are not included. Call this before the new settings are
+    stored.
+    """
+    before = stored_command_lines(layout)
+    running = {component.name: process for component in desired if (process := processes.find(component, layout))}
+    unchanged = [
+        component
+        for component in desired
+        if component.name in running and before.get(component.name) == component.argv[1:]
+    ]
+    return unchanged if any(changed_flags(component, running[component.name]) for component in unchanged) else []
+
+
+def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Component]:
+    """The running components that do not run the installed code: it has changed since they started, or is elsewhere."""
+    changed_at, path, old = _changed_at(), os.environ.get("PYTHONPATH", ""), []
+    for component in desired:
+        if (process := processes.find(component, layout)) is None:
+            continue
+        argv, started_at = processes.command_line(process.pid), time.time() - process.uptime_s()
+        is_elsewhere = argv[:1] != component.argv[:1] or processes.variable(process.pid, "PYTHONPATH") != path
+        if is_elsewhere or started_at < changed_at or changed_flags(component, process):
+            old.append(component)
+    return old
+
+
+def _changed_at() -> float:
+    """When the installed code last changed. Unlike mtime, ctime also covers files that were moved here."""
+    files = (path for name in NAMES for path in Path(HOME, name).rglob("*.py"))
+    return max(path.stat().st_ctime for path in files)
+
+
+def restart_groups(
+    old: Sequence[Component], all_components: Sequence[Component], together: bool
+) -> list[list[Component]]:
+    """The components to replace, and which of them together. Pure.
+
+    ``together``: the API server stops before its store does, so that clients fail over to another one at once, or
+    because it could not reach the new store. Otherwise it keeps running, and requests wait for the store.
+
+    The runtime of an additional node is replaced with its kubelet: the two must agree on the node's host network.
+    """
+    by_name = {component.name: component for component in old}
+    groups: list[list[Component]] = []
+    for component in old:
+        kind, _, number = component.name.partition("-")
+        pair = [by_name.get(f"{name}-{number}") for name in ("cri_runtime", "kubelet")]
+        if all(pair) and component in pair:
+            groups += [[member for member in pair if member]] if kind == "kubelet" else []
+        elif component.name == "store" and together:
+            groups.append([component, *(other for other in all_components if other.name == "apiserver")])
+        elif not any(component in step for step in groups):
+            groups.append([component])
+    return groups
+
+
+async def restart_components(layout: Layout, settings: Settings, old: Sequence[Component], report: Reporter) -> None:
+    """Restart components one by one, each after the previous one is healthy. Pods and containers keep running, because
+    their supervisors do.
+
+    Raises what ``converge`` raises. In that case the component runs again as before, and the next ``ctl up`` continues
+    from there.
+    """
+    all_components = components(layout, settings)
+    together = len(api_servers(layout, settings)) > 1 or store_tls(layout) == layout.admin_tls()
+    for step in restart_groups(old, all_components, together):
+        others = [
+            component for component in all_components if component not in step and processes.find(component, layout)
+        ]
+        supervisor_client.supervise(layout, settings, others)  # otherwise the supervisor would restart the old ones
+        running = [(component, process) for component in step if (process := processes.find(component, layout))]
+        if not running:
+            continue  # it has exited meanwhile; the caller starts missing components
+        before = [replace(component, argv=processes.command_line(process.pid)) for component, process in running]
+        is_proxy = step[0].name == "proxy"
+        try:
+            with hold_connections(settings) if is_proxy else nullcontext():
+                for _, process in reversed(running):
+                    # The next proxy adopts the routes and rules of a killed one, so connections survive.
+                    await processes.stop(process, STOP_GRACE_S, signal.SIGKILL if is_proxy else signal.SIGTERM)
+                await converge(layout, step, report, launch=supervisor_client.launch_when_ready)
+        except BaseException:
+            with suppress(OSError, LabError):
+                for component in before:
+                    supervisor_client.launch(component, layout).release()
+                supervisor_client.supervise(layout, settings, [*others, *before])
+            raise

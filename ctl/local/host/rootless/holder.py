@@ -1,0 +1,26 @@
+"""The namespace keeper, which keeps a cluster's namespaces alive: ``python -I -S holder.py STATE_DIR FLAGS [PID]``.
+
+It creates the namespaces in FLAGS, or joins those of PID. It prints one line, the errno, and then only waits. Running
+keepers are recognized by this file's name, also across upgrades.
+"""
+
+import ctypes
+import os
+import signal
+import sys
+
+
+def main(flags: int, member: int = 0) -> None:
+    """Keep the namespaces alive until a signal terminates this process."""
+    from knarr.linux import compat
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    failed = libc.setns(compat.pidfd_open(member), flags) if member else libc.unshare(flags)
+    print(ctypes.get_errno() if failed else 0, flush=True)
+    if not failed:
+        signal.pause()
+
+
+if __name__ == "__main__":
+    sys.path.append(os.path.abspath(f"{__file__}/../../../../.."))  # noqa: PTH100 - pathlib would take memory
+    main(*map(int, sys.argv[2:]))

@@ -1,0 +1,323 @@
+"""Enters the namespaces of a rootless cluster, and manages their lifetime.
+
+Theory of operation
+-------------------
+
+A rootless cluster runs in user, network, mount, UTS, IPC and cgroup namespaces in which its user is root. ``inside`` is
+the only way into them, so the code behind it can assume root without checking. There is no PID namespace, so a PID
+means the same inside and outside.
+
+A namespace keeper (holder.py) keeps the namespaces alive between commands, and X/rootless.json (``Record``) identifies
+it. The first command starts the keeper, and the last command kills it once the cluster is down:
+
+| when | state | action |
+| --- | --- | --- |
+| entry | not needed, and no other command is inside | kill everything in the old namespaces, then as below |
+| entry | the keeper is alive | join its namespaces |
+| entry | the keeper is dead, a component is alive | start a keeper in that component's namespaces, and join them |
+| entry | neither is alive | kill orphaned pods, start a keeper in new namespaces, join them and set them up |
+| exit | not needed, and no other command is inside | kill the keeper and everything else in its namespaces |
+
+By default the namespaces are needed while the cluster has settings and a directory of sockets. Each entry also makes
+sure that the port forwarder (``ctl.local.host.port_forwarder``) is running.
+
+Two file locks make this safe for concurrent commands. The kernel releases both if a command is killed.
+
+- An exclusive lock on the state directory is held during entry and exit, but not while the command runs. So only one
+  command at a time starts or kills the keeper, or writes the record.
+- Every command holds a shared lock on the record while it is inside. A command that can convert this lock to an
+  exclusive one is the only one inside, and the directory lock keeps others from entering. So namespaces are never
+  destroyed under a running command.
+"""
+
+import asyncio
+import errno
+import fcntl
+import functools
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.cgroups.detect import NO_CGROUPS
+from cri_runtime.linux.namespace import loopback_up, setns
+from ctl.lib.defaults import USER_VARIABLE, rootless_user
+from ctl.lib.parsing import cli
+from ctl.local.host import processes, systemd
+from ctl.local.host.port_forwarder import start as outside
+from ctl.local.host.port_forwarder.plan import SHIFT
+from ctl.local.host.processes import Process
+from ctl.local.host.rootless import cgroup, id_mapping
+from ctl.local.state.errors import LabError, NotRoot, NotWritable
+from ctl.local.state.layout import Layout
+from ctl.local.state.owned_files import check_unused
+from knarr.files import make_directory
+from knarr.linux import compat
+from knarr.linux import constants as linux
+from knarr.linux.mount import mount, mount_sysfs
+from knarr.linux.paths import Held
+from knarr.stored_records import from_stored
+
+KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
+NAMESPACES = (
+    linux.CLONE_NEWUSER
+    | linux.CLONE_NEWNET
+    | linux.CLONE_NEWNS
+    | linux.CLONE_NEWUTS
+    | linux.CLONE_NEWIPC
+    | linux.CLONE_NEWCGROUP
+)
+
+
+@dataclass(frozen=True)
+class Record:
+    """The content of X/rootless.json. It outlives the namespace keeper, and marks the cluster as rootless."""
+
+    pid: int = 0
+    started_ticks: int = 0
+    has_cgroup: bool = False
+    ranges: dict[str, id_mapping.Ranges] = field(default_factory=dict)
+    run: str = ""
+    """The directory of the cluster's sockets. Another shell of the user may have another $XDG_RUNTIME_DIR."""
+
+    @property
+    def holder(self) -> Process:
+        """The namespace keeper. After a reboot, another program may have its pid and start time."""
+        is_keeper = any(word.endswith(f"/{KEEPER_SCRIPT.name}") for word in processes.command_line(self.pid))
+        return Process(self.pid if is_keeper else 0, self.started_ticks)
+
+    def has_sockets(self) -> bool:
+        """Whether the directory of the sockets exists, as it does from the cluster's start to ``ctl down``."""
+        return bool(self.run) and Path(self.run).exists()
+
+
+def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """A decorator that runs the command ``what`` :func:`inside` its cluster.
+
+    ``begins``: the command may create the cluster. Other commands run outside if there is no cluster.
+    """
+
+    def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(command)
+        def run(context: Any, *arguments: Any, **values: Any) -> Any:
+            if not begins and not (context.layout.settings.exists() or context.layout.rootless.exists()):
+                return command(context, *arguments, **values)
+            with inside(context.layout, command_name):
+                return command(context, *arguments, **values)
+
+        return run
+
+    return decorate
+
+
+@contextmanager
+def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None) -> Iterator[None]:
+    """Run the block as root: the host's, or otherwise that of the cluster's namespaces. Raises LabError.
+
+    The process must be single-threaded, and it stays in the namespaces afterwards. ``is_used`` returns whether they
+    must outlive the block; by default they do while the cluster is up.
+    """
+    if os.geteuid() == 0:
+        if not rootless_user() and layout.rootless.exists():
+            raise LabError(f"the cluster in {layout.state_dir} runs without root: use it as its user, without sudo")
+        yield
+        return
+    if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
+        raise NotRoot(command_name)
+    is_new = not layout.state_dir.exists()
+    try:
+        check_unused(layout)
+        make_directory(layout.state_dir, 0o700)
+        file = os.open(layout.rootless, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as err:
+        raise NotWritable(layout.state_dir, err) from err
+    is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
+    with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory:
+        fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or stops the keeper
+        record = read_record(layout)
+        try:
+            if _is_alone(file) and not is_needed():  # a logout has removed the sockets of a cluster that ran
+                _destroy_namespaces(record.holder)
+            fcntl.flock(file, fcntl.LOCK_SH)
+            record = _enter(layout, record)
+            os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
+            fcntl.flock(directory, fcntl.LOCK_UN)
+            yield
+        finally:
+            fcntl.flock(directory, fcntl.LOCK_EX)
+            if _is_alone(file) and not is_needed():
+                _destroy_namespaces(record.holder)
+                _clean_up(layout, is_new or is_used is not None)
+
+
+def _is_alone(file: int) -> bool:
+    """Whether no other command is inside. Each has a shared lock on the record."""
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _enter(layout: Layout, before: Record) -> Record:
+    """Join the cluster's namespaces, creating them first if there are none. Raises LabError."""
+    record, is_fresh = before, False
+    if not before.holder.alive():
+        if is_fresh := not (member := _surviving_component(layout)):
+            _kill_orphaned_pods(layout)
+        record = _start_keeper(layout, before, member)
+    try:
+        layout.logs.mkdir(mode=0o755, exist_ok=True)
+        outside.ensure(record.pid, layout.logs, layout.log("outside"))
+        _join(record, is_fresh)
+    except BaseException:
+        if record is not before:
+            asyncio.run(processes.stop(record.holder, 0))
+        raise
+    return record
+
+
+def read_record(layout: Layout) -> Record:
+    """The record of the cluster's last namespaces; an empty one if it had none."""
+    try:
+        return from_stored(Record, json.loads(layout.rootless.read_text()))
+    except (OSError, ValueError, TypeError):
+        return Record()
+
+
+def _surviving_component(layout: Layout) -> int:
+    """The pid of a component that has outlived the keeper, and so is still in the namespaces; 0 if there is none."""
+    return next((process.pid for file in layout.run.glob("*.pid") if (process := processes.read_pid_file(file))), 0)
+
+
+def _kill_orphaned_pods(layout: Layout) -> None:
+    """Kill pods that have outlived the keeper and all components. No packet reaches them in their old namespaces."""
+    pod_dirs = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
+    names = {f"pod:{pod_dir.name[:11]}\n".encode() for pod_dir in pod_dirs}  # containers exit with these supervisors
+    for pid in processes.pids() if names else ():
+        with suppress(OSError):
+            if (process := processes.identify(pid)) and Path(f"/proc/{pid}/comm").read_bytes() in names:
+                asyncio.run(processes.stop(process, 0))
+
+
+def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
+    """Start a keeper for new namespaces, or for those of the process ``member``. Raises LabError."""
+    ranges = before.ranges if member else id_mapping.subordinate_ranges()
+    if before.ranges and not ranges:
+        raise LabError(
+            f"files in {layout.state_dir} belong to subordinate IDs that you no longer have: {id_mapping.REMEDY}"
+        )
+    scope = [] if member else cgroup.scope_command(systemd.unit_name(layout))
+    argv = [*scope, sys.executable, "-I", "-S", str(KEEPER_SCRIPT), str(layout.state_dir), str(NAMESPACES), str(member)]
+    quiet = subprocess.DEVNULL
+    child = subprocess.Popen(argv, stdin=quiet, stdout=subprocess.PIPE, stderr=quiet, cwd="/", start_new_session=True)
+    assert child.stdout is not None
+    try:
+        with child.stdout:
+            if code := int(child.stdout.readline() or errno.ESRCH):
+                raise OSError(code, os.strerror(code))
+        if not member:
+            id_mapping.write_maps(child.pid, ranges)
+        elif before.has_cgroup:
+            cgroup.join(member, child.pid)
+    except BaseException as err:
+        child.kill()
+        child.wait()
+        raise _userns_error(err) if isinstance(err, OSError) else err from None
+    keeper = processes.identify(child.pid) or Process(0, 0)
+    has_cgroup = before.has_cgroup if member else bool(scope) and cgroup.can_join(child.pid)
+    return Record(keeper.pid, keeper.started_ticks, has_cgroup, ranges, str(layout.run.absolute()))
+
+
+def _userns_error(cause: OSError) -> LabError:
+    return LabError(
+        f"this host does not allow the user namespace that a rootless cluster needs ({cause.strerror}): "
+        "'ctl doctor' shows how to fix this"
+    )
+
+
+def _join(record: Record, is_fresh: bool) -> None:
+    """Join the keeper's namespaces, and set them up if they are new. Raises LabError."""
+    user, home = os.geteuid(), Path.home()
+    if record.has_cgroup:
+        cgroup.join(record.pid, os.getpid())
+    try:
+        cwd = Path.cwd()
+        with Held(compat.pidfd_open(record.pid)) as keeper:
+            setns(keeper, NAMESPACES)
+        if is_fresh:
+            _set_up_namespaces(record.has_cgroup)
+    except OSError as err:
+        raise _userns_error(err) from err
+    with suppress(PermissionError):
+        os.chdir(cwd)  # setns(2) goes to the root directory
+    os.environ.update({USER_VARIABLE: str(user), "HOME": str(home)})
+    os.environ.pop("SUDO_UID", None)  # after 'sudo -u', it names a user who does not exist here
+
+
+def _set_up_namespaces(has_cgroup: bool) -> None:
+    """Set up new namespaces like a freshly booted host. Raises OSError."""
+    inert = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
+    loopback_up()
+    mount_sysfs("/sys", inert)  # the host's sysfs shows the host's network interfaces
+    if has_cgroup:
+        mount("cgroup2", str(cgroup.TOP), "cgroup2", inert)
+    else:
+        mount(NO_CGROUPS, str(cgroup.TOP), "tmpfs", inert, "mode=755")
+    mount("", "/", "", linux.MS_REC | linux.MS_SHARED)  # for volumes with mount propagation
+
+
+def _destroy_namespaces(keeper: Process) -> None:
+    """Kill the keeper and all processes in its mount namespace except this one. Containers exit with their pods."""
+    if not keeper.alive():
+        return
+    with Path(f"/proc/{keeper.pid}/ns/mnt").open("rb") as held:  # while it is open, its inode is not reused
+        while left := list(_members_of(os.fstat(held.fileno()))):  # the supervisor restarts others until it is killed
+            for process in left:
+                asyncio.run(processes.stop(process, 10, signal.SIGKILL))
+
+
+def _members_of(namespace: os.stat_result) -> Iterator[Process]:
+    for pid in processes.pids():
+        with suppress(OSError):
+            process = processes.identify(pid)
+            if process and pid != os.getpid() and os.path.samestat(Path(f"/proc/{pid}/ns/mnt").stat(), namespace):
+                yield process
+
+
+def _clean_up(layout: Layout, owns_directory: bool) -> None:
+    """If no cluster was created, remove the files that :func:`inside` created."""
+    if not layout.settings.exists():
+        for file in (
+            layout.rootless,
+            layout.log("outside"),
+            layout.logs / outside.REPORT,
+            layout.logs / outside.RESTARTS,
+        ):
+            file.unlink(missing_ok=True)
+        for directory in (layout.logs, *([layout.state_dir] if owns_directory else [])):
+            with suppress(OSError):  # it contains the user's files
+                directory.rmdir()
+
+
+def print_limitations(layout: Layout) -> None:
+    """Print the limitations of a rootless cluster, and how to lift them. Print nothing for other clusters."""
+    if not layout.rootless.exists():
+        return
+    record = read_record(layout)
+    lines = ["This cluster runs without root, in its own network (docs/rootless.md)."]
+    lines.append(
+        f"Load balancers are published on localhost. Privileged ports are shifted by {SHIFT}: "
+        f"port 80 is published as {SHIFT + 80}."
+    )
+    if not record.ranges:
+        lines.append(f"All containers and files share one user ID. For more, {id_mapping.REMEDY}.")
+    if not record.has_cgroup:
+        lines.append(f"Limits are best effort: memory is monitored, CPU is not limited. For cgroups, {cgroup.REMEDY}.")
+    cli.echo("\n".join(f"note: {line}" for line in lines), err=True)

@@ -1,0 +1,66 @@
+"""Starts the node runtime alone, for commands that need no cluster (``ctl image build`` before ``ctl up``)."""
+
+import asyncio
+import os
+import subprocess
+import sys
+
+from ctl.lib.errors import Failure
+from ctl.local.host import processes, supervisor_client
+from ctl.local.host.converge import converge, prepare
+from ctl.local.host.health import is_healthy
+from ctl.local.host.ports import check_network
+from ctl.local.host.rootless.namespaces import inside
+from ctl.local.state import components
+from ctl.local.state.components import Component
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.nodes import nodes
+from ctl.local.state.settings import Settings, resolve_settings
+
+ACTION = "using the node runtime"
+
+
+def ensure_runtime(layout: Layout) -> str:
+    """The CRI endpoint of ``layout``. If no runtime responds there, start it and report that on stderr.
+
+    Raises LabError if it cannot be started.
+    """
+    runtime = _runtime(layout, resolve_settings(layout))
+    if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
+        return layout.runtime_endpoint
+    if os.geteuid() != 0:
+        return _start_in_namespaces(layout)
+    with inside(layout, ACTION), exclusive(layout):
+        settings = resolve_settings(layout)
+        runtime = _runtime(layout, settings)
+        check_network(runtime)  # before creating anything
+        prepare(layout, settings)
+        with supervisor_client.ensure_running(layout) as is_new:
+            _start(layout, runtime)
+            if is_new:  # other components still run, but their supervisor is gone
+                all_components = components.components(layout, settings)
+                supervisor_client.supervise(
+                    layout, settings, [component for component in all_components if processes.find(component, layout)]
+                )
+    print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
+    return layout.runtime_endpoint
+
+
+def _start_in_namespaces(layout: Layout) -> str:
+    """Let a child enter the cluster's namespaces and start the runtime. This command keeps the user's network."""
+    if code := subprocess.call([sys.executable, "-P", "-m", "ctl.local.service", "runtime", layout.state_dir]):
+        raise Failure(code)
+    return layout.runtime_endpoint
+
+
+def _runtime(layout: Layout, settings: Settings) -> Component:
+    return components.runtime(layout, settings, nodes(settings)[0])
+
+
+def _start(layout: Layout, runtime: Component) -> None:
+    try:
+        asyncio.run(converge(layout, [runtime], lambda line: None, launch=supervisor_client.launch_when_ready))
+    except ExceptionGroup as group:
+        raise LabError("; ".join(str(err) for err in group.exceptions)) from group

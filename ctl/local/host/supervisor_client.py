@@ -1,0 +1,314 @@
+"""Starts, stops and queries the cluster's supervisor (``ctl.supervisor``) for ``ctl up``, ``status`` and ``down``."""
+
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from ctl.local.host import processes, systemd
+from ctl.local.host.readiness import waiting_for
+from ctl.local.state.components import Component, Probe
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+from ctl.supervisor.children import writable_log
+from ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
+from knarr.linux import compat
+
+NAME = "supervisor"
+PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
+TIMEOUT_S = 10.0
+WARM_S = 600.0
+"""How long a fork server may take to import all modules. Without one, components start by themselves."""
+FORKED_MIN = 3
+"""The minimum number of missing components for which a fork server is worth starting."""
+MODULES = {
+    "apiserver": ("control.apiserver.main", "control.apiserver.rest.gateway"),
+    "scheduler": ("control.scheduler.main",),
+    "controllers": ("control.controllers.main",),
+    "kubelet": ("control.kubelet.main",),
+    "hollow": ("control.hollow.main",),
+    "raftstore": ("raftstore.server.serve",),
+    "cri_runtime": ("cri_runtime.daemon",),
+    "cri_runtime.registry": ("cri_runtime.registry.serve",),
+    "proxy": ("proxy.serve",),
+}
+"""The module that each component imports, by a word of its command line."""
+COMMON_MODULES = ("uvloop", "knarr.rpc.http2", "grpc_health.v1.health")
+RETRY_S = 0.002
+"""Pause between attempts to connect to a starting supervisor, which needs some 30 ms."""
+
+
+def supervisor(layout: Layout) -> Component:
+    """The supervisor as a component. Its interpreter ignores the environment and site-packages. Pure."""
+    argv = [sys.executable, "-I", "-S", str(PROGRAM), str(layout.run), str(layout.log(NAME))]
+    return Component(NAME, argv, f"unix://{layout.supervisor_socket}", Probe.GRPC)
+
+
+def running(layout: Layout) -> processes.Process | None:
+    """The supervisor's process: from its pid file, else by its command line, since it may not have written the file
+    yet.
+
+    Its child for health checks has the same command line, but is not a session leader.
+    """
+    if (process := processes.read_pid_file(layout.pid_file(NAME))) is not None:
+        return process
+    args = supervisor(layout).argv[1:]
+    for pid in processes.pids():
+        with suppress(ProcessLookupError):
+            if processes.command_line(pid)[1:] == args and os.getsid(pid) == pid:
+                return processes.identify(pid)
+    return None
+
+
+def part_of(component: Component, layout: Layout, environment: Mapping[str, str]) -> dict[str, Any]:
+    """A component's description for the supervisor: the fields of ``ctl.supervisor.spec.ComponentSpec``. Pure."""
+    tls = layout.admin_tls()
+    is_urgent = not {"proxy", "cri_runtime"}.isdisjoint(component.argv)
+    return {
+        "name": component.name,
+        "argv": list(component.argv),
+        "env": dict(environment),
+        "log": str(layout.log(component.name)),
+        "pid_file": str(layout.pid_file(component.name)),
+        "address": component.address,
+        "probe": "http" if component.probe is Probe.HTTP else "grpc",
+        "tls": [str(tls.cert), str(tls.key), str(tls.ca)] if component.probe is Probe.GRPC_TLS else [],
+        "needs": list(component.needs),
+        "backoff_max_s": BACKOFF_SHORT_S if is_urgent else BACKOFF_MAX_S,
+    }
+
+
+@contextmanager
+def ensure_running(layout: Layout) -> Iterator[bool]:
+    """Make sure that a supervisor runs; yields whether it is new. If the block fails, stop a new one again."""
+    is_new = ensure(layout)
+    try:
+        yield is_new
+    except BaseException:
+        if is_new:
+            stop(layout)
+        raise
+
+
+def ensure(layout: Layout) -> bool:
+    """Start a supervisor unless one is running; returns whether it is new. It may need a moment to respond."""
+    program = supervisor(layout)
+    by_systemd = systemd.is_usable(layout)
+    if (process := running(layout)) is not None:
+        if not by_systemd or systemd.contains_process(layout, process.pid):
+            return False
+        stop(layout)  # replaced by one that systemd starts
+    if by_systemd:
+        systemd.start(layout)
+        return True
+    with Path(writable_log(str(layout.log(NAME)))).open("ab") as log:
+        env = processes.environment()  # it must read the same clock as the components, also under libfaketime
+        child = subprocess.Popen(
+            program.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env=env, start_new_session=True
+        )
+    processes.wait_for_command_line(processes.identify(child.pid) or processes.Process(child.pid, 0))
+    return True
+
+
+def stop(layout: Layout) -> None:
+    """Stop the supervisor; the components keep running. It has nothing to save, so SIGTERM terminates it at once."""
+    if (process := running(layout)) is not None:
+        with suppress(ProcessLookupError):
+            pidfd = compat.pidfd_open(process.pid)
+            try:
+                if process.alive():  # checked after pidfd_open, which keeps the pid from being reused
+                    compat.pidfd_send_signal(pidfd, signal.SIGTERM)
+                    select.select([pidfd], [], [])
+            finally:
+                os.close(pidfd)
+    layout.supervisor_socket.unlink(missing_ok=True)
+    layout.pid_file(NAME).unlink(missing_ok=True)
+
+
+def fork_server(desired: Sequence[Component]) -> list[str]:
+    """The command line of a fork server for these components (see ``knarr.forks``). Pure."""
+    modules = dict.fromkeys(COMMON_MODULES)
+    for component in desired:
+        modules |= dict.fromkeys(next((MODULES[word] for word in component.argv if word in MODULES), ()))
+    padding = max(len(os.fsencode("\0".join(component.argv))) for component in desired)
+    return [sys.executable, "-P", "-m", "knarr.forks", *modules, "." * padding]
+
+
+def warm(layout: Layout, absent: Sequence[Component]) -> None:
+    """Have the supervisor prepare to start these components as forks of one process, if there are enough of them."""
+    if len(absent) >= FORKED_MIN:
+        with waiting_for("Python to load the components"):
+            _notify(
+                layout, {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S, TIMEOUT_S
+            )
+
+
+def launch(component: Component, layout: Layout, connect_timeout_s: float = 0.0) -> processes.Running:
+    """Have the supervisor start a component, so that it detects its exit. Without a supervisor, start it directly.
+
+    Raises OSError, LabError.
+    """
+    if (connection := _connect(layout, connect_timeout_s)) is None:
+        return processes.start(component, layout)
+    part = part_of(component, layout, processes.environment())
+    process = processes.Process(**connection.request({"do": "start", "part": part}))
+    processes.wait_for_command_line(process)
+    return _Supervised(component, process, connection)
+
+
+def launch_when_ready(component: Component, layout: Layout) -> processes.Running:
+    """Like ``launch``, but wait for a supervisor that may still be starting."""
+    return launch(component, layout, TIMEOUT_S)
+
+
+@dataclass(frozen=True)
+class _Supervised:
+    """A component that the supervisor started for us. It does not restart the component while ``connection`` is
+    open."""
+
+    component: Component
+    process: processes.Process
+    connection: "_Connection"
+
+    async def ended(self) -> str:
+        """Wait for it to exit, and describe how it exited."""
+        await processes.wait_for_exit(self.process.pid)
+        with suppress(OSError, ValueError, KeyError):
+            return str(self.connection.receive()["ended"])
+        return "exited"
+
+    def release(self) -> None:
+        """Leave it to the supervisor."""
+        self.connection.close()
+
+
+def supervise(layout: Layout, settings: Settings, desired: Sequence[Component]) -> None:
+    """Send the supervisor the components to keep running from now on. Raises LabError."""
+    environment = processes.environment()
+    parts = []
+    for component in desired:
+        process = processes.find(component, layout) or processes.Process(0, 0)
+        running = {"pid": process.pid, "started_ticks": process.started_ticks}
+        parts.append({**part_of(component, layout, environment), "process": running})
+    backup = [sys.executable, "-P", "-m", "ctl", f"--state-dir={layout.state_dir}", "backup", "create"]
+    request = {
+        "do": "keep",
+        "parts": parts,
+        "restart": settings.restart,
+        "log_bytes_max": settings.log_bytes_max,
+        "log_files": settings.log_files,
+        "news": [sys.executable, "-P", "-m", "ctl.local.host.restart_events", str(layout.state_dir)],
+        "backups": [str(layout.backups), [] if settings.joined else backup, environment],
+        "renewal": [_service("renew", layout), environment],
+    }
+    if (connection := _connect(layout, TIMEOUT_S)) is None:
+        raise LabError(f"the supervisor does not respond: see {layout.log(NAME)}")
+    connection.request(request)
+    connection.close()
+
+
+def expect(layout: Layout, settings: Settings, is_due: bool) -> None:
+    """Send the supervisor the address and the range with which all components run, so that it detects a change.
+
+    ``is_due``: a change is incomplete, and the supervisor has to finish it.
+    """
+    expected = {
+        "address": settings.node_ip,
+        "file": str(layout.lan.absolute()),
+        "content": settings.lan,
+        "is_due": is_due,
+        "argv": _service("follow", layout) if settings.restart else [],
+        "env": processes.environment(),
+    }
+    _notify(layout, {"do": "expect", **expected})
+
+
+def _service(action: str, layout: Layout) -> list[str]:
+    return [sys.executable, "-P", "-m", "ctl.local.service", action, str(layout.state_dir.absolute())]
+
+
+def renewal_failure(layout: Layout) -> str:
+    """Why the supervisor's last attempt to renew certificates failed; empty if it did not."""
+    if (connection := _connect(layout)) is not None:
+        with closing(connection), suppress(LabError):  # the supervisor of an older version does not know the request
+            return str(connection.request({"do": "renewal"})["failure"])
+    return ""
+
+
+def interrupt(layout: Layout) -> None:
+    """Cancel the supervisor's attempt to apply an address change. It holds the lock, and users' commands come first."""
+    _notify(layout, {"do": "interrupt"})
+
+
+def _notify(
+    layout: Layout, request: Mapping[str, Any], timeout_s: float = TIMEOUT_S, connect_timeout_s: float = 0.0
+) -> None:
+    """Send an optional request, ignoring errors. The supervisor of an older version does not know it."""
+    if (connection := _connect(layout, connect_timeout_s)) is not None:
+        with suppress(LabError):
+            connection.request(request, timeout_s)
+        connection.close()
+
+
+def history(layout: Layout) -> dict[str, dict[str, Any]]:
+    """The restarts and last exits of each component since the supervisor started; empty without a supervisor."""
+    if (connection := _connect(layout)) is None:
+        return {}
+    response = connection.request({"do": "status"})
+    connection.close()
+    return response
+
+
+class _Connection:
+    """A connection to the supervisor: one request, and its responses. Each is a line of JSON."""
+
+    def __init__(self, connected: socket.socket) -> None:
+        self._socket, self._lines = connected, connected.makefile("rb")
+
+    def request(self, request: Mapping[str, Any], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
+        """Send the request and return the first response. Raises LabError if that is an error, or there is none."""
+        self._socket.settimeout(timeout_s)
+        try:
+            self._socket.sendall(json.dumps(request).encode() + b"\n")
+            response = self.receive()
+        except (OSError, ValueError) as err:
+            raise LabError(f"the supervisor does not respond ({err}): try again") from err
+        if "error" in response:
+            raise LabError(response["error"])
+        return response
+
+    def receive(self) -> dict[str, Any]:
+        """The next response. Raises OSError, ValueError."""
+        return dict(json.loads(self._lines.readline()))
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._lines.close()
+        self._socket.close()
+
+
+def _connect(layout: Layout, timeout_s: float = 0.0) -> _Connection | None:
+    """A connection to the supervisor; None when there is none within ``patience_s``."""
+    deadline = time.monotonic() + timeout_s
+    while True:
+        connection = socket.socket(socket.AF_UNIX)
+        connection.settimeout(TIMEOUT_S)
+        try:
+            connection.connect(str(layout.supervisor_socket))
+        except OSError:
+            connection.close()
+            if time.monotonic() >= deadline:
+                return None
+            time.sleep(RETRY_S)
+        else:
+            return _Connection(connection)

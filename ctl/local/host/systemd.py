@@ -1,0 +1,201 @@
+"""The systemd unit that starts a cluster when the host boots, and stops it when the host shuts down.
+
+The main process of the unit is the supervisor. ``ctl.admin.service`` does all other work, in the unit's start and stop
+commands. So systemd restarts the supervisor, and the supervisor restarts the components.
+
+A rootless cluster has a unit of the user's systemd instead, which only runs these two commands.
+"""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from ctl.lib.defaults import rootless_user
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from knarr.files import replace_file
+
+IS_USER_UNIT = bool(rootless_user())
+CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
+UNITS = CONFIG / "systemd/user" if IS_USER_UNIT else Path("/etc/systemd/system")
+RUNNING = Path("/run/systemd/system")
+"""Exists while systemd is this host's init process (sd_booted(3))."""
+
+SAVED_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
+"""Environment variables, in upper or lower case, that ``ctl up`` saves for the components at boot."""
+
+UNIT = """\
+[Unit]
+Description=knarr cluster in {description}
+Wants=network-online.target
+After=network-online.target docker.service firewalld.service ufw.service nftables.service
+RequiresMountsFor={mounts}
+ConditionPathExists={settings}
+StartLimitIntervalSec=0
+
+[Service]
+Type=exec
+{environment}ExecStart={supervisor}
+ExecStartPost={start}
+ExecStop={stop}
+# Components outlive the supervisor, which may be killed and started again at any time.
+KillMode=process
+# The supervisor restarts a component that is killed for lack of memory. By default systemd would stop the cluster.
+OOMPolicy=continue
+Restart=on-failure
+RestartSec=5
+TimeoutStartSec=10min
+TimeoutStopSec=3min
+TasksMax=infinity
+
+[Install]
+WantedBy=multi-user.target
+"""
+USER_UNIT = """\
+[Unit]
+Description=knarr cluster in {description}
+ConditionPathExists={settings}
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+{environment}ExecStart={start}
+ExecStop={stop}
+TimeoutStartSec=10min
+TimeoutStopSec=3min
+
+[Install]
+WantedBy=default.target
+"""
+
+
+def unit_name(layout: Layout) -> str:
+    """``knarr.service`` for the default cluster; another's is named after its directory, as systemd-escape(1) does."""
+    if layout.is_default:
+        return "knarr.service"
+    path = str(layout.state_dir.absolute()).strip("/")
+    return f"knarr-{''.join(map(_escape_byte, os.fsencode(path)))}.service"
+
+
+def _escape_byte(byte: int) -> str:
+    char = chr(byte)
+    if char == "/":
+        return "-"
+    return char if char.isascii() and (char.isalnum() or char in ":_.") else f"\\x{byte:02x}"
+
+
+def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") -> str:
+    """The unit of a cluster. Pure."""
+    state_dir = str(layout.state_dir.absolute())
+    service = [sys.executable, "-P", "-m", "ctl.local.service"]
+    variables = [f"PYTHONPATH={python_path}"] if python_path else []
+    if IS_USER_UNIT and layout.is_default:  # the user's systemd may lack a variable of the user's shell
+        variables.append(f"XDG_DATA_HOME={layout.state_dir.parent}")
+    return (USER_UNIT if IS_USER_UNIT else UNIT).format(
+        description=state_dir.replace("%", "%%"),
+        mounts=_quote(state_dir),
+        # The value is the rest of the line, so it needs no quotes.
+        settings=str(layout.settings.absolute()).replace("%", "%%"),
+        environment="".join(f"Environment={_quote(variable)}\n" for variable in variables),
+        supervisor=command(supervisor),
+        start=command([*service, "start", state_dir]),
+        stop=command([*service, "stop", state_dir]),
+    )
+
+
+def command(words: Sequence[str]) -> str:
+    """A command line for a unit file. Pure."""
+    return " ".join(_quote(word.replace("$", "$$")) for word in words)
+
+
+def _quote(word: str) -> str:
+    """Quote a word for a unit file, so that blanks, quotes and specifiers have no special meaning."""
+    word = word.replace("%", "%%").replace("\\", "\\\\").replace('"', '\\"')
+    return f'"{word}"' if set(word) & set(" \t\"'\\;") else word
+
+
+def is_installed(layout: Layout) -> bool:
+    """Whether systemd starts the cluster at boot."""
+    return (UNITS / unit_name(layout)).exists()
+
+
+def is_current(layout: Layout, supervisor: Sequence[str]) -> bool:
+    """Whether the installed unit starts this program. The path changes when ctl is installed elsewhere."""
+    start = next(line for line in unit_text(layout, supervisor).splitlines() if line.startswith("ExecStart="))
+    return f"\n{start}\n" in (UNITS / unit_name(layout)).read_text()
+
+
+def is_usable(layout: Layout) -> bool:
+    """Whether systemd can start the supervisor now."""
+    return not IS_USER_UNIT and RUNNING.is_dir() and is_installed(layout)
+
+
+def install(layout: Layout, supervisor: Sequence[str]) -> None:
+    """Install and enable the unit. Raises LabError if this host has no systemd."""
+    if not RUNNING.is_dir():
+        raise LabError("--boot needs systemd, which is not running here: configure this host's init to run 'ctl up'")
+    name = unit_name(layout)
+    text = unit_text(layout, supervisor, os.environ.get("PYTHONPATH", ""))
+    file = UNITS / name
+    if not file.exists() or file.read_text() != text:
+        UNITS.mkdir(parents=True, exist_ok=True)
+        replace_file(file, text)
+        systemctl("daemon-reload")
+    systemctl("enable", "--quiet", name)
+
+
+def remove(layout: Layout) -> bool:
+    """Remove the unit, after the supervisor has stopped. Returns whether there was one."""
+    if not is_installed(layout):
+        return False
+    name = unit_name(layout)
+    if is_usable(layout):
+        systemctl("stop", name)
+    systemctl("disable", "--quiet", name)
+    (UNITS / name).unlink()
+    if RUNNING.is_dir():
+        systemctl("daemon-reload")
+    return True
+
+
+def start(layout: Layout) -> None:
+    """Have systemd start the supervisor, without waiting for it. Raises LabError."""
+    systemctl("start", "--no-block", unit_name(layout))
+
+
+def contains_process(layout: Layout, pid: int) -> bool:
+    """Whether a process belongs to the cluster's unit."""
+    try:
+        groups = Path(f"/proc/{pid}/cgroup").read_text()
+    except OSError:
+        return False
+    return any(line.endswith(f"/{unit_name(layout)}") for line in groups.splitlines())
+
+
+def systemctl(*words: str) -> None:
+    """Run a command of the system's or the user's systemd. Raises LabError."""
+    words = ("--user", *words) if IS_USER_UNIT else words
+    try:
+        result = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
+    except FileNotFoundError as err:
+        raise LabError("systemctl was not found; it is needed to manage the cluster's systemd unit") from err
+    if result.returncode:
+        raise LabError(f"systemctl {' '.join(words)}: {result.stderr.strip() or f'exit code {result.returncode}'}")
+
+
+def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
+    """Save the proxy settings for the components at boot. They may contain a password, so only root may read the
+    file."""
+    saved = {name: value for name, value in variables.items() if name.lower() in SAVED_VARIABLES}
+    replace_file(layout.environment, json.dumps(saved, indent=2) + "\n", 0o600)
+
+
+def read_environment(layout: Layout) -> dict[str, str]:
+    """The variables that ``write_environment`` saved; empty if the file is missing or damaged."""
+    try:
+        return {str(name): str(value) for name, value in json.loads(layout.environment.read_text()).items()}
+    except (OSError, ValueError, AttributeError):
+        return {}

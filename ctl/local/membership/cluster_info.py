@@ -1,0 +1,73 @@
+"""Builds the API objects that publish what other hosts need to join the cluster. Pure.
+
+Source: kubeadm's reference, "Implementation details": the objects of token-based discovery and of TLS bootstrap.
+"""
+
+import json
+from collections.abc import Iterator
+from dataclasses import asdict, replace
+from typing import Any
+
+from control.api.cluster.apiservers import KEY, NAME, NAMESPACE
+from control.api.security.jointokens import GROUP, INFO, INFO_NAMESPACE, KUBECONFIG
+from ctl.local.state.options import NODES
+from ctl.local.state.settings import Settings, settings_for
+from protos.k8s import rbac_v1_pb2 as rbac
+from protos.k8s.core_v1_pb2 import ConfigMap
+
+SETTINGS, SETTINGS_NAMESPACE = NAME, NAMESPACE
+"""The ConfigMap with the settings that all hosts of a cluster share."""
+API = "rbac.authorization.k8s.io"
+ANONYMOUS = "system:anonymous"
+
+
+def write_shared(settings: Settings, api: str) -> dict[str, str]:
+    """The data of the ConfigMap. ``api``: the addresses of the gRPC API, comma-separated."""
+    shared = {"network": settings.network, "api": api} | settings_for(NODES, asdict(settings))
+    return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
+
+
+def read_shared(local: Settings, data: dict[str, str]) -> Settings:
+    """The settings of ``local`` as a node of the cluster that wrote ``data``. Raises ValueError, KeyError, TypeError.
+
+    Every version writes ``network`` and ``api``. A setting that the cluster's version does not know keeps its default.
+    """
+    shared = json.loads(data["settings.json"])
+    node = replace(local, **settings_for(NODES, shared))
+    return replace(node, network=int(shared["network"]), joined=str(shared["api"]))
+
+
+def kubeconfig(server: str, ca: str) -> str:
+    """The kubeconfig that the tokens sign: the cluster's URL and its CA (base64 of PEM)."""
+    cluster = {"name": "", "cluster": {"server": server, "certificate-authority-data": ca}}
+    return json.dumps({"apiVersion": "v1", "kind": "Config", "clusters": [cluster]}, separators=(",", ":"))
+
+
+def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
+    """The objects that let hosts with a token join a cluster. ``api``: the API servers, if there are several."""
+    server = f"https://{settings.at(settings.node_ip, 'rest')}"
+    yield ConfigMap(metadata={"name": INFO, "namespace": INFO_NAMESPACE}, data={KUBECONFIG: kubeconfig(server, ca)})
+    shared = write_shared(settings, api or settings.at(settings.node_ip, "apiserver"))
+    yield ConfigMap(metadata={"name": SETTINGS, "namespace": SETTINGS_NAMESPACE}, data=shared)
+    yield from _read_access("kubeadm:bootstrap-signer-clusterinfo", INFO_NAMESPACE, INFO, "User", ANONYMOUS)
+    yield from _read_access("knarr:shared-settings", SETTINGS_NAMESPACE, SETTINGS, "Group", GROUP)
+    certificates = rbac.PolicyRule(
+        apiGroups=["certificates.k8s.io"],
+        resources=["certificatesigningrequests"],
+        verbs=["create", "get", "list", "watch"],
+    )
+    nodes = rbac.PolicyRule(apiGroups=[""], resources=["nodes"], verbs=["get"])
+    for name, rule in (("system:node-bootstrapper", certificates), ("kubeadm:get-nodes", nodes)):
+        yield rbac.ClusterRole(metadata={"name": name}, rules=[rule])
+        subject = rbac.Subject(kind="Group", apiGroup=API, name=GROUP)
+        role = rbac.RoleRef(apiGroup=API, kind="ClusterRole", name=name)
+        yield rbac.ClusterRoleBinding(metadata={"name": name}, subjects=[subject], roleRef=role)
+
+
+def _read_access(name: str, namespace: str, config_map: str, kind: str, reader: str) -> Iterator[Any]:
+    """A role that lets ``reader`` read one ConfigMap, and its binding."""
+    rule = rbac.PolicyRule(apiGroups=[""], resources=["configmaps"], resourceNames=[config_map], verbs=["get"])
+    yield rbac.Role(metadata={"name": name, "namespace": namespace}, rules=[rule])
+    subject = rbac.Subject(kind=kind, apiGroup=API, name=reader)
+    role = rbac.RoleRef(apiGroup=API, kind="Role", name=name)
+    yield rbac.RoleBinding(metadata={"name": name, "namespace": namespace}, subjects=[subject], roleRef=role)

@@ -1,0 +1,91 @@
+"""The encrypted join bundle for a new control plane: the cluster's private keys and the store's members. Pure.
+
+The bundle is stored in a Secret until a host joins. Only the printed command has the key, so the store's data alone is
+not enough to read it. Source: kubeadm's reference, ``--upload-certs`` and ``--certificate-key``.
+"""
+
+import json
+import os
+from base64 import b64decode, b64encode
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from control.api.security import jointokens
+from ctl.local.state.layout import ETCD, ETCD_CA, STORE_CA, Layout
+from ctl.local.state.options import PLANES
+from ctl.local.state.settings import Settings, settings_for
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s import rbac_v1_pb2 as rbac
+
+CA_FILES = ("ca.crt", "ca.key", f"{STORE_CA}.crt", f"{STORE_CA}.key")
+ETCD_FILES = (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key")
+NAME, DATA = "knarr-control-plane-", "parcel"
+KEY_BYTES, NONCE_BYTES = 32, 12
+API = "rbac.authorization.k8s.io"
+
+
+@dataclass(frozen=True)
+class JoinBundle:
+    """``files``: name in the directory of keys, and content. ``members``: the store's members, as NAME=URL.
+    ``settings``: what all control planes have in common."""
+
+    files: Mapping[str, bytes]
+    members: Sequence[str]
+    settings: Mapping[str, Any] = field(default_factory=dict)
+
+
+def shared(settings: Settings) -> dict[str, Any]:
+    """The settings that a new control plane inherits."""
+    return settings_for(PLANES, asdict(settings))
+
+
+def read_files(layout: Layout, names: Sequence[str] = (*CA_FILES, *ETCD_FILES)) -> dict[str, bytes]:
+    """The files that all control planes of the cluster have in common. Raises OSError."""
+    paths = [*(layout.pki / name for name in names), layout.signing_key, layout.encryption]
+    return {path.name: path.read_bytes() for path in paths if path.exists()}
+
+
+def new_key() -> str:
+    """A key for a bundle, in hexadecimal."""
+    return os.urandom(KEY_BYTES).hex()
+
+
+def seal(bundle: JoinBundle, key: str) -> bytes:
+    """Encrypt a bundle."""
+    files = {name: b64encode(content).decode() for name, content in bundle.files.items()}
+    text = json.dumps({"files": files, "members": [*bundle.members], "settings": dict(bundle.settings)})
+    nonce = os.urandom(NONCE_BYTES)
+    return nonce + AESGCM(bytes.fromhex(key)).encrypt(nonce, text.encode(), None)
+
+
+def unseal(sealed: bytes, key: str) -> JoinBundle:
+    """Decrypt a bundle. Raises ValueError if ``key`` is not its key."""
+    try:
+        text = AESGCM(bytes.fromhex(key)).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
+    except InvalidTag:
+        raise ValueError("it belongs to another token") from None
+    fields: dict[str, Any] = json.loads(text)
+    files = {name: b64decode(content) for name, content in fields["files"].items()}
+    return JoinBundle(files, fields["members"], settings_for(PLANES, fields["settings"]))
+
+
+def path_of(token: jointokens.Token) -> str:
+    """The path in the HTTP API of the bundle for ``token``."""
+    return f"/api/v1/namespaces/{jointokens.NAMESPACE}/secrets/{NAME}{token.id}"
+
+
+def objects(sealed: bytes, token: jointokens.Token, owner: core.Secret) -> Iterator[Any]:
+    """The Secret with a bundle, which only the holder of ``token`` may read, and which is deleted with the token.
+    ``owner`` is the token's Secret as stored."""
+    reference = {"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid}
+    metadata = {"name": NAME + token.id, "namespace": jointokens.NAMESPACE, "ownerReferences": [reference]}
+    yield core.Secret(metadata=metadata, type="Opaque", data={DATA: sealed})
+    rule = rbac.PolicyRule(apiGroups=[""], resources=["secrets"], resourceNames=[NAME + token.id], verbs=["get"])
+    yield rbac.Role(metadata=metadata, rules=[rule])
+    subject = rbac.Subject(kind="User", apiGroup=API, name=f"system:bootstrap:{token.id}")
+    role = rbac.RoleRef(apiGroup=API, kind="Role", name=NAME + token.id)
+    yield rbac.RoleBinding(metadata=metadata, subjects=[subject], roleRef=role)

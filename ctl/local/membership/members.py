@@ -1,0 +1,220 @@
+"""Adds, moves and removes members of the store. Each control plane host has one member."""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from control.api.cluster.nodes import CONTROL_PLANE
+from control.api.errors import NotFound
+from control.client import Client
+from ctl.local.host import clients, supervisor_client
+from ctl.local.host.clients import api_server_of, peer_of
+from ctl.local.host.ports import check_ports
+from ctl.local.host.readiness import waiting_for
+from ctl.local.host.restart import restart_components
+from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
+from ctl.local.state.components import components, store
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import PEER, Layout
+from ctl.local.state.lock import exclusive
+from ctl.local.state.pki import ensure_pki
+from ctl.local.state.settings import Settings, write_settings
+from protos.k8s import core_v1_pb2 as core
+from raftstore import errors
+from raftstore.peerclient import Members, Report, leader_of
+
+if TYPE_CHECKING:
+    from ctl.local.external_etcd.control_planes import ControlPlanes
+    from protos.etcd.rpc_pb2 import Member
+
+LEADER_S = 300.0
+"""How long ``ctl up`` waits for the hosts with the store's other members."""
+CATCH_UP_S = 300.0
+"""How long a new member may take to copy the store."""
+RETRY_S = 1.0
+REMOVED = "was removed from its cluster"
+"""Part of the last log line of a member that the others have removed."""
+DELETED = (
+    "this control plane was deleted from its cluster. To bring it back with its volumes, run what 'ctl token create "
+    "--control-plane' prints on another, with --again; 'ctl leave' removes its files"
+)
+IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
+
+
+def connect(layout: Layout, settings: Settings) -> "Members | ControlPlanes":
+    """The store's members, as this host knows them; with an external etcd, the control planes."""
+    if settings.store:
+        from ctl.local.external_etcd.control_planes import ControlPlanes
+
+        return ControlPlanes(layout, settings)
+    return own_members(layout, settings)
+
+
+def own_members(layout: Layout, settings: Settings) -> Members:
+    """The members of the built-in store, at their initial and their current addresses."""
+    initial = [word.partition("=")[2] for word in settings.members.split(",")]
+    current = map(peer_of, clients.api_servers(layout, settings))
+    return Members([*dict.fromkeys([settings.store_peer, *current, *initial])], layout.tls(PEER))
+
+
+def format_members(members: Iterable["Member"]) -> str:
+    """The members as NAME=URL, comma-separated. Pure."""
+    return ",".join(f"{member.name}={url}" for member in members for url in member.peerURLs)
+
+
+def is_own(member: "Member", settings: Settings) -> bool:
+    """Whether it is this host's member. The address decides, since a replacement may have the same name. Pure."""
+    return any(f"https://{settings.at(host, 'store-peer')}" in member.peerURLs for host in settings.addresses)
+
+
+def api_servers(members: Iterable["Member"]) -> list[str]:
+    """The addresses of all API servers. Pure."""
+    return [api_server_of(url) for member in members for url in member.peerURLs if not member.isLearner]
+
+
+def list_known(layout: Layout, settings: Settings) -> Sequence["Member"]:
+    """All members. Raises LabError if none responds."""
+
+    async def list_members() -> Sequence["Member"]:
+        async with connect(layout, settings) as members:
+            return await members.list()
+
+    try:
+        return asyncio.run(list_members())
+    except errors.EtcdError as err:
+        raise LabError(str(err)) from err
+
+
+def enable_peers(layout: Layout, settings: Settings, report: Callable[[str], None]) -> Settings:
+    """Make the store of a cluster with one control plane listen for peers, which restarts it once.
+
+    Returns the new settings. Raises LabError.
+    """
+    if settings.members:
+        return settings
+    changed = replace(settings, members="-")
+    changed = replace(changed, members=f"{settings.node_name}={changed.store_peer}")
+    if settings.store:
+        return _enable_peers_on_etcd(layout, changed)
+    with exclusive(layout):
+        check_ports([replace(store(layout, changed), listens=[changed.at(changed.node_ip, "store-peer")])])
+        write_settings(layout, changed)
+        try:
+            ensure_pki(layout.pki, changed)
+            asyncio.run(_restart_with_peers(layout, changed, report))
+        except BaseException:
+            write_settings(layout, settings)
+            raise
+        supervisor_client.supervise(layout, changed, components(layout, changed))
+    return changed
+
+
+def _enable_peers_on_etcd(layout: Layout, settings: Settings) -> Settings:
+    """Let others join a control plane whose store is an etcd cluster. Raises LabError."""
+    from ctl.local.external_etcd.control_planes import register
+    from ctl.local.external_etcd.flags import check_reachable
+
+    check_reachable(settings.store)
+    with exclusive(layout):
+        asyncio.run(register(layout, settings))
+        write_settings(layout, settings)
+    asyncio.run(announce(layout, settings))
+    return settings
+
+
+async def _restart_with_peers(layout: Layout, settings: Settings, report: Callable[[str], None]) -> None:
+    await restart_components(layout, settings, [store(layout, settings)], report)
+    await reconcile_own_member(layout, settings, report)
+    await announce(layout, settings)
+
+
+async def announce(layout: Layout, settings: Settings) -> None:
+    """Publish all API servers to the cluster's hosts, and label this host's node as a control plane. Raises ApiError,
+    LabError."""
+    await publish(layout, settings)
+    if not settings.has_node:
+        return
+    async with _api(layout, settings) as client:
+        await client.patch(core.Node, settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})
+
+
+async def publish(layout: Layout, settings: Settings, without: str = "") -> bool:
+    """Write the list of API servers that all hosts read, omitting that of host ``without``. Raises ApiError,
+    LabError.
+
+    Returns False if there is no list, because the cluster has never had several hosts.
+    """
+    addresses = [settings.at(settings.node_ip, "apiserver")]
+    if settings.members:
+        async with connect(layout, settings) as members:
+            try:
+                addresses = api_servers(member for member in await members.list() if member.name != without)
+            except errors.EtcdError as err:
+                raise LabError(str(err)) from err
+    async with _api(layout, settings) as client:
+        data = write_shared(settings, ",".join(addresses))
+        try:
+            await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
+        except NotFound:
+            return False
+    return True
+
+
+def _api(layout: Layout, settings: Settings) -> Client:
+    return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=layout.servers)
+
+
+async def remove(members: "Members | ControlPlanes", name: str, url: str = "") -> bool:
+    """Remove the members called ``name`` or at ``url``, since a new one has no name yet. Returns whether there were
+    any. Raises EtcdError."""
+    matches = [member for member in await members.list() if member.name == name or url in member.peerURLs]
+    for member in matches:
+        await members.remove(member.ID)
+    return bool(matches)
+
+
+async def reconcile_own_member(layout: Layout, settings: Settings, report: Callable[[str], None]) -> bool:
+    """Promote this host's member to a voter as soon as it has caught up, and update its address if it has changed.
+
+    Returns whether it was promoted. Waits for the other members if there is no leader. Raises LabError.
+    """
+    async with own_members(layout, settings) as members:
+        own = await _wait_for_leader(members, settings, report)
+        try:
+            if [*own.peerURLs] != [settings.store_peer]:
+                await members.move(own.ID, settings.store_peer)
+            if own.isLearner:
+                with waiting_for(f"a copy of the store, which the others send to {settings.store_peer}"):
+                    await members.promote(own.ID, CATCH_UP_S)
+        except errors.EtcdError as err:
+            raise LabError(f"this host's store member cannot join the others: {err}") from err
+    return own.isLearner
+
+
+async def _wait_for_leader(members: Members, settings: Settings, progress: Callable[[str], None]) -> "Member":
+    """This host's member, as soon as the store has a leader. Raises LabError."""
+    deadline, has_reported = asyncio.get_running_loop().time() + LEADER_S, False
+    with waiting_for("a leader of the store"):
+        while True:
+            reports = await _reports(members)
+            own = next((report for report in reports if report.url == settings.store_peer), None)
+            if own is not None and leader_of(reports) is not None:
+                return own.member
+            if leader_of(reports) is not None and not any(is_own(report.member, settings) for report in reports):
+                raise LabError(DELETED)
+            unreachable = " and ".join(report.member.name for report in reports if not report.url)
+            if asyncio.get_running_loop().time() >= deadline:
+                raise LabError(f"the store has no leader: there is no response from {unreachable or 'its members'}")
+            if unreachable and not has_reported:
+                progress(f"waiting for the store's other members: run 'ctl up' on {unreachable}, too{IF_MOVED}")
+                has_reported = True
+            await members.introduce(reports)
+            await asyncio.sleep(RETRY_S)
+
+
+async def _reports(members: Members) -> Sequence[Report]:
+    try:
+        return await members.reports()
+    except errors.Unavailable:
+        return []

@@ -1,0 +1,120 @@
+"""A Lease that ensures that only one host of a cluster is upgraded at a time.
+
+If two hosts request it at the same moment, the store decides. If its holder dies, the Lease expires.
+"""
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from control.api.cluster.nodes import UPGRADE_LEASE
+from control.api.formats import times
+from ctl.local.host.clients import api_servers
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings
+
+if TYPE_CHECKING:
+    from protos.k8s.coordination_v1_pb2 import Lease
+
+NAMESPACE, NAME = UPGRADE_LEASE
+LEASE_S, RENEW_S = 180, 20.0
+"""The duration of the Lease, which exceeds any tolerated clock skew, and its renewal interval. A cluster with one
+control plane accepts no renewals while it restarts."""
+TIMEOUT_S, TRIES, PAUSE_S = 5.0, 5, 1.0
+"""The timeout for an API server, and how often all are tried, because a busy one may not accept in time."""
+
+
+@contextmanager
+def upgrade_lock(layout: Layout, settings: Settings, force: bool = False) -> Iterator[None]:
+    """Prevent upgrades of other hosts during the block. ``force``: proceed even if one is being upgraded.
+
+    If the cluster does not respond, the block runs anyway: the upgrade may be what fixes it. Raises LabError.
+    """
+    if not layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
+        yield
+        return
+    lock, stopped = _Lock(layout, settings), threading.Event()
+    lock.take(force)
+    renewal = threading.Thread(target=lock.keep, args=(stopped,), name="renewal", daemon=True)
+    renewal.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        renewal.join()
+        lock.release()
+
+
+def holder(lease: "Lease", now: float) -> str:
+    """The node that is being upgraded; empty if the Lease has expired. Pure."""
+    is_expired = abs(times.seconds_since(lease.spec.renewTime, now)) > lease.spec.leaseDurationSeconds
+    return "" if is_expired else lease.spec.holderIdentity
+
+
+class _Lock:
+    def __init__(self, layout: Layout, settings: Settings) -> None:
+        from control.client import Client
+
+        self._node = settings.node_name
+        self._client = Client(api_servers(layout, settings), layout.admin_tls(), TIMEOUT_S, blocking=True)
+
+    def take(self, force: bool) -> None:
+        """Acquire the Lease. Raises LabError if another host holds it."""
+        from control.client import errors
+
+        failures = 0
+        while failures < TRIES:
+            try:
+                return self._write(force)
+            except (errors.AlreadyExists, errors.Conflict, errors.NotFound):  # lost a race with another host
+                continue
+            except errors.ApiError:
+                failures += 1
+                time.sleep(PAUSE_S)
+
+    def keep(self, stopped: threading.Event) -> None:
+        """Renew the Lease until ``stopped`` is set, or until another host has taken it."""
+        from control.client import errors
+
+        with suppress(LabError):
+            while not stopped.wait(RENEW_S):
+                with suppress(errors.ApiError):
+                    self._write(force=False)
+
+    def release(self) -> None:
+        """Remove the Lease if this host still holds it."""
+        from control.client import errors
+        from knarr.rpc.blocking_client import run_blocking
+        from protos.k8s.coordination_v1_pb2 import Lease
+
+        with suppress(errors.ApiError):
+            lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
+            if lease.spec.holderIdentity == self._node:
+                run_blocking(self._client.delete(Lease, NAME, NAMESPACE, uid=lease.metadata.uid))
+        run_blocking(self._client.aclose())
+
+    def _write(self, force: bool) -> None:
+        from control.client import errors
+        from knarr.rpc.blocking_client import run_blocking
+        from protos.k8s.coordination_v1_pb2 import Lease
+
+        try:
+            lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
+        except errors.NotFound:
+            lease = Lease(metadata={"name": NAME, "namespace": NAMESPACE})
+        other = holder(lease, time.time())
+        if other not in ("", self._node) and not force:
+            since = times.human_duration(times.seconds_since(lease.spec.acquireTime))
+            raise LabError(
+                f"this host cannot be upgraded now: {other} has been upgrading for {since}, and the cluster can only "
+                f"lose one host at a time. Run this again when {other} is done"
+            )
+        spec = lease.spec
+        spec.renewTime.CopyFrom(times.now_micro())
+        if other != self._node:
+            spec.acquireTime.CopyFrom(spec.renewTime)
+        spec.holderIdentity, spec.leaseDurationSeconds = self._node, LEASE_S
+        run_blocking(self._client.update(lease) if lease.metadata.resourceVersion else self._client.create(lease))

@@ -1,0 +1,148 @@
+"""Renews the certificates of a joined worker when its kubelet no longer can: TLS refuses its client certificate.
+
+The worker has no CA key. It requests a certificate over the HTTP API, with a token that proves possession of its key.
+"""
+
+import socket
+import ssl
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+
+from control.api.security import nodecertificates, renewaltokens
+from control.api.security.ca_certificates import covers
+from ctl.lib.parsing import cli
+from ctl.local.host import processes
+from ctl.local.host.clients import api_servers
+from ctl.local.host.readiness import waiting_for
+from ctl.local.membership import discovery
+from ctl.local.state.components import SERVING, kubelet
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.nodes import Node, nodes
+from ctl.local.state.pki import LEAF_LIFE, write_private
+from ctl.local.state.settings import PORTS, Settings
+from knarr.rpc.tls import TLS, default_context
+
+KUBELET_S = 8.0
+"""How long to leave the renewal to a running kubelet, whose open connection to the API server may still work."""
+RETRY_S = 2.0
+REJOIN = "run what 'ctl token create' prints on a control plane here, with --again"
+
+
+def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) -> None:
+    """Make the worker's copy of the CA and its client certificate valid. Raises LabError, OSError.
+
+    Temporary failures are retried for ``patience_s``.
+    """
+    node = nodes(settings)[0]
+    tls = layout.tls(node.kubelet)
+    is_running = processes.find(kubelet(layout, settings, node), layout) is not None
+    started, reported = time.monotonic(), ""
+    _update_ca(tls, api_servers(layout, settings))
+    while is_running and not _is_valid(_read(tls)) and time.monotonic() < started + KUBELET_S:
+        time.sleep(0.2)
+    for pair in (tls, layout.tls(SERVING)):
+        _finish_rotation(pair)
+    with waiting_for("a control plane to renew this node's certificate"):
+        while not _is_valid(_read(tls)):
+            try:
+                return _request(layout, node, api_servers(layout, settings))
+            except LabError as err:
+                is_final = isinstance(err, discovery.Refused) and err.code in (401, 403)
+                if is_final or time.monotonic() > started + patience_s:
+                    remedy = f"; to join again, {REJOIN}" if is_final and "--again" not in str(err) else ""
+                    raise LabError(f"the certificate of this node is out of date: {err}{remedy}") from err
+                if str(err) != reported:
+                    cli.echo(f"warning: cannot renew the certificate of this node yet: {err}", err=True)
+                reported = str(err)
+            time.sleep(RETRY_S)
+            _update_ca(tls, api_servers(layout, settings))
+
+
+def _read(tls: TLS) -> x509.Certificate:
+    try:
+        return x509.load_pem_x509_certificate(tls.cert.read_bytes())
+    except ValueError as err:
+        raise LabError(f"{tls.cert} is damaged: {REJOIN}") from err
+
+
+def _is_valid(certificate: x509.Certificate, for_s: float = 0.0) -> bool:
+    begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
+    return begin <= time.time() < end - for_s
+
+
+def _finish_rotation(tls: TLS) -> None:
+    """Finish a rotation that was interrupted between its two files. The kubelet stores the certificate with the key."""
+    with suppress(ValueError):  # the key file has no certificate
+        newest = x509.load_pem_x509_certificate(tls.key.read_bytes())
+        if newest.public_key() != _read(tls).public_key():
+            write_private(tls.cert, newest.public_bytes(Encoding.PEM))
+
+
+def _read_key(tls: TLS) -> ec.EllipticCurvePrivateKey:
+    with suppress(ValueError):
+        if isinstance(key := load_pem_private_key(tls.key.read_bytes(), None), ec.EllipticCurvePrivateKey):
+            return key
+    raise LabError(f"{tls.key} is damaged: {REJOIN}")
+
+
+def _request(layout: Layout, node: Node, servers: list[str]) -> None:
+    """Get both certificates for the same keys, so that a single file of each pair changes. Raises LabError."""
+    tls, serving = layout.tls(node.kubelet), layout.tls(SERVING)
+    token = renewaltokens.create(_read(tls), _read_key(tls), time.time())
+    context = default_context(cafile=str(tls.ca))
+    # The client certificate comes last: with it the kubelet sends heartbeats, and the token is refused.
+    hosts = (node.name, node.ip, "localhost", "127.0.0.1")
+    requests = ((serving, nodecertificates.SERVING, hosts), (tls, nodecertificates.CLIENT, ()))
+    failures, unreachable = [], set[str]()
+    for host, port in (address for address in _http_addresses(servers) if address[0] not in unreachable):
+        api = discovery.ClusterApi(host, port, context, token)
+        try:
+            for pair, signer, names in requests:
+                write_private(pair.cert, discovery.certificate(api, signer, _read_key(pair), node.name, names))
+            return
+        except discovery.Refused:
+            raise
+        except LabError as err:
+            failures.append(err)
+            if isinstance(err.__cause__, TimeoutError):
+                unreachable.add(host)
+    raise failures[0]
+
+
+def _http_addresses(servers: list[str]) -> Iterator[tuple[str, int]]:
+    """Candidate HTTP API addresses for each gRPC address, the default first: see ``avoid_port_collisions``. Pure."""
+    for step in (0, 1, -2, -1):
+        for host, port in map(discovery.split_address, servers):
+            yield host, port - PORTS["apiserver"] + PORTS["rest"] + step
+
+
+def _update_ca(tls: TLS, servers: list[str]) -> None:
+    """If the copy of the CA is about to expire or not valid yet, take the extended one that an API server presents."""
+    known = tls.ca.read_text()
+    with suppress(ValueError):  # the kubelet reports a damaged file
+        if _is_valid(x509.load_pem_x509_certificate(known.encode()), LEAF_LIFE.total_seconds()):
+            return
+    for server in servers:
+        with suppress(OSError):
+            for candidate in _chain_of(server):
+                if candidate != known and covers(candidate, known):
+                    return write_private(tls.ca, candidate.encode())
+
+
+def _chain_of(server: str) -> list[str]:
+    """The unverified certificates that a server presents, in PEM. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with (
+        socket.create_connection(discovery.split_address(server), discovery.TIMEOUT_S) as plain,
+        context.wrap_socket(plain) as secure,
+    ):
+        connection: Any = secure  # get_unverified_chain is public only from Python 3.13 on
+        return [certificate.public_bytes() for certificate in connection._sslobj.get_unverified_chain() or ()]

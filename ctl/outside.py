@@ -1,0 +1,31 @@
+"""``python -m ctl.local.host.port_forwarder KEEPER_PID REPORT``: the port forwarder's process, which ``monitor.py`` launches.
+
+Its standard input is the cluster's network namespace. It writes a line to its standard output when it is ready.
+"""
+
+import os
+import resource
+import sys
+from pathlib import Path
+
+from cri_runtime.linux.namespace import setns
+from ctl.local.host.port_forwarder.forwarder import serve
+from knarr import process
+from knarr.linux import compat
+from knarr.linux.constants import CLONE_NEWUSER
+
+
+def main(keeper_pid: int, report: Path) -> None:
+    """Enter the user namespace of ``keeper_pid``, but stay in the host's network namespace, and forward."""
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # a pipe of the user's shell must not stay open
+    os.chdir("/")
+    process.configure_logging("outside")
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    pidfd = compat.pidfd_open(keeper_pid)
+    setns(pidfd, CLONE_NEWUSER)
+    process.run(serve(sys.stdin.fileno(), pidfd, report, lambda: print("ready", flush=True)))
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]), Path(sys.argv[2]))

@@ -1,1 +1,0 @@
-"""Commands for the store's data as a whole."""

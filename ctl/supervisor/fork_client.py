@@ -1,0 +1,78 @@
+"""The client of the fork server (``knarr.forks``), from which components are started."""
+
+from __future__ import annotations
+
+import _socket  # socket adds enumerations to this, which would take memory
+import json
+import os
+import signal
+from contextlib import suppress
+
+from ctl.supervisor.children import writable_log
+from knarr.linux import compat
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+    from typing import Any
+
+    from ctl.supervisor.spec import ComponentSpec
+
+RESPONSE_BYTES_MAX = 1 << 12
+
+
+class ForkServer:
+    """A fork server. Every method also works after it has exited; it then starts nothing."""
+
+    def __init__(self, argv: list[str], env: Mapping[str, str]) -> None:
+        """Start the server. It can be used once ``is_ready``. Raises OSError."""
+        self.argv, self.env = argv, env
+        self.is_ready = False
+        self.connection, server_end = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+        try:
+            self._pid = compat.spawn_session(argv, env, [(os.POSIX_SPAWN_DUP2, server_end.fileno(), 0)])
+        finally:
+            server_end.close()
+
+    def read_ready(self) -> bool:
+        """Read the server's ready message. Returns False if it has exited."""
+        self.is_ready = self._receive() is not None
+        return self.is_ready
+
+    def is_compatible(self, argv: Sequence[str], env: Mapping[str, str]) -> bool:
+        """Whether a new interpreter with this command line and environment would start in the same way."""
+        return self.is_ready and argv[:3] == self.argv[:3] and env == self.env
+
+    def start(self, part: ComponentSpec) -> int:
+        """Start a component. Returns its pid; 0 if that is not possible here."""
+        if not self.is_compatible(part.argv, part.env):
+            return 0
+        response = self._request({"argv": part.argv, "log": writable_log(part.log)})
+        return int(response["pid"]) if response else 0
+
+    def reap(self, pid: int) -> int | None:
+        """The wait status of a component that has exited; None when it is unknown."""
+        response = self._request({"reap": pid}) if self.is_ready else None
+        return int(response["status"]) if response else None
+
+    def close(self) -> None:
+        """Kill the server. The components that it has started keep running."""
+        self.is_ready = False
+        if self._pid:
+            self.connection.close()
+            os.kill(self._pid, signal.SIGKILL)  # it may still import modules, and has nothing to save
+            os.waitpid(self._pid, 0)
+            self._pid = 0
+
+    def _request(self, request: Mapping[str, Any]) -> dict[str, Any] | None:
+        with suppress(OSError):
+            self.connection.send(json.dumps(request).encode())
+            return self._receive()
+        return None
+
+    def _receive(self) -> dict[str, Any] | None:
+        with suppress(OSError):
+            if response := self.connection.recv(RESPONSE_BYTES_MAX):
+                return dict(json.loads(response))
+        self.is_ready = False
+        return None

@@ -1,0 +1,52 @@
+"""Runs a write for several objects, and prints the results."""
+
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import Any
+
+from ctl.client.command import for_each
+from ctl.client.objects.manifests import read_objects
+from ctl.client.objects.output import dry_run_note, echo_objects, parse_output, warnings_about
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
+
+
+async def write_each(
+    targets: Iterable[Any], write: Callable[[Any], Awaitable[tuple[Any, str]]], output_format: str, dry_run: str
+) -> None:
+    """Call ``write`` for each target. It returns the written object, and a word for what was done ("": nothing).
+
+    Results are printed immediately. Documents are printed at the end, several as one List. Raises what ``for_each``
+    raises.
+    """
+    parsed, written = parse_output(output_format), []
+
+    async def write_one(target: Any) -> None:
+        obj, outcome = await write(target)
+        written.append(obj)
+        cli.echo(warnings_about(obj), nl=False, err=True)
+        if outcome and not parsed.form:
+            cli.echo(echo_objects(parsed, [obj], outcome, dry_run_note(dry_run)), nl=False)
+
+    try:
+        await for_each(targets, write_one)
+    finally:
+        if parsed.form and written:
+            cli.echo(echo_objects(parsed, written, ""), nl=False, raw=True)
+
+
+async def write_local(
+    edit: Callable[[Any], None], done: str, output_format: str, files: Sequence[str], recursive: bool, **which: Any
+) -> None:
+    """Call ``edit`` for each object in ``files``, as ``--local`` asks for, and print the results. Raises CtlError if
+    there are no files."""
+    if not files:
+        raise CtlError("you must specify resources by --filename when --local is set")
+    selectors = {"--selector": which.get("selector"), "--field-selector": which.get("field_selector")}
+    refuse_with("--local", {**selectors, "--all-namespaces": which.get("all_namespaces")})
+
+    async def edit_one(obj: Any) -> tuple[Any, str]:
+        edit(obj)
+        return obj, done
+
+    await write_each(read_objects(files, recursive), edit_one, output_format, "none")

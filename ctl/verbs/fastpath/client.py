@@ -1,0 +1,158 @@
+"""A minimal API server client for the fast paths. It imports neither google.protobuf nor the kinds."""
+
+from __future__ import annotations
+
+import os
+
+from ctl.lib.parsing import cli
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Sequence
+    from typing import Any
+
+    from ctl.client.context import Context
+    from knarr.rpc.blocking_client import CallFailed
+
+TIMEOUT_S = 30.0
+"""The default of ``--request-timeout``."""
+DETAILS = "grpc-status-details-bin"
+"""The trailer that is present in all errors from a server, but not in connection errors."""
+GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path")
+"""The attributes of the context that the fast path implements: three global flags, and the name of the command."""
+
+
+class Server:
+    """The apiserver of the current context. ``messages`` are those of a .proto file in protos/knarr."""
+
+    def __init__(self, access: Any, namespace: str, messages: Any) -> None:
+        """Raises OSError for a certificate that cannot be used, AttributeError if this Python is not supported."""
+        from knarr.rpc.lite_tls import Files
+
+        self.address, self.namespace, self.messages = access.server, namespace, messages
+        self._files: Any = Files(access.cert, access.key, access.ca)
+
+    def ask(self, method: str, request: Any, response_type: str) -> Any:
+        """Return the response to a read; None for an error, which the full path of the command then reports."""
+        from knarr.rpc.blocking_client import CallFailed
+
+        try:
+            [response] = self.call(method, request, response_type, TIMEOUT_S)
+        except CallFailed:
+            return None
+        for text in dict.fromkeys(response.warnings):
+            cli.echo(f"Warning: {text}", err=True)
+        return response
+
+    def stream(self, method: str, request: Any, response_type: str) -> Iterator[Any]:
+        """Yield the responses as they arrive. Raises FallbackNeeded if there is none and the server has changed
+        nothing, and an ApiError for all other failures."""
+        from knarr.rpc.blocking_client import CallFailed
+
+        has_started = False
+        try:
+            for response in self.call(method, request, response_type, None):
+                has_started = True
+                yield response
+        except CallFailed as err:
+            if not has_started and (err.is_unsent or err.code == "UNIMPLEMENTED" or DETAILS in err.metadata):
+                raise FallbackNeeded from err
+            raise self.error(err) from err
+
+    def say(self, method: str, request: Any) -> bool:
+        """Print the server's output while it works. Returns False if it has done nothing. Raises Failure(1) at the end
+        if part of the work failed, and what ``stream`` raises."""
+        failed = False
+        try:
+            for output in self.stream(method, request, "Said"):
+                failed |= output.failed
+                cli.echo(output.err, nl=False, err=True)
+                cli.echo(output.out, nl=False)
+        except FallbackNeeded:
+            return False
+        if failed:
+            from ctl.lib.errors import Failure
+
+            raise Failure(1)
+        return True
+
+    def call(self, method: str, request: Any, response_type: str, timeout_s: float | None) -> Iterator[Any]:
+        """Yield the responses as they arrive. Raises CallFailed."""
+        from knarr.rpc.blocking_client import Service
+        from knarr.rpc.lite_protobuf import Method
+
+        parse = getattr(self.messages, response_type).FromString
+        service = Service(
+            self.address, {method: Method(f"/knarr.cluster.v1.Cluster/{method}", parse, False)}, self._files
+        )
+        trace = os.urandom(16).hex()
+        call = getattr(service, method)(request, (("traceparent", f"00-{trace}-{trace[:15]}1-01"),), timeout_s)
+        yield from call.iter_messages()
+        service.close()
+
+    def error(self, err: CallFailed) -> Exception:
+        """The ApiError of a failed call."""
+        from control.client.grpc_errors import to_api_error
+
+        return to_api_error(err, self.address)
+
+
+class FallbackNeeded(Exception):
+    """The server has not done the work, so ctl must fall back to the full path."""
+
+
+def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, Any]) -> bool:
+    """Whether all options of ``command`` have their defaults, except the ``allowed`` ones.
+
+    Each fast path lists the options that it implements. Any other option, including one that is added later, sends the
+    command to its full path.
+    """
+    return all(
+        values[option.name] == (() if option.is_many else option.default)
+        for option in command.parameters
+        if option.kind == "option" and option.name in values and option.name not in allowed
+    )
+
+
+def server_of(context: Context, file: str = "answers") -> Server | None:
+    """A client that uses the messages of a .proto file. None if the flags or the config need the full client."""
+    from ctl.client.fast_config import access_of
+
+    has_more = any(
+        value is not None and value != ()
+        for name, value in vars(context).items()
+        if name[0] != "_" and name not in GLOBAL_FLAGS
+    )
+    access = None if has_more else access_of(context)
+    if access is None:
+        return None
+    from knarr.rpc.lite_protobuf import load_protos
+
+    name = f"protos.knarr.{file}_plain_pb2"
+    tables = __import__(name, fromlist=["MESSAGES"])
+    try:
+        return Server(access, context.namespace or access.namespace, load_protos(tables))
+    except (OSError, AttributeError):
+        return None
+
+
+def to_targets(server: Server, words: Sequence[str]) -> list[Any]:
+    """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]`` as types with names. Empty if the words have no such form."""
+    return [server.messages.Wanted(type=name, names=names) for name, names in split(words)]
+
+
+def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
+    """The types with their names, see ``to_targets``."""
+    if not any("/" in word for word in words):
+        types = words[0].split(",") if words else []
+        return [] if types[1:] and words[1:] else [(name, words[1:]) for name in types]
+    pairs = [word.split("/") for word in words]
+    return [(pair[0], pair[1:]) for pair in pairs] if all(len(pair) == 2 and all(pair) for pair in pairs) else []
+
+
+def fallback(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
+    """Run the full path of a command, which is the function ``module`` in the module ``ctl.verbs.<module>``."""
+    from ctl.client.command import cluster_command
+
+    function = getattr(__import__(f"ctl.verbs.{module}", fromlist=[module]), module)
+    cluster_command(**attributes)(function).run(context, **values)

@@ -1,0 +1,74 @@
+"""``ctl describe``: its flags, and the fast path in which the server renders the text. See ``ctl.verbs.describe``."""
+
+from __future__ import annotations
+
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import all_namespaces, filenames, selectors
+from ctl.verbs.fastpath.client import fallback, server_of, split, to_targets, uses_only
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from ctl.client.context import Context
+
+FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
+"""The options that the fast path implements."""
+
+
+@cli.command()
+@cli.argument("resources", nargs=-1)
+@all_namespaces
+@selectors
+@filenames
+@cli.option(
+    "--show-events/--no-show-events", default=None, help="Show the events of the object (default for a single one)."
+)
+def describe(context: Context, **values: Any) -> None:
+    """Show details of objects: 'ctl describe pod x', 'ctl describe nodes', 'ctl describe rc/kubia svc/web'."""
+    if not _try_fast_path(context, values):
+        fallback(context, "describe", values)
+
+
+def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
+    """Print the server's descriptions. Returns False if the fast path does not apply, or on an error."""
+    targets = split(values["resources"])
+    has_selectors = values["selector"] or values["field_selector"]
+    if not targets or not uses_only(FAST_OPTIONS, describe, values):
+        return False
+    if any(names for _, names in targets) and (has_selectors or values["all_namespaces"]):
+        return False
+    server = server_of(context)
+    if server is None:
+        return False
+    namespace = "" if values["all_namespaces"] else server.namespace
+    request = server.messages.DescribeRequest(
+        wanted=to_targets(server, values["resources"]),
+        namespace=namespace,
+        label_selector=values["selector"],
+        field_selector=values["field_selector"],
+    )
+    response = server.ask("Describe", request, "DescribeResponse")
+    if response is None:
+        return False
+    from ctl.lib.printing.tabwriter import layout
+
+    for number, description in enumerate(response.descriptions):
+        lines = [_localize_times(line, response.mark) for line in description.lines]
+        cli.echo(("\n\n" if number else "") + layout(lines), nl=False)
+    if not response.descriptions:
+        cli.echo("No resources found" + (f" in {namespace} namespace." if namespace else ""), err=True)
+    return True
+
+
+def _localize_times(line: str, mark: str) -> str:
+    """Format the timestamps in the line in the local time zone."""
+    if mark not in line:
+        return line
+    import time
+
+    parts = line.split(mark)
+    for at in range(1, len(parts), 2):
+        seconds, _, form = parts[at].partition(" ")
+        parts[at] = time.strftime(form, time.localtime(int(seconds)))
+    return "".join(parts)

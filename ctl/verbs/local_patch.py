@@ -1,0 +1,34 @@
+"""Parses the patches that users write in JSON or YAML, and applies them locally."""
+
+from typing import Any
+
+from control.api.codec import DecodeError, yaml_documents
+from ctl.lib.errors import CtlError
+
+
+def parse_patch(text: str, patch_type: str) -> Any:
+    """Parse a patch in JSON or YAML. Raises CtlError if it does not fit its type."""
+    try:
+        content = next(iter(yaml_documents(text)), None)
+    except DecodeError as err:
+        raise CtlError(f"unable to parse {text!r}: {err}") from err
+    expected = list if patch_type == "json" else dict
+    if not isinstance(content, expected):
+        raise CtlError(
+            f"a {patch_type} patch must be {'a list of operations' if expected is list else 'an object'}, not {text!r}"
+        )
+    return content
+
+
+def apply_patch(obj: Any, text: str, patch_type: str) -> Any:
+    """Apply a patch to the object. Raises CtlError, which names the invalid field."""
+    from control.api.codec import from_json, to_json
+    from control.api.patching.patch import PatchError, apply_operations, merge, strategic
+
+    patch, before = parse_patch(text, patch_type), to_json(obj)
+    try:
+        if patch_type == "strategic":
+            return from_json(strategic(before, patch, obj.DESCRIPTOR))
+        return from_json((merge if patch_type == "merge" else apply_operations)(before, patch))
+    except (DecodeError, PatchError) as err:
+        raise CtlError(f"--overrides: {err}") from err

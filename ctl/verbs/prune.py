@@ -1,0 +1,102 @@
+"""Deletes the objects that a command replaces, and those that ``ctl apply --prune`` no longer finds in the files."""
+
+import math
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from control.api.kind import Kind
+from control.api.kinds import UnknownKind, by_message, by_name, message_type
+from control.client import Client, errors
+from control.commands.apply import LAST_APPLIED
+from control.commands.listing import list_all
+from ctl.client.objects.deletion import wait_until_gone
+from ctl.client.objects.output import dry_run_note
+from ctl.client.objects.resources import full_name
+from ctl.client.objects.targets import Target
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+
+DEFAULT_PRUNE_KINDS = (
+    *("configmaps", "endpoints", "namespaces", "persistentvolumeclaims", "persistentvolumes", "pods"),
+    *("replicationcontrollers", "secrets", "services", "jobs", "cronjobs", "ingresses", "daemonsets", "deployments"),
+    *("replicasets", "statefulsets"),
+)
+"""The kinds that are pruned by default, as with kubectl."""
+
+
+@dataclass(frozen=True)
+class Deletion:
+    """How to delete objects: the values of ``ctl.lib.parsing.flags.deletion``."""
+
+    cascade: str = "background"
+    grace_period: int = -1
+    wait: bool = False
+    timeout: str = "0s"
+
+    def given_flags(self) -> dict[str, bool]:
+        """For each flag, whether it differs from its default."""
+        return {f"--{name.replace('_', '-')}": value != getattr(Deletion, name) for name, value in vars(self).items()}
+
+    async def delete(self, client: Client, obj: Any, waits: bool = False) -> None:
+        """Delete the object with the name of ``obj``, if there is one. ``waits``: return when it is gone. Raises
+        CtlError if it is not gone in time."""
+        name, namespace = obj.metadata.name, obj.metadata.namespace
+        grace_s = None if self.grace_period < 0 else self.grace_period
+        try:
+            deleted = await client.delete(type(obj), name, namespace, grace_s, self.cascade.capitalize())
+        except errors.NotFound:
+            return
+        if not (waits or self.wait):
+            return
+        limit_s = parse_duration(self.timeout)
+        deadline = time.monotonic() + limit_s if limit_s else math.inf
+        try:
+            await wait_until_gone(client, Target(by_message(obj), name, namespace), deleted.metadata.uid, deadline)
+        except TimeoutError:
+            raise CtlError(f"timed out waiting for the deletion of {full_name(obj)}") from None
+
+
+async def prune_objects(
+    client: Client,
+    applied: Sequence[Any],
+    selector: str,
+    allowed: Sequence[str],
+    has_namespace: bool,
+    dry_run: str,
+    output_format: str,
+    rules: Deletion,
+) -> None:
+    """Delete the objects that were applied once, match ``selector`` and are not among ``applied``.
+
+    ``has_namespace``: the user specified a namespace, so only objects in it may be deleted.
+    """
+    applied_uids = {obj.metadata.uid for obj in applied}
+    namespaces = sorted({obj.metadata.namespace for obj in applied} - {""})
+    for kind in _kinds(allowed):
+        if has_namespace and not kind.namespaced:
+            continue
+        for namespace in namespaces if kind.namespaced else [""]:
+            for obj in await list_all(client, kind, namespace, selector):
+                if obj.metadata.uid in applied_uids or LAST_APPLIED not in obj.metadata.annotations:
+                    continue
+                if dry_run == "none":
+                    await rules.delete(client, obj)
+                if not output_format:
+                    cli.echo(f"{full_name(obj)} pruned{dry_run_note(dry_run)}")
+
+
+def _kinds(allowed: Sequence[str]) -> Iterator[Kind]:
+    """The kinds of ``--prune-allowlist``, or the default ones. Raises CtlError."""
+    if not allowed:
+        yield from map(by_name, DEFAULT_PRUNE_KINDS)
+    for text in (part for argument in allowed for part in argument.split(",")):
+        version, _, kind = text.rpartition("/")
+        if version.count("/") != 1:
+            raise CtlError(f"invalid GroupVersionKind format: {text}, please follow <group/version/kind>")
+        try:
+            yield by_message(message_type(version.removeprefix("core/").removeprefix("/"), kind)())
+        except UnknownKind as err:
+            raise CtlError(str(err)) from err

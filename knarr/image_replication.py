@@ -1,0 +1,74 @@
+"""Replicate a node's new images to the other nodes on this host, because a pod may run on any of them.
+
+The calls block (``rpc/blocking_client.py``): a service runs them in a thread.
+"""
+
+from __future__ import annotations
+
+import os
+
+from knarr.rpc.blocking_client import CallFailed, Service
+from knarr.rpc.lite_protobuf import load_protos
+from protos.knarr import images_plain_pb2
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from pathlib import Path
+    from typing import IO, Any
+
+CHUNK_BYTES = 1 << 20
+IMAGES: Any = load_protos(images_plain_pb2)
+"""The plain messages of ``knarr.images.v1``."""
+
+
+def replica_endpoints(state_dir: Path | str, run_dir: Path | str) -> list[str]:
+    """The endpoints of the runtimes that get the first node's images.
+
+    They are those of the other nodes (``ctl.local.state.nodes``), and the node's own if the cluster uses containerd.
+    """
+    nodes, external = f"{state_dir}/nodes", f"{run_dir}/node.sock"
+    names = sorted(os.listdir(nodes)) if os.access(nodes, os.R_OK) else []  # noqa: PTH208 - pathlib loads slowly
+    sockets = [*filter(os.path.exists, (f"{nodes}/{name}/run/cri.sock" for name in names))]
+    sockets += [os.readlink(external)] if os.path.islink(external) else []  # noqa: PTH114, PTH115
+    return [f"unix://{socket}" for socket in sockets]
+
+
+def is_knarr_runtime(endpoint: str) -> bool:
+    """Whether a runtime is knarr's, judging by the name of its socket."""
+    return endpoint.endswith("/cri.sock")
+
+
+async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence[str]) -> None:
+    """Copy images from the runtime at ``endpoint`` to ``others``.
+
+    Raises CallFailed if they cannot be read, and OSError if one of ``others`` fails to load them.
+    """
+    import tempfile
+
+    with tempfile.TemporaryFile() as archive:
+        source = Service(endpoint, IMAGES.services["Images"])
+        async for chunk in source.Save(IMAGES.SaveRequest(images=names)):
+            archive.write(chunk.data)
+        source.close()
+        for other in others:
+            archive.seek(0)
+            try:
+                await _load(other, archive)
+            except (CallFailed, OSError) as err:
+                cause = err.details if isinstance(err, CallFailed) else err
+                raise OSError(
+                    f"cannot load the image into the node's runtime at {other}: {cause}. Push it to a registry from "
+                    "which that runtime pulls"
+                ) from err
+
+
+async def _load(endpoint: str, archive: IO[bytes]) -> None:
+    if not is_knarr_runtime(endpoint):
+        from knarr import containerd
+
+        containerd.load(endpoint, archive)
+        return
+    target = Service(endpoint, IMAGES.services["Images"])
+    await target.Load(IMAGES.Chunk(data=data) for data in iter(lambda: archive.read(CHUNK_BYTES), b""))
+    target.close()

@@ -1,0 +1,198 @@
+"""A blocking gRPC client for short commands, which make a few calls one after the other, print and exit.
+
+Loading grpcio and asyncio would take longer than everything else that such a command does. The command's functions are
+``async`` all the same, so that they also work with grpcio. But a call made here blocks until its response has arrived,
+so its ``await`` never suspends, and :func:`run_blocking` runs such functions without an event loop.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from knarr.rpc.blocking_connection import Connection
+from knarr.rpc.lite_protobuf import Method
+from knarr.rpc.targets import NOT_CONNECTED
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping
+    from typing import Any, Self, TypeVar
+
+    from google.protobuf.descriptor import ServiceDescriptor
+
+    from knarr.rpc.blocking_connection import Metadata
+    from knarr.rpc.tls import TLS
+
+    T = TypeVar("T")
+
+CODES = (
+    *("OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"),
+    *("PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED"),
+    *("INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED"),
+)
+
+
+class CallFailed(Exception):
+    """The service returned an error, or is unreachable. ``is_unsent``: it definitely did not receive the request."""
+
+    def __init__(
+        self, code: str, details: str, metadata: Mapping[str, str | bytes] | None = None, is_unsent: bool = False
+    ) -> None:
+        """``metadata`` has bytes where the name ends in ``-bin``."""
+        super().__init__(f"{code}: {details}")
+        self.code, self.details, self.metadata, self.is_unsent = code, details, metadata or {}, is_unsent
+
+
+def failure_of(err: BaseException) -> CallFailed | None:
+    """Convert the error of a failed call, ours or grpcio's, to CallFailed; return None if ``err`` is something else."""
+    grpc = sys.modules.get("grpc")
+    if grpc is not None and isinstance(err, grpc.aio.UsageError):
+        return CallFailed("UNAVAILABLE", "the client is closed")
+    if grpc is None or not isinstance(err, grpc.aio.AioRpcError):
+        return err if isinstance(err, CallFailed) else None
+    pairs = iter(err.trailing_metadata() or ())  # dict() of grpcio's own type fails before 1.80
+    details = err.details() or ""
+    return CallFailed(err.code().name, details, dict(pairs), is_unsent=details.startswith(NOT_CONNECTED))
+
+
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that awaits only calls of a :class:`Service`. Raises what the coroutine raises."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        return end.value
+    coroutine.close()
+    raise RuntimeError("this coroutine awaits something other than blocking gRPC calls: it needs an event loop")
+
+
+def methods_of(service: ServiceDescriptor) -> dict[str, Method]:
+    """Return the methods of a service by name, from the descriptor in its generated code."""
+    from google.protobuf.message_factory import GetMessageClass
+
+    return {
+        method.name: Method(
+            f"/{service.full_name}/{method.name}",
+            GetMessageClass(method.output_type).FromString,
+            method.client_streaming,
+        )
+        for method in service.methods
+    }
+
+
+class Service:
+    """The client stub of a service: ``await service.Method(request)``, or ``async for`` with a stream of responses.
+
+    A method with a stream of requests takes an iterable. A call reuses the connection of the previous call if that has
+    ended. Abandoning a call closes its connection.
+    """
+
+    def __init__(
+        self,
+        endpoint: str,
+        methods: Mapping[str, Method],
+        tls: TLS | None = None,
+        connect_timeout_s: float | None = None,
+    ) -> None:
+        """``endpoint`` is ``unix:///path`` or ``host:port``. Raises OSError for a certificate that cannot be used."""
+        self._connect_timeout_s = () if connect_timeout_s is None else (connect_timeout_s,)
+        self._endpoint, self._methods = endpoint, methods
+        self._tls = None if tls is None else tls.client_context()
+        self._idle: Connection | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        """The method ``name``. Raises AttributeError."""
+        method = self._methods.get(name)
+        if method is None:
+            raise AttributeError(name)
+
+        def ask(request: Any, metadata: Metadata = (), timeout: float | None = None) -> Response:
+            requests = request if method.takes_stream else (request,)
+            sent = (message.SerializeToString() for message in requests)
+            return Response(method.parse, self._call(method.path, sent, metadata, timeout))
+
+        return ask
+
+    def close(self) -> None:
+        """Close the connection."""
+        if self._idle is not None:
+            self._idle.close()
+            self._idle = None
+
+    def _call(
+        self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None
+    ) -> Generator[bytes, None, None]:
+        """Yield the response messages as they arrive. Raises CallFailed."""
+        connection = self._get_connection()
+        try:
+            trailers = yield from connection.run(method, requests, metadata, timeout_s)
+        except TimeoutError as err:
+            connection.close()
+            raise CallFailed("DEADLINE_EXCEEDED", "timed out waiting for a response") from err
+        except OSError as err:
+            connection.close()
+            raise _unavailable(err) from err
+        except BaseException:
+            connection.close()
+            raise
+        self.close()
+        self._idle = connection
+        _check(trailers)
+
+    def _get_connection(self) -> Connection:
+        """Return the previous call's connection if it can be reused, else a new one. Raises CallFailed."""
+        idle, self._idle = self._idle, None
+        if idle is not None:
+            if idle.can_reuse():
+                return idle
+            idle.close()
+        try:
+            return Connection(self._endpoint, self._tls, *self._connect_timeout_s)
+        except OSError as err:
+            raise _unavailable(err, is_unsent=True) from err
+
+
+def _unavailable(err: OSError, is_unsent: bool = False) -> CallFailed:
+    return CallFailed("UNAVAILABLE", err.strerror or str(err), is_unsent=is_unsent)
+
+
+def _check(trailers: Mapping[str, str]) -> None:
+    """Raise CallFailed unless the trailers have the status OK."""
+    status = trailers.get("grpc-status", "2")
+    if status != "0":
+        from binascii import a2b_base64
+        from urllib.parse import unquote
+
+        code = CODES[int(status)] if status.isdigit() and int(status) < len(CODES) else "UNKNOWN"
+        metadata = {name: a2b_base64(f"{text}==") if name.endswith("-bin") else text for name, text in trailers.items()}
+        raise CallFailed(code, unquote(trailers.get("grpc-message", "")), metadata)
+
+
+class Response:
+    """The response to a call: ``await`` returns its only message, ``async for`` yields the messages of a stream."""
+
+    def __init__(self, parse: Callable[[bytes], Any], messages: Generator[bytes, None, None]) -> None:
+        self._parse, self._messages = parse, messages
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        """Return the message. Raises CallFailed."""
+        yield from ()
+        [response] = self._messages
+        return self._parse(response)
+
+    def __aiter__(self) -> Self:
+        """Iterate over the messages as they arrive."""
+        return self
+
+    async def __anext__(self) -> Any:
+        """Return the next message. Raises CallFailed."""
+        for message in self._messages:
+            return self._parse(message)
+        raise StopAsyncIteration
+
+    def iter_messages(self) -> Iterator[Any]:
+        """Yield the messages as they arrive, outside of coroutines. Raises CallFailed."""
+        return map(self._parse, self._messages)
+
+    def cancel(self) -> None:
+        """Cancel the call."""
+        self._messages.close()

@@ -1,0 +1,105 @@
+"""The frames that calls send to the client: responses, statuses and refusals."""
+
+import asyncio
+from collections.abc import Callable
+from struct import Struct
+
+import grpc
+
+from knarr.rpc.http2 import frames, headers
+from knarr.rpc.http2.call import Call
+from knarr.rpc.http2.core import Events
+from knarr.rpc.http2.frames import FRAME_BYTES_MAX, ErrorCode
+from knarr.rpc.http2.writer import DATA_HEAD, Writer
+
+_U32 = Struct(">I")
+_HEADERS_HEAD = frames.HEAD.pack(0, len(headers.RESPONSE), frames.HEADERS, frames.END_HEADERS, 0)[:5]
+_TRAILERS_HEAD = frames.HEAD.pack(
+    0, len(headers.TRAILERS_OK), frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 0
+)[:5]
+
+
+class Sender(Writer):
+    """Sends the responses of one connection's calls, and removes each call whose response is complete."""
+
+    def __init__(self, events: Events) -> None:
+        super().__init__(events, is_client=False)
+        self.when_idle: Callable[[], None] | None = None
+        """Called when the last call has ended."""
+
+    # -- for calls -----------------------------------------------------------------------------------------------
+
+    def send_unary(self, call: Call, message: bytes) -> None:
+        """End a call with a response message and the status OK."""
+        size = len(message) + 5
+        id = call.id
+        if size > FRAME_BYTES_MAX or size > self.window or size > call.window:
+            self.send_pieces(call, [message])
+            return
+        self.window -= size
+        stream = _U32.pack(id)
+        self.send(
+            b"".join(
+                (
+                    _HEADERS_HEAD,
+                    stream,
+                    headers.RESPONSE,
+                    DATA_HEAD.pack(size >> 8, size & 0xFF, 0, 0, id, 0, size - 5),
+                    message,
+                    _TRAILERS_HEAD,
+                    stream,
+                    headers.TRAILERS_OK,
+                )
+            )
+        )
+        self.forget(call)
+
+    def send_pieces(self, call: Call, pieces: list[bytes]) -> None:
+        """End a call with a response message in parts and the status OK."""
+        self.queue(call, pieces)
+        self._end_with(call, headers.TRAILERS_OK + call.metadata)
+
+    async def send_message(self, call: Call, message: bytes) -> None:
+        """Send one message of a stream; wait while it is queued or the client reads too slowly."""
+        if not self.send_nowait(call, message):
+            self.queue(call, [message])
+            await self.drained(call)
+            if call.done:
+                raise asyncio.CancelledError
+
+    def send_headers(self, call: Call) -> None:
+        """See Writer."""
+        if not call.headers_sent:
+            call.headers_sent = True
+            self.send(_HEADERS_HEAD + _U32.pack(call.id) + headers.RESPONSE)
+
+    def send_status(self, call: Call, code: int, text: str) -> None:
+        """End a call with a status."""
+        if call.headers_sent:
+            self._end_with(call, headers.trailers(code, text) + call.metadata)
+        else:
+            self.refuse(call.id, code, text, call.metadata)
+            self.forget(call)
+
+    def _end_with(self, call: Call, trailers: bytes) -> None:
+        self.end(call, frames.header_frames(call.id, trailers, is_end=True))
+
+    # -- for frames of the client --------------------------------------------------------------------------------
+
+    def refuse(self, stream: int, code: int, text: str, metadata: bytes = b"") -> None:
+        """End a stream with a status and nothing else."""
+        block = headers.RESPONSE + headers.trailers(code, text) + metadata
+        if code == grpc.StatusCode.UNIMPLEMENTED.value[0]:
+            block += headers.ACCEPT_IDENTITY
+        self.send(frames.header_frames(stream, block, is_end=True))
+
+    def refuse_http(self, stream: int, status: int) -> None:
+        """End a stream that is not gRPC with an HTTP status."""
+        self.send(frames.header_frames(stream, headers.http_refusal(status), is_end=True))
+
+    def forget(self, call: Call) -> None:
+        """Remove a call whose response is complete. A client that is still sending is told to stop (§8.1)."""
+        if self.streams.pop(call.id, None) is not None and not call.has_ended:
+            self.send(frames.reset(call.id, ErrorCode.NO_ERROR))
+        if self.when_idle is not None and not self.streams:
+            self.when_idle()

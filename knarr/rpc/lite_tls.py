@@ -1,0 +1,71 @@
+"""Mutual TLS for the blocking client of short commands, without the module ``ssl``.
+
+Importing ``ssl`` takes longer than the rest of such a command. It is a layer over Python's OpenSSL binding, ``_ssl``,
+which this module uses directly, for clients that verify the server's certificate and name.
+"""
+
+from __future__ import annotations
+
+import _socket
+import _ssl
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+class Files:
+    """The PEM files of a client, with the interface of :class:`knarr.rpc.tls.TLS` that clients use."""
+
+    def __init__(self, cert: str, key: str, ca: str) -> None:
+        self.cert, self.key, self.ca = cert, key, ca
+
+    def client_context(self) -> Context:
+        """The TLS context of an HTTP/2 client that trusts only ``ca``. Raises OSError for an unusable file."""
+        return Context(self)
+
+
+class Context:
+    """Wraps the client's connections."""
+
+    def __init__(self, files: Files) -> None:
+        context: Any = _ssl._SSLContext(_ssl.PROTOCOL_TLS_CLIENT)
+        context.verify_mode, context.check_hostname = _ssl.CERT_REQUIRED, True
+        context.minimum_version = _ssl.PROTO_TLSv1_2
+        context.load_verify_locations(files.ca)
+        context.load_cert_chain(files.cert, files.key)
+        context._set_alpn_protocols(b"\x02h2")
+        self._context = context
+
+    def wrap_socket(self, plain: Any, server_hostname: bytes) -> Connection:
+        """Do the handshake on a connected socket. Raises OSError if the server cannot be trusted."""
+        return Connection(self._context, plain, server_hostname.decode())
+
+
+class _Socket(_socket.socket):
+    """The binding needs a socket that can be referred to weakly, as instances of subclasses can."""
+
+
+class Connection:
+    """An encrypted connection, with the methods of a socket that ``knarr.rpc.blocking_connection`` calls."""
+
+    def __init__(self, context: Any, plain: Any, server_name: str) -> None:
+        self._socket = _Socket(plain.family, plain.type, plain.proto, fileno=plain.detach())
+        self._socket.settimeout(_socket.getdefaulttimeout())
+        self._tls = context._wrap_socket(self._socket, False, server_name)
+        self._tls.do_handshake()
+        self.settimeout, self.fileno, self.close = self._socket.settimeout, self._socket.fileno, self._socket.close
+
+    def sendall(self, data: bytes) -> None:
+        """Send all of ``data``. Raises OSError."""
+        rest = memoryview(data)
+        while rest:
+            rest = rest[self._tls.write(rest) :]
+
+    def recv(self, size: int) -> bytes:
+        """Receive at most ``size`` bytes; empty at the end of the stream. Raises OSError."""
+        try:
+            data: bytes = self._tls.read(size)
+        except (_ssl.SSLEOFError, _ssl.SSLZeroReturnError):
+            return b""
+        return data

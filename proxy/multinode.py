@@ -1,0 +1,76 @@
+"""Plans the listeners of a host that runs several nodes (``ctl up --nodes``). Pure.
+
+One proxy serves the pods of all its nodes. Where ``internalTrafficPolicy`` or ``trafficDistribution`` give them
+different backends, each backend is closed to the pods of the nodes that should not use it. Other clients on the host
+count as being on all of its nodes.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from protos.k8s.core_v1_pb2 import Endpoints, Service
+from protos.k8s.discovery_v1_pb2 import EndpointSlice
+from proxy import ranges
+from proxy.services import Listener, Place, plan_listeners
+
+
+@dataclass(frozen=True, slots=True)
+class LocalNode:
+    """A node of this host: its name, its zone, and its pod CIDR. The last two may be empty."""
+
+    node: str
+    zone: str = ""
+    pods: str = ""
+
+
+def plan_local_listeners(
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
+) -> list[Listener]:
+    """Return the listeners of a service for clients on this host. ``sites`` are its nodes, at least one."""
+    groups = _groups(service, slices, endpoints, sites)
+    plans = [_plan(service, slices, endpoints, group[0]) for group in groups]
+    return [_merge(listeners, groups) for listeners in zip(*plans, strict=True)]
+
+
+def _plan(
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, site: LocalNode
+) -> list[Listener]:
+    place = Place(site.node, site.zone)
+    return plan_listeners(service, slices, endpoints, site.node, outside=False, place=place)
+
+
+def _groups(
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
+) -> list[list[LocalNode]]:
+    """Group the nodes whose pods get the same backends, because a host may have a thousand hollow nodes."""
+    has_hints = any(endpoint.HasField("hints") for slice_ in slices for endpoint in slice_.endpoints)
+    if len(sites) == 1 or not (has_hints or service.spec.internalTrafficPolicy == "Local"):
+        return [[*sites]]
+    homes = set(_endpoint_nodes(slices, endpoints))
+    groups: dict[tuple[str, str], list[LocalNode]] = {}
+    for site in sites:
+        groups.setdefault((site.node if site.node in homes else "", site.zone), []).append(site)
+    return [*groups.values()]
+
+
+def _endpoint_nodes(slices: Sequence[EndpointSlice], endpoints: Endpoints | None) -> Iterator[str]:
+    """The nodes that endpoints are on, or have a hint for."""
+    for endpoint in (endpoint for slice_ in slices for endpoint in slice_.endpoints):
+        yield endpoint.nodeName
+        yield from (hint.name for hint in endpoint.hints.forNodes)
+    for subset in endpoints.subsets if endpoints is not None else ():
+        yield from (address.nodeName for address in (*subset.addresses, *subset.notReadyAddresses))
+
+
+def _merge(listeners: Sequence[Listener], groups: Sequence[Sequence[LocalNode]]) -> Listener:
+    """Merge the listeners of the groups of nodes into one."""
+    first = listeners[0]
+    if all(listener.backends == first.backends for listener in listeners):
+        return first
+    backends = []
+    for backend in sorted({backend for listener in listeners for backend in listener.backends}):
+        others = (group for listener, group in zip(listeners, groups, strict=True) if backend not in listener.backends)
+        pods = (site.pods for group in others for site in group if site.pods)
+        closed_to = ranges.union(span for cidr in pods for span in ranges.network(cidr))
+        backends.append(backend._replace(closed_to=closed_to if ":" not in first.address else ()))
+    return replace(first, backends=tuple(backends), differs=True)

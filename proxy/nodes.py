@@ -1,0 +1,133 @@
+"""Watches the nodes of the cluster, and maintains routes to the pods on other hosts."""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable, Collection, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+from control.api import meta
+from control.api.cluster.nodes import ROOTLESS, TUNNEL, host_address
+from control.client import Client, Informer
+from protos.k8s.core_v1_pb2 import Node
+from proxy.lan import LanAddresses
+from proxy.multinode import LocalNode
+from proxy.podroutes import Host, PodRoutes
+from proxy.wireguard import Key
+
+log = logging.getLogger(__name__)
+
+RETRY_S = 5.0
+ZONE = "topology.kubernetes.io/zone"
+
+
+def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "") -> tuple[list[Host], list[Host]]:
+    """(nodes of this host, nodes of other hosts), among those that have an address and a pod CIDR.
+
+    The node named ``own`` is on this host, as are those with the same address. The host's address may have changed.
+    """
+    here: list[Host] = []
+    others: list[Host] = []
+    nodes = sorted(nodes, key=lambda node: node.metadata.name)
+    home = next((host_address(node) for node in nodes if node.metadata.name == own), "")
+    for node in nodes:
+        address = host_address(node)
+        if address and node.spec.podCIDR:
+            key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
+            machine = Host(address, node.spec.podCIDR, key, is_rootless)
+            (here if address == home or is_local(address) else others).append(machine)
+    return here, others
+
+
+def is_local(address: str) -> bool:
+    """Whether this host has the address."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with socket.socket(family, socket.SOCK_DGRAM) as probe:
+        try:
+            probe.bind((address, 0))
+            probe.connect(probe.getsockname())  # with ip_nonlocal_bind, only this fails
+        except OSError:
+            return False
+    return True
+
+
+class NodeRoutes:
+    """Maintains routes to the pods of all other hosts, and reports to ``addresses`` which hosts are ready.
+
+    ``cluster`` distinguishes the tunnels of several clusters. ``place`` is called with the nodes of this host, and the
+    pod CIDRs of all other nodes. ``key`` is this host's key, if the cluster encrypts. ``node`` is the name of its
+    first node.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        cluster: str,
+        addresses: LanAddresses,
+        place: Callable[[Sequence[LocalNode], Collection[str]], None] = lambda *_: None,
+        key: Key | None = None,
+        node: str = "",
+    ) -> None:
+        self._place, self._node = place, node
+        self._addresses = addresses
+        self._nodes = Informer(client, Node)
+        self._wake = asyncio.Event()
+        self._routes = PodRoutes(cluster, key)
+        self._thread = ThreadPoolExecutor(1, "routes")  # one, so that the removal at the end follows a running change
+        self._matched: tuple[list[Host], list[Host]] | None = None
+
+    def _node_changed(self, old: Node | None, new: Node | None) -> None:
+        """Schedule a check of all nodes, unless the change is only a heartbeat."""
+        if _routing_fields(old) != _routing_fields(new):
+            self._wake.set()
+
+    def renew(self) -> None:
+        """Check the kernel's routes again, because they have changed."""
+        self._matched = None
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Watch the nodes until cancelled. The routes stay, because the kernel's service rules still need them."""
+        self._nodes.add_handler(self._node_changed)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._nodes.run(), name="nodes")
+            await self._nodes.synced()
+            while True:
+                self._wake.clear()
+                nodes = self._nodes.list()
+                ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
+                homes = {node.metadata.name: host_address(node) for node in nodes}
+                self._addresses.follow([host_address(node) for node in ready], homes)
+                desired = split(nodes, is_local, self._node)
+                local_addresses = {machine.address for machine in desired[0]}
+                sites = [_site(node) for node in nodes if homes[node.metadata.name] in local_addresses]
+                self._place(sites, [machine.pod_cidr for machine in desired[1]])
+                if desired != self._matched:
+                    self._matched = desired
+                    if not await self._match(*desired):
+                        self._matched = None
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(RETRY_S if self._matched is None else None):
+                        await self._wake.wait()
+
+    async def _match(self, here: list[Host], others: list[Host]) -> bool:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self._routes.match, here, others)
+
+
+def zone_of(node: Node) -> str:
+    """The zone of a node, or ""."""
+    return node.metadata.labels.get(ZONE, "")
+
+
+def _site(node: Node) -> LocalNode:
+    return LocalNode(node.metadata.name, zone_of(node), node.spec.podCIDR)
+
+
+def _routing_fields(node: Node | None) -> tuple[str | bool, ...] | None:
+    """The fields of a node that the routes depend on; None for a node that was deleted, or has no host."""
+    if node is None or not (machine := host_address(node)):
+        return None
+    is_ready = meta.condition_is(node.status.conditions, "Ready")
+    key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
+    return machine, node.spec.podCIDR, zone_of(node), key, is_rootless, is_ready
