@@ -1,4 +1,4 @@
-"""``python -m ctl.local.host.port_forwarder KEEPER_PID REPORT``: the port forwarder's process, which ``monitor.py`` launches.
+"""``python -m ctl.outside KEEPER_PID REPORT``: the port forwarder's process, which ``monitor.py`` launches.
 
 Its standard input is the cluster's network namespace. It writes a line to its standard output when it is ready.
 """

@@ -10,7 +10,7 @@ from functools import cache
 from pathlib import Path
 
 from control.api.kinds import SERVED
-from control.api.networking import ingress_annotations as ingressaccess
+from control.api.networking import ingress_annotations
 from control.api.support.check import classify_fields
 from control.api.support.unsupported import GAPS, LIMITS, Gap
 from cri_runtime.engine.build.buildkit import support as buildkit
@@ -95,14 +95,17 @@ def kubernetes_fields() -> Iterator[str]:
     yield table(("field", "in knarr"), ((_format_fields([name]), text) for name, text in LIMITS.items()))
 
 
-def ingress_annotations() -> Iterator[str]:
+def ingress_section() -> Iterator[str]:
     """The annotations that the proxies implement."""
     yield "## Ingress annotations"
     yield paragraph(f"""
         These annotations are supported, and apply to all paths of an Ingress. Names without a prefix are those of
-        ingress-nginx, and begin with `{ingressaccess.NGINX}`.
+        ingress-nginx, and begin with `{ingress_annotations.NGINX}`.
     """)
-    rows = ((f"`{name.removeprefix(ingressaccess.NGINX)}`", text) for name, text in ingressaccess.SUPPORTED.items())
+    rows = (
+        (f"`{name.removeprefix(ingress_annotations.NGINX)}`", text)
+        for name, text in ingress_annotations.SUPPORTED.items()
+    )
     yield table(("annotation", "effect"), rows)
     yield paragraph("""
         Any other annotation for an ingress controller (nginx, Traefik, HAProxy, Kong, ALB) causes a warning and an
@@ -253,7 +256,7 @@ def gateway_api() -> Iterator[str]:
 
 
 SECTIONS: tuple[Callable[[], Iterator[str]], ...] = (
-    *(kubernetes_fields, ingress_annotations, gateway_api),
+    *(kubernetes_fields, ingress_section, gateway_api),
     *(docker_api, builds, compose_keys, ctl_flags),
 )
 

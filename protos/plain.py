@@ -60,7 +60,8 @@ def _module(file: FileDescriptorProto) -> str:
         },
     }
     code = "\n".join(f"{name} = {pformat(table, width=120, sort_dicts=False)}" for name, table in tables.items())
-    return f'"""Generated from {file.name} by protos/plain.py. knarr/rpc/lite_protobuf.py explains the tables."""\n\n{code}\n'
+    docstring = f"Generated from {file.name} by protos/plain.py. knarr/rpc/lite_protobuf.py explains the tables."
+    return f'"""{docstring}"""\n\n{code}\n'
 
 
 def _with_nested(scope: str, messages: Any) -> Iterator[tuple[str, DescriptorProto]]:

@@ -18,7 +18,8 @@ ApiError
 ├── Unavailable         503  the server or its store cannot be reached: retry
 └── Timeout             504  no response in time; the request may have taken effect
 
-This module is transport-independent: control/apiserver/rpc/grpc_errors.py and control/client/grpc_errors.py map errors to gRPC.
+This module is transport-independent: control/apiserver/rpc/grpc_errors.py and control/client/grpc_errors.py map errors
+to gRPC.
 """
 
 from collections.abc import Sequence

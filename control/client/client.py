@@ -41,7 +41,8 @@ class Client(Objects, Subresources, Insight):
         login: the credentials for a cluster that has only Kubernetes' HTTP API. Overrides ``server`` and ``tls``.
         more_servers: a file with additional server addresses, one per line. It may change while the client is open.
         service: an existing implementation of the cluster API's methods. If set, the client opens no connection.
-        blocking: calls block the thread and need no event loop (see ``knarr.rpc.blocking_client``). Such a client starts faster,
+        blocking: calls block the thread and need no event loop (see ``knarr.rpc.blocking_client``). Such a client
+            starts faster,
             which suits short commands, but has no exec, attach and port_forward.
 
     Every method raises ``control.api.errors.ApiError``; Unavailable when the server cannot be reached.

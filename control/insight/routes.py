@@ -5,7 +5,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from control.api.gateway import names
-from control.insight import services as serving
+from control.insight import services as service_insight
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Step, because, join_names, namespace_flag, object_arg
 from control.insight.gatewayapi import (
@@ -130,10 +130,12 @@ def _suggest_gateways(route: Any, parent: Parent, world: ClusterView) -> list[St
         if gateway.metadata.name == target.name:
             namespace = gateway.metadata.namespace
             purpose = f"use the Gateway of this name in namespace {namespace}"
-            steps.append(serving.set_field(route, f"{parent.pointer}/namespace", namespace, purpose))
+            steps.append(service_insight.set_field(route, f"{parent.pointer}/namespace", namespace, purpose))
     existing = sorted(gateway.metadata.name for gateway in world.visible(names.GATEWAYS, target.namespace) or ())
     for name in get_close_matches(target.name, existing, 1):
-        steps.append(serving.set_field(route, f"{parent.pointer}/name", name, "use the Gateway with a similar name"))
+        steps.append(
+            service_insight.set_field(route, f"{parent.pointer}/name", name, "use the Gateway with a similar name")
+        )
     return [*steps[:2], (f"ctl get {names.GATEWAYS} -A", "list the Gateways")]
 
 
@@ -148,7 +150,9 @@ def _suggest_acceptance(route: Any, parent: Parent, gateway: Any | None) -> list
     existing = [listener.name for listener in listeners_of(gateway)]
     if parent.section is not None and parent.section not in existing:
         for name in get_close_matches(parent.section, existing, 1, cutoff=0):
-            steps.insert(0, serving.set_field(route, f"{parent.pointer}/sectionName", name, f"use the listener {name}"))
+            steps.insert(
+                0, service_insight.set_field(route, f"{parent.pointer}/sectionName", name, f"use the listener {name}")
+            )
     return steps
 
 
@@ -189,14 +193,14 @@ def _check_backend(
     elif (service := world.peek("services", target.key)) is None:
         issue = Issue(f"sends {requests} to {name}, which does not exist", _suggest_backend(route, backend, "", world))
         yield issue if is_resolved else because(f"{requests}: {name} does not exist.")
-    elif serving.intended_port(service, backend.port) is not None:
+    elif service_insight.intended_port(service, backend.port) is not None:
         steps = _suggest_backend(route, backend, "", world)
         issue = Issue(f"sends {requests} to {name}, which has no port {backend.port}", steps)
         yield issue if is_resolved else because(f"{requests}: {name} has no port {backend.port}.", about=service)
     elif world.visible("pods", target.namespace) is None:
         yield because(f"{requests}: {name} exists. You may not list its pods.", about=service)
     else:
-        result = serving.why_service(service, world)
+        result = service_insight.why_service(service, world)
         yield because(f"{requests}: {result.summary}", about=service)
         if result.is_problem and backend.share:
             yield Issue(f"sends {requests} to {name}, which needs attention", cause=service)
@@ -211,7 +215,7 @@ def _suggest_backend(route: Any, backend: Backend, reason: str, world: ClusterVi
         return []
     by_name = {service.metadata.name: service for service in services}
     if target.name not in by_name:
-        return serving.suggest_services(route, f"{backend.pointer}/name", target.key, by_name)
-    port = serving.intended_port(by_name[target.name], backend.port)
+        return service_insight.suggest_services(route, f"{backend.pointer}/name", target.key, by_name)
+    port = service_insight.intended_port(by_name[target.name], backend.port)
     purpose = "use a port of the Service, not of its pods"
-    return [] if port is None else [serving.set_field(route, f"{backend.pointer}/port", port, purpose)]
+    return [] if port is None else [service_insight.set_field(route, f"{backend.pointer}/port", port, purpose)]

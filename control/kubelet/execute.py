@@ -306,7 +306,7 @@ class Executor:
             async with asyncio.timeout(action.grace_s):
                 await self._hook(spec.lifecycle.preStop, spec, action.id)
         except (HookFailed, TimeoutError) as err:
-            message = f"PreStopHook failed: {err or 'timed out'}"
+            message = f"PreStopHook failed: {str(err) or 'timed out'}"
             self.subject.event("Warning", "FailedPreStopHook", message, spec.name)
         return max(action.grace_s - round(self.services.now() - started), MIN_GRACE_S)
 

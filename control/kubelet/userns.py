@@ -50,7 +50,8 @@ def free_range(uid: str, taken: Collection[int]) -> int:
             return first
     if RIGHTS.is_confined:
         raise OSError(
-            f"without root, this node has no user ids for {'another' if RANGE_STARTS else 'a'} pod with hostUsers: false: "
+            f"without root, this node has no user ids for {'another' if RANGE_STARTS else 'a'} pod "
+            "with hostUsers: false: "
             f"each needs {LENGTH} of your subordinate ids in /etc/subuid and /etc/subgid"
         )
     raise OSError(f"all {len(RANGE_STARTS)} ranges of user ids are in use: delete finished pods with hostUsers: false")

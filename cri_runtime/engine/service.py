@@ -95,7 +95,8 @@ async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext
 
 
 def _drain_activations() -> None:
-    """Discard the runtime's activation requests (``pod/engine_activation.py``), which would otherwise start another engine.
+    """Discard the runtime's activation requests (``pod/engine_activation.py``), which would otherwise start another
+    engine.
 
     The runtime's events carry the same information.
     """

@@ -14,9 +14,9 @@ def _noop() -> None:
 class StatusPipe:
     """Receives the reports of one process.
 
-    ``error`` is what failed, in the form for :func:`cri_runtime.shim.failures.complete_error`. ``born`` is the pid of the
-    process that continues in place of the first, or that reported the failure, or -1. Other processes may obtain the
-    socket, so an unexpected message closes it.
+    ``error`` is what failed, in the form for :func:`cri_runtime.shim.failures.complete_error`. ``born`` is the pid of
+    the process that continues in place of the first, or that reported the failure, or -1. Other processes may obtain
+    the socket, so an unexpected message closes it.
     """
 
     def __init__(self, loop: Loop, sock: socket.socket, on_end: Callable) -> None:

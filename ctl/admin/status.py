@@ -171,7 +171,7 @@ async def _etcd_row(layout: Layout, settings: Settings) -> tuple[str, ...]:
 def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
     """The rows of the port forwarder of a rootless cluster, and of pasta or slirp4netns."""
     keeper_pid = read_record(layout).pid
-    args = ["-m", "ctl.local.host.port_forwarder", str(keeper_pid)]
+    args = ["-m", "ctl.outside", str(keeper_pid)]
     pid = next((pid for pid in processes.pids() if list(processes.command_line(pid)[2:5]) == args), 0)
     helpers = [("forwarder", pid, outside.history(keeper_pid, layout.logs))]
     if uplink := outside.uplink(layout.logs):

@@ -41,8 +41,8 @@ def cluster_command(
 ) -> Callable[[Callable[..., Coroutine[Any, Any, None]]], Any]:
     """Register ``async def f(context, client, ...)`` as a command. ``client`` is open while it runs.
 
-    The command runs without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). A command that waits for
-    several things at once sets ``in_loop`` or uses :func:`run_in_loop`.
+    The command runs without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). A command that
+    waits for several things at once sets ``in_loop`` or uses :func:`run_in_loop`.
     """
 
     def decorate(function: Callable[..., Coroutine[Any, Any, None]]) -> Any:

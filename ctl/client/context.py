@@ -47,8 +47,8 @@ class Context(GlobalFlags):
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
         """A client of the apiserver; use it with ``async with``. Raises NoCluster as ``target``.
 
-        ``blocking``: the caller uses ``knarr.rpc.blocking_client.run_blocking`` instead of an event loop. ``server``: use only this API
-        server. ``timeout_s``: the request timeout, unless the user has set one.
+        ``blocking``: the caller uses ``knarr.rpc.blocking_client.run_blocking`` instead of an event loop. ``server``:
+        use only this API server. ``timeout_s``: the request timeout, unless the user has set one.
         """
         from control.client import Client
         from ctl.client.field_managers import manager_of

@@ -1,5 +1,6 @@
 """``python -m ctl.container.aftercare ENDPOINT STATE_DIR``: starts the engine, which adopts the containers that were
-created before there was an engine. The runtime runs this for such containers (``cri_runtime/pod/engine_activation.py``)."""
+created before there was an engine. The runtime runs this for such containers
+(``cri_runtime/pod/engine_activation.py``)."""
 
 import os
 import sys

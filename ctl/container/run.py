@@ -3,8 +3,7 @@ container."""
 
 from typing import Any
 
-from ctl.client.docker import flags
-from ctl.client.docker import streams as attached
+from ctl.client.docker import flags, streams
 from ctl.client.docker.engine import Client, path_of
 from ctl.client.docker.errors import DaemonError
 from ctl.container.create import OPTIONS, create_container
@@ -16,7 +15,7 @@ from ctl.lib.parsing.flags import warn_ignored
 detach_keys = cli.option(
     "--detach-keys",
     "keys",
-    default=attached.DETACH_KEYS,
+    default=streams.DETACH_KEYS,
     show_default=True,
     metavar="KEYS",
     help="Key sequence for detaching from the container.",
@@ -47,16 +46,18 @@ def run(client: Client, keys: str, sig_proxy: bool, attach: tuple[str, ...], **g
         ctl container run --name web -p 8080:8080 -d kubia
         ctl container run --rm -it busybox sh
     """
-    streams = set() if given["detach"] else {"stdout", "stderr", *(["stdin"] if given["interactive"] else [])}
-    warn_ignored("in ctl: --detach and --interactive select the streams", {"--attach": attach and {*attach} != streams})
+    selected = set() if given["detach"] else {"stdout", "stderr", *(["stdin"] if given["interactive"] else [])}
+    warn_ignored(
+        "in ctl: --detach and --interactive select the streams", {"--attach": attach and {*attach} != selected}
+    )
     flags.parse_detach_keys(keys)
-    attached.require_terminal(given["interactive"] and not given["detach"], given["tty"])
-    with attached.removed_if_interrupted(client, given["auto_remove"]) as create:
-        container_id = create_container(client, {**given, "console_size": attached.console_size()}, create)
+    streams.require_terminal(given["interactive"] and not given["detach"], given["tty"])
+    with streams.removed_if_interrupted(client, given["auto_remove"]) as create:
+        container_id = create_container(client, {**given, "console_size": streams.console_size()}, create)
         if given["detach"]:
-            attached.start_container(client, container_id)
+            streams.start_container(client, container_id)
             cli.echo(container_id)
-        elif code := attached.attach(client, container_id, given["interactive"], keys, sig_proxy, start=True):
+        elif code := streams.attach(client, container_id, given["interactive"], keys, sig_proxy, start=True):
             raise Failure(code)
 
 
@@ -71,7 +72,7 @@ def start(client: Client, names: tuple[str, ...], attach: bool, interactive: boo
         for_each_named(names, lambda name: client.post(f"{path_of(name)}/start"))
     elif len(names) > 1:
         fail("you cannot start and attach multiple containers at once")
-    elif code := attached.attach(client, names[0], interactive, keys, start=True):
+    elif code := streams.attach(client, names[0], interactive, keys, start=True):
         raise Failure(code)
 
 
@@ -86,8 +87,8 @@ def attach(client: Client, name: str, no_stdin: bool, keys: str, sig_proxy: bool
         raise DaemonError("You cannot attach to a stopped container, start it first")
     if container["State"]["Paused"]:
         raise DaemonError("You cannot attach to a paused container, unpause it first")
-    attached.require_terminal(container["Config"]["OpenStdin"] and not no_stdin, container["Config"]["Tty"])
-    if code := attached.attach(client, name, not no_stdin, keys, sig_proxy):
+    streams.require_terminal(container["Config"]["OpenStdin"] and not no_stdin, container["Config"]["Tty"])
+    if code := streams.attach(client, name, not no_stdin, keys, sig_proxy):
         raise Failure(code)
     if code is None:
         cli.echo("read escape sequence", err=True)
@@ -110,7 +111,7 @@ def exec_(client: Client, name: str, keys: str, detach: bool, **given: Any) -> N
     if given["workdir"] and not given["workdir"].startswith("/"):
         fail(f"the working directory '{given['workdir']}' is invalid, it needs to be an absolute path")
     flags.parse_detach_keys(keys)
-    attached.require_terminal(given["interactive"] and not detach, given["tty"])
+    streams.require_terminal(given["interactive"] and not detach, given["tty"])
     config = {
         "Cmd": given["words"],
         "Tty": given["tty"],
@@ -121,5 +122,5 @@ def exec_(client: Client, name: str, keys: str, detach: bool, **given: Any) -> N
         "Privileged": given["privileged"],
         "DetachKeys": keys,
     }
-    if code := attached.execute(client, name, config, detach):
+    if code := streams.execute(client, name, config, detach):
         raise Failure(code)

@@ -173,5 +173,5 @@ def _services(objects: Objects) -> Iterable[str]:
         external = [ingress.ip or ingress.hostname for ingress in service.status.loadBalancer.ingress]
         address = f"{next(iter(external), service.spec.clusterIP)}:{','.join(str(p.port) for p in service.spec.ports)}"
         count = ready_endpoints[service.metadata.namespace, service.metadata.name]
-        readiness = f"{count} pods ready" if count else "no pods ready"
+        readiness = f"{count} pod{'s' * (count > 1)} ready" if count else "no pods ready"
         yield f"{service.metadata.name:<{longest}}  {address:<24}  {readiness}"

@@ -16,8 +16,8 @@ from ctl.lib.parsing.flags import refuse_with, warn_ignored
 from ctl.verbs.bulk_write import write_each
 from ctl.verbs.prune import Deletion, prune_objects
 
-CONFLICT_HINT = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their owners,
-remove them from the file. To share ownership, set them to their current values."""
+CONFLICT_HINT = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their
+owners, remove them from the file. To share ownership, set them to their current values."""
 
 
 async def apply(

@@ -31,4 +31,4 @@ def apply_patch(obj: Any, text: str, patch_type: str) -> Any:
             return from_json(strategic(before, patch, obj.DESCRIPTOR))
         return from_json((merge if patch_type == "merge" else apply_operations)(before, patch))
     except (DecodeError, PatchError) as err:
-        raise CtlError(f"--overrides: {err}") from err
+        raise CtlError(f"cannot apply the patch: {err}") from err

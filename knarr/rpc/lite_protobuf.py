@@ -1,8 +1,8 @@
 """Protocol buffer messages without google.protobuf, which takes longer to load than a short command runs.
 
-:func:`load_protos` creates them from tables, which ``protos/plain.py`` generates from a .proto file with the other code.
-Supported are strings, bytes, booleans, int64, enumerations, messages of the same file, lists of anything but numbers,
-maps and oneofs.
+:func:`load_protos` creates them from tables, which ``protos/plain.py`` generates from a .proto file with the other
+code. Supported are strings, bytes, booleans, int64, enumerations, messages of the same file, lists of anything but
+numbers, maps and oneofs.
 
 Messages are used like generated ones, with one difference: the default of an unset field is only for reading. To fill
 an unset list or message, assign it as a whole.

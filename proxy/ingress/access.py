@@ -14,7 +14,8 @@ VERIFIED_MAX = 1024
 
 
 class Access:
-    """The restrictions of one Ingress. ``rules`` is a result of ``ingress_annotations.access_of``, or has ``blocked``."""
+    """The restrictions of one Ingress. ``rules`` is a result of ``ingress_annotations.access_of``, or has
+    ``blocked``."""
 
     def __init__(self, rules: Mapping[str, Any]) -> None:
         self.rules = rules

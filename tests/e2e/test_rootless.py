@@ -275,7 +275,7 @@ def test_the_cluster_goes_on_when_the_holder_of_its_namespaces_is_killed(one: Us
     holder = json.loads((one.home / STATE / "rootless.json").read_text())["pid"]
     assert str(one.home).encode() in Path(f"/proc/{holder}/cmdline").read_bytes()
     os.kill(holder, signal.SIGKILL)
-    wait_for(lambda: not any("ctl.local.host.port_forwarder" in line for line in one.processes()))
+    wait_for(lambda: not any("ctl.outside" in line for line in one.processes()))
     assert "already up" in one.ctl("up")
     assert "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
 

@@ -117,7 +117,8 @@ def _capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
             name for container in bad for name in container.securityContext.capabilities.add
         } - DEFAULT_CAPABILITIES
         quoted = ", ".join(f'"{name}"' for name in sorted(added))
-        yield f"non-default capabilities ({_format_names(bad)} must not include {quoted} in securityContext.capabilities.add)"
+        names = _format_names(bad)
+        yield f"non-default capabilities ({names} must not include {quoted} in securityContext.capabilities.add)"
 
 
 def _host_paths(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
@@ -214,7 +215,8 @@ def _escalation(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
     if bad := [container for container in containers if can_escalate(container)]:
         yield (
-            f"allowPrivilegeEscalation != false ({_format_names(bad)} must set securityContext.allowPrivilegeEscalation=false)"
+            f"allowPrivilegeEscalation != false ({_format_names(bad)} "
+            "must set securityContext.allowPrivilegeEscalation=false)"
         )
 
 

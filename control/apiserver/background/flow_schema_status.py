@@ -53,4 +53,6 @@ async def _update_status(registry: Registry, schema: FlowSchema, level: str, exi
     except (errors.NotFound, errors.Conflict):
         return  # it has changed: the next round sees it
     except errors.ApiError as err:
-        log.info("cannot update the status of a flow schema", extra={"schema": level, "cause": err.message})
+        log.info(
+            "cannot update the status of a flow schema", extra={"schema": changed.metadata.name, "cause": err.message}
+        )

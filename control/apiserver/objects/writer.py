@@ -98,7 +98,8 @@ class Writer(Reader):
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
         """Returns the metrics in the Prometheus text format."""
         self.unsupported: asyncio.Queue[tuple[Any, list[Finding]]] = asyncio.Queue(UNSUPPORTED_QUEUE_MAX)
-        """Stored objects with their new unsupported settings. ``background/unsupported_events.py`` records events for them."""
+        """Stored objects with their new unsupported settings. ``background/unsupported_events.py`` records events for
+        them."""
         self._decisions = Decisions(self, storage, feed)
 
     def _kind_of(self, obj: Any) -> Kind:

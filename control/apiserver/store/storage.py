@@ -29,7 +29,8 @@ ROOT = b"/registry/"
 COMPACTION_KEY = b"/registry/.compact"
 """Below the watched prefix, so that each write advances the revision of the watch caches."""
 TABLES = "/registry/.tables/"
-"""Where the last writes of tables are recorded (see ``preconditions.py``). The keys have no value; only revisions matter."""
+"""Where the last writes of tables are recorded (see ``preconditions.py``). The keys have no value; only revisions
+matter."""
 NO_ENCRYPTION = Encryptor()
 PAGE = 500
 """Keys per read of a long range."""

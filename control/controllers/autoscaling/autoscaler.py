@@ -1,4 +1,5 @@
-"""The HorizontalPodAutoscaler controller. ``decide`` is pure, and builds on ``replica_calculator.py`` and ``behavior.py``."""
+"""The HorizontalPodAutoscaler controller. ``decide`` is pure, and builds on ``replica_calculator.py`` and
+``behavior.py``."""
 
 import logging
 from collections.abc import Mapping, Sequence

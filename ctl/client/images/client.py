@@ -1,7 +1,7 @@
 """The API of the node's image service: its messages, and a client for an endpoint.
 
-At run time these are the plain messages of :mod:`knarr.rpc.lite_protobuf`. The type checker sees the generated classes, which
-have the same interface.
+At run time these are the plain messages of :mod:`knarr.rpc.lite_protobuf`. The type checker sees the generated classes,
+which have the same interface.
 """
 
 from __future__ import annotations

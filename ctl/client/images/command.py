@@ -21,8 +21,8 @@ def image_command(
     """Register ``async def f(images, ...)`` as a command; ``images`` is a client of a running runtime.
 
     If no runtime is running, the state directory's is started (see ``Context.ensure_runtime``). The command runs
-    without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). The images whose names ``f`` returns are
-    replicated to the cluster's other nodes.
+    without an event loop, so that it starts faster (see ``knarr.rpc.blocking_client``). The images whose names ``f``
+    returns are replicated to the cluster's other nodes.
 
     ``with_cluster``: ``f`` also gets the command's context, as ``cluster``.
     """

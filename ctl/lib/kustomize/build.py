@@ -7,7 +7,7 @@ from typing import Any
 
 from control.api.codec import DecodeError, yaml_documents
 from ctl.lib.console.text_files import text_of
-from ctl.lib.kustomize import field_specs as places
+from ctl.lib.kustomize import field_specs
 from ctl.lib.kustomize.files import Directory
 from ctl.lib.kustomize.generators import add_generated, generate, hash_of
 from ctl.lib.kustomize.images import set_image
@@ -124,7 +124,7 @@ def _set_namespace(resources: list[Resource], namespace: str, directory: Directo
         resource.remember()
         if resource.is_namespaced:
             resource.metadata["namespace"] = namespace
-        places.change(resource, places.NAMESPACES, new_namespace, "")
+        field_specs.change(resource, field_specs.NAMESPACES, new_namespace, "")
         for subject in resource.subjects:
             if subject.get("name") == "default":
                 subject["namespace"] = namespace
@@ -146,22 +146,22 @@ def _adder(pairs: Mapping[str, str]) -> Callable[[Any], Any]:
 
 def _label(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
     for entry in entries:
-        field_specs = [
-            places.FieldSpec(
+        specs = [
+            field_specs.FieldSpec(
                 field["path"], Type(*(field.get(k) or "" for k in Type._fields)), bool(field.get("create"))
             )
             for field in entry.get("fields") or ()
         ]
-        field_specs += places.OWN_LABELS
+        specs += field_specs.OWN_LABELS
         if entry.get("includeSelectors"):
-            field_specs += (*places.SELECTORS, *places.TEMPLATE_LABELS, *places.CLAIM_LABELS)
+            specs += (*field_specs.SELECTORS, *field_specs.TEMPLATE_LABELS, *field_specs.CLAIM_LABELS)
         if entry.get("includeTemplates"):
-            field_specs += places.TEMPLATE_LABELS
+            specs += field_specs.TEMPLATE_LABELS
         # Newer releases of kustomize distinguish these.
         if entry.get("includeVolumeClaimTemplates", entry.get("includeTemplates")):
-            field_specs += places.CLAIM_LABELS
+            specs += field_specs.CLAIM_LABELS
         for resource in resources:
-            places.change(resource, field_specs, _adder(entry.get("pairs") or {}), {})
+            field_specs.change(resource, specs, _adder(entry.get("pairs") or {}), {})
 
 
 def _label_all(resources: list[Resource], labels: Mapping[str, str], directory: Directory) -> None:
@@ -171,7 +171,7 @@ def _label_all(resources: list[Resource], labels: Mapping[str, str], directory: 
 
 def _annotate(resources: list[Resource], annotations: Mapping[str, str], directory: Directory) -> None:
     for resource in resources if annotations else ():
-        places.change(resource, places.ANNOTATIONS, _adder(annotations), {})
+        field_specs.change(resource, field_specs.ANNOTATIONS, _adder(annotations), {})
 
 
 def _scale(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
@@ -179,10 +179,10 @@ def _scale(resources: list[Resource], entries: list[Settings], directory: Direct
         name, count = entry.get("name"), entry.get("count") or 0
         has_match = False
         for resource in resources:
-            for spec in places.REPLICAS:
+            for spec in field_specs.REPLICAS:
                 if any(known.name == name and known.type.fits(spec.type) for known in resource.ids):
                     has_match = True
-                    places.change(resource, [spec], lambda _, count=count: count, 0)  # type: ignore[misc]
+                    field_specs.change(resource, [spec], lambda _, count=count: count, 0)  # type: ignore[misc]
         if not has_match:
             raise KustomizeError(f"{directory.path}: replicas: no scalable resource is named {name}")
 

@@ -39,7 +39,7 @@ def parse_since(text: str) -> float:
     try:
         parsed = datetime.fromisoformat(text.replace("Z", "+00:00"))
     except ValueError:
-        raise CtlError(f'--since "{text}" is neither a time (2026-01-31T12:00:00Z) nor a duration (42m)') from None
+        raise CtlError(f'"{text}" is neither a time (2026-01-31T12:00:00Z) nor a duration (42m)') from None
     return parsed.timestamp()
 
 

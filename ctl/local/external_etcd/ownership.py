@@ -76,7 +76,8 @@ def ownership_conflict(settings: Settings, mark: str, count: int, own: str, was_
         owner_name = f"another knarr cluster, which was created on {node}" if owner else "another application"
         return (
             f"the etcd cluster at {settings.store} has objects of {owner_name}, below {prefix}: choose another "
-            f"--store-prefix, such as /knarr-{settings.node_name}. If they are not needed, '{removal_command(settings)}' "
+            f"--store-prefix, such as /knarr-{settings.node_name}. If they are not needed, "
+            f"'{removal_command(settings)}' "
             "removes them"
         )
     if was_up:

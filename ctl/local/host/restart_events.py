@@ -1,4 +1,4 @@
-"""Records restarts by the supervisor as events on the node: ``python -m ctl.local.host.restart_events STATE_DIR MESSAGE...``.
+"""Records restarts by the supervisor as events on the node. It is run with the arguments ``STATE_DIR MESSAGE...``.
 
 The supervisor runs this after it has restarted components. It does not load an API client itself, to stay small.
 """

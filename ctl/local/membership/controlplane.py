@@ -142,7 +142,7 @@ def removal_blocker(reports: Sequence[Report], name: str, is_apart: bool = False
         return ""
     unreachable = [report.member.name for report in others if not report.url]
     if leader_of(reports) is None:
-        return f"the store has no leader, because {' and '.join(unreachable)} do not respond: start them first"
+        return f"the store has no leader, because {' and '.join(unreachable)} cannot be reached: start those first"
     if len(others) - len(unreachable) > len(others) // 2:
         return ""
     lost = " and ".join(f"'ctl delete node {member}'" for member in unreachable)

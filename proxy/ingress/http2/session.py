@@ -22,7 +22,7 @@ CONNECTION_WINDOW_BYTES = 16 << 20
 
 
 class Session(asyncio.Protocol, Events):
-    """A connection. ``proxy/ingress/http2_client.py`` and ``proxy/ingress/http2_upstream.py`` define how streams open, and when the connection closes."""
+    """A connection. Its subclasses define how streams open, and when the connection closes."""
 
     is_client = False
 

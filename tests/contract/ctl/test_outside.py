@@ -25,7 +25,10 @@ from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
-ENSURE = "import sys, pathlib, ctl.local.host.port_forwarder.start as s; h = pathlib.Path.home(); s.ensure(int(sys.argv[1]), h, h / 'log')"
+ENSURE = (
+    "import sys, pathlib, ctl.local.host.port_forwarder.start as s; "
+    "h = pathlib.Path.home(); s.ensure(int(sys.argv[1]), h, h / 'log')"
+)
 BOTH = pytest.mark.parametrize("protocol", [TCP, UDP], ids=["tcp", "udp"])
 
 
@@ -52,7 +55,7 @@ class Network:
         self.computer.run("nsenter", "-t", str(self.holder), "-U", "-n", "--preserve-credentials", "sh", "-ec", script)
 
     def forwarders(self) -> list[int]:
-        mark = f"ctl.local.host.port_forwarder\0{self.holder}\0".encode()
+        mark = f"ctl.outside\0{self.holder}\0".encode()
         return [int(each.name) for each in Path("/proc").glob("[0-9]*") if mark in read(each / "cmdline")]
 
     def listen(self, side: NetworkNamespace, protocol: int, address: str, port: int) -> socket.socket:

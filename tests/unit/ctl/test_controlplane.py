@@ -105,7 +105,7 @@ def test_every_machine_learns_the_api_servers_of_all_members() -> None:
         (reports("a", "b", "c", of="abcd"), ""),
         (reports("a", "c", of="ac"), ""),
         (reports("a", "b"), "from c: start the hosts that are down, or, if one is permanently lost, run 'ctl delete"),
-        (reports("a", leader=0), "has no leader, because b and c do not respond"),
+        (reports("a", leader=0), "has no leader, because b and c cannot be reached"),
         (reports("a", of="a"), "it is the last control plane: 'ctl down --purge' removes"),
         (reports("b", of="bc", leader=2), ""),  # its member is gone already
     ],

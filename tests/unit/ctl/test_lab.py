@@ -171,7 +171,8 @@ def test_a_network_is_kept_for_a_cluster_until_that_is_gone(tmp_path: Path, monk
 
 def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
     code = (
-        "import sys; from pathlib import Path; from ctl.local.state.layout import Layout; from ctl.local.host.port_offset import *;"
+        "import sys; from pathlib import Path; from ctl.local.state.layout import Layout; "
+        "from ctl.local.host.port_offset import *;"
         "print(free_offset(Layout(Path(sys.argv[1])), range(11_000, 23_000, 200)), flush=True); input()"
     )
     with subprocess.Popen([sys.executable, "-c", code, str(tmp_path)], stdin=PIPE, stdout=PIPE, text=True) as other:

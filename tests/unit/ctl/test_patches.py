@@ -49,7 +49,7 @@ def test_the_object_that_run_creates_can_be_patched(
 
 
 def test_a_wrong_override_is_named(make_pod: Callable[..., Any]) -> None:
-    with pytest.raises(CtlError, match=r"--overrides: spec\.nodeNam: unknown field"):
+    with pytest.raises(CtlError, match=r"cannot apply the patch: spec\.nodeNam: unknown field"):
         apply_patch(make_pod(), '{"spec": {"nodeNam": "a"}}', "merge")
 
 

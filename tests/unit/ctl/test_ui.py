@@ -53,7 +53,7 @@ def test_the_picture_says_where_pods_are_and_why_some_are_not() -> None:
         "",
         "■ ready   ? waiting   ! failing",
         "",
-        "web  10.96.0.7:80              1 pods ready",
+        "web  10.96.0.7:80              1 pod ready",
     ]
 
 

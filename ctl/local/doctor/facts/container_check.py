@@ -1,4 +1,4 @@
-"""``python -m ctl.local.doctor.facts.container_check``: performs the steps of a container start, in temporary namespaces.
+"""Performs the steps of a container start in temporary namespaces. It is run with ``python -m``.
 
 It prints the first step that the kernel refuses, and the reason on a second line. A real test is needed because no file
 shows everything that can deny a step: capabilities, seccomp filters, AppArmor, masked paths.

@@ -122,7 +122,8 @@ class Forwarder:
                 self._reported = report
 
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
-        """The cluster sees a client on another host with its own address, and another local user as ``OTHER_USER_ADDRESS``."""
+        """The cluster sees a client on another host with its own address, and another local user as
+        ``OTHER_USER_ADDRESS``."""
         if (target := self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
         is_known = local[0] in self._shared or is_loopback(local[0])

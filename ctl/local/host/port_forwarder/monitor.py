@@ -59,7 +59,7 @@ class Monitor:
         if (namespace := self._lock_network()) is None:
             return 0
         response, ready = os.pipe()
-        argv = [sys.executable, "-P", "-m", "ctl.local.host.port_forwarder", str(self._keeper_pid), self._report]
+        argv = [sys.executable, "-P", "-m", "ctl.outside", str(self._keeper_pid), self._report]
         streams = [(os.POSIX_SPAWN_DUP2, namespace, 0), (os.POSIX_SPAWN_DUP2, ready, 1)]
         pid = compat.spawn_session(argv, os.environ, streams)
         os.close(namespace)  # the forwarder has inherited the lock

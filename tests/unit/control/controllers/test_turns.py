@@ -140,15 +140,15 @@ def test_pace_charges_work_and_forgets() -> None:
 
 def test_the_timer_does_not_outlive_the_program() -> None:
     program = """
-from control.client import turns
+from control.client import watchdog
 
 class Last:
     def __del__(self):
         sum(range(10_000_000))
 
 last = Last()
-turns.STEP_CPU_S = 0.004
-with turns.Turn():
+watchdog.STEP_CPU_S = 0.004
+with watchdog.Turn():
     pass
 """
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
