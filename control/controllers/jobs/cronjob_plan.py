@@ -70,6 +70,8 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
     if schedule is None:
         return Actions(delete, None, status, events)
     due, due_events = _due(owner, schedule, now)
+    if due is not None and any(job.metadata.name == _job_name(owner, due) for job in jobs):
+        status.lastScheduleTime.seconds, due = due, None  # the cached CronJob does not show this run yet
     if due is not None and active and owner.spec.concurrencyPolicy == "Forbid":
         due, due_events = None, [ALREADY_ACTIVE]
     if due is not None:
@@ -120,11 +122,15 @@ def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int
     return due, [TOO_MANY_MISSED] if many else []
 
 
+def _job_name(owner: batch.CronJob, due: int) -> str:
+    return f"{owner.metadata.name}-{due // 60}"
+
+
 def new_job(owner: batch.CronJob, due: int) -> batch.Job:
     """The job that was due at the Unix time ``due``."""
     template = owner.spec.jobTemplate
     job = batch.Job(spec=template.spec)
-    job.metadata.name = f"{owner.metadata.name}-{due // 60}"
+    job.metadata.name = _job_name(owner, due)
     job.metadata.namespace = owner.metadata.namespace
     job.metadata.labels.update(template.metadata.labels)
     job.metadata.annotations.update({**template.metadata.annotations, DUE_AT: times.format_seconds(due)})
