@@ -71,7 +71,7 @@ class Balancer:
     def __init__(
         self, clock: Callable[[], float], rng: Random, policy: Policy = Policy.ROUND_ROBIN, affinity_s: float = 0
     ) -> None:
-        """``affinity_s``: how long an idle client keeps its backend, seconds; 0 is no affinity (Service
+        """``affinity_s``: how long an idle client keeps its backend, seconds; 0 means no affinity (Service
         ``sessionAffinityConfig.clientIP.timeoutSeconds``)."""
         self.policy = policy
         self.affinity_s = affinity_s

@@ -27,7 +27,7 @@ UNSET_ENV = "dev.knarr/unset-env"
 MTAB = "dev.knarr/mtab"
 """Container annotation: ``true`` links /etc/mtab to /proc/mounts, unless the image has that file."""
 ULIMITS = "dev.knarr/ulimits"
-"""Container annotation: resource limits, ``nofile=1024:2048,core=0:0``; -1 is no limit."""
+"""Container annotation: resource limits, ``nofile=1024:2048,core=0:0``; -1 means no limit."""
 INIT = "dev.knarr/init"
 """Container annotation: ``true`` adds an init as process 1, which forwards signals, reaps, and exits as the program
 does."""

@@ -23,7 +23,7 @@ FOLLOW_S = 0.2
 @cli.option("-p", "--previous", is_flag=True, help="Print the log of the previous attempt.")
 @cli.option("-r", "--reopen", is_flag=True, help="Make the runtime reopen the log file first.")
 @cli.option("--tail", type=int, default=-1, metavar="N", help="Show only the last N lines; -1 is all.")
-@cli.option("--limit-bytes", type=int, default=-1, metavar="N", help="Show at most N bytes; -1 is no limit.")
+@cli.option("--limit-bytes", type=int, default=-1, metavar="N", help="Show at most N bytes; -1 means no limit.")
 @cli.option(
     "--since", default="", metavar="TIME", help="Show logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
 )

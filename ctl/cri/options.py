@@ -66,7 +66,9 @@ by_label = cli.option("--label", "labels", multiple=True, metavar="KEY=VALUE", h
 by_pod = cli.option("-p", "--pod", default="", metavar="ID", help="Filter by pod id.")
 by_image = cli.option("--image", default="", metavar="IMAGE", help="Filter by container image.")
 latest = cli.option("-l", "--latest", is_flag=True, help="Show only the most recently created.")
-last = cli.option("-n", "--last", type=int, default=0, metavar="N", help="Show only the last N created; 0 is no limit.")
+last = cli.option(
+    "-n", "--last", type=int, default=0, metavar="N", help="Show only the last N created; 0 means no limit."
+)
 watch = cli.option("-w", "--watch", is_flag=True, help="Repeat continuously.")
 seconds = cli.option("-s", "--seconds", type=float, default=1.0, help="Sample duration for CPU usage in seconds.")
 runtime_handler = cli.option("-r", "--runtime", default="", metavar="HANDLER", help="Runtime handler to use.")

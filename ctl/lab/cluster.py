@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from ctl.lab.lab import Lab
     from ctl.lab.machine import Machine
 
+SHIFTS = PORT_OFFSETS  # a released name
 OFFSETS = PORT_OFFSETS[37:]
 """Port offsets to choose from, above the ports of the default cluster."""
 

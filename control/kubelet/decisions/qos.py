@@ -72,7 +72,7 @@ def shares(milli_cpu: int) -> int:
 
 
 def quota(milli_cpu: int) -> int:
-    """cfs_quota_us of a CPU limit, for a period of 100 ms; 0 is no limit."""
+    """cfs_quota_us of a CPU limit, for a period of 100 ms; 0 means no limit."""
     return max(QUOTA_MIN_US, milli_cpu * CPU_PERIOD_US // 1000) if milli_cpu else 0
 
 

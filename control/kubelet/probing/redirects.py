@@ -1,6 +1,6 @@
 """The HTTP request of a probe: follows redirects, but only on the same host.
 
-The response of another host is no evidence about this container, so a redirect to another host is itself the result.
+The response of another host says nothing about this container, so a redirect to another host is itself the result.
 Source: Kubernetes' kubelet (pkg/probe/http), on Go's HTTP client.
 """
 

@@ -87,7 +87,7 @@ def parse_duration(text: str, flag: str) -> int:
 
 
 def parse_cpus(text: str) -> int:
-    """``--cpus`` in billionths of a CPU; empty is no limit."""
+    """``--cpus`` in billionths of a CPU; empty means no limit."""
     try:
         cpus = float(text or 0)
     except ValueError:

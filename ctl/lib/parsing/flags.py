@@ -160,6 +160,7 @@ def implied_validation(function: Function) -> Function:
     return cli.Implied(
         "--validate",
         type=_validation,
+        default="strict",
         flag_value="strict",
         metavar="strict|warn|ignore",
         help="Accepted for compatibility; what this command sends has no unknown fields.",

@@ -27,7 +27,7 @@ def setting(default: Any, flag: str = "", help: str = "", to: tuple[str, ...] = 
 
 
 def size_limit(text: str) -> int:
-    """The bytes of a size such as 2g or 2Gi, both of which are binary; 0 is no limit. Raises ValueError."""
+    """The bytes of a size such as 2g or 2Gi, both of which are binary; 0 means no limit. Raises ValueError."""
     try:
         size = parse_size(text.removesuffix("i"))
     except ValueError:

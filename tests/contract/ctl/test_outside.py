@@ -198,7 +198,7 @@ def test_a_published_port_opens_and_closes_with_its_entry(plain: Network) -> Non
     server = plain.listen(plain.cluster, TCP, "127.0.0.1", 8003)
     elements = "elements = { tcp . 8002 : 127.0.0.1 . 8003 }"
     maps = f"map hostports {{ type inet_proto . inet_service : ipv4_addr . inet_service; {elements}; }}"
-    chain = "chain output { type nat hook output priority -100; dnat ip to meta l4proto . th dport map @hostports; }"
+    chain = "chain hostports { type nat hook output priority -100; dnat ip to meta l4proto . th dport map @hostports; }"
     plain.inside(f"nft 'table inet knarr_test {{ {maps}; {chain}; }}'")
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8002), server)
     plain.inside("nft delete table inet knarr_test")

@@ -77,6 +77,14 @@ def test_a_job_that_still_runs_stays_holds_up_or_goes(policy: str, created: int,
     assert [reference.name for reference in actions.status.active] == [f"tick-{at('08:10:00') // 60}"]
 
 
+@pytest.mark.parametrize("policy", ["Allow", "Forbid", "Replace"])
+def test_a_stale_status_does_not_repeat_the_current_run(policy: str) -> None:
+    owner = cron_job(last="08:10:00", concurrencyPolicy=policy)
+    actions = reconcile(owner, [job(owner, "08:20:00")], at("08:20:01"))
+    assert (actions.create, actions.delete, actions.news) == (None, [], [])
+    assert actions.status.lastScheduleTime.seconds == at("08:20:00")
+
+
 def test_a_job_made_by_hand_holds_nothing_up() -> None:
     owner = cron_job(last="08:10:00", concurrencyPolicy="Forbid")
     manual = job(owner, "08:15:00")
