@@ -91,9 +91,9 @@ ONLY_DOCUMENTED = [
     "ip('2001:db8::abcd').isCanonical() && !ip('2001:DB8::ABCD').isCanonical()",
     "quantity('-1m').sign() == -1",
 ]
-"""Kubernetes' page has these methods, but its API server has only the functions."""
+"""The Kubernetes documentation lists these methods, but its API server has only the functions."""
 
-NO_VALUE = {
+EVALUATION_ERRORS = {
     "9223372036854775807 + 1 > 0": "integer overflow",
     "0u - 1u > 0u": "unsigned integer overflow",
     "1 % 0 == 0": "modulus by zero",
@@ -110,7 +110,7 @@ NO_VALUE = {
     "[1, 2].transformMapEntry(i, n, {'a': n}).size() == 1": "insert failed: key a already exists",
 }
 
-WRONG_TYPES = {
+CHECK_ERRORS = {
     "'a' > 3": "1:5: found no matching overload for '_>_' applied to '(string, int)'",
     "1 == 1.0": "1:3: found no matching overload for '_==_' applied to '(int, double)'",
     "'a'.contains(1)": "1:13: found no matching overload for 'contains' applied to 'string.(int)'",
@@ -138,23 +138,23 @@ def test_a_true_expression_has_the_type_bool_and_is_true(text: str) -> None:
     assert evaluate(text, {}) is True
 
 
-@pytest.mark.parametrize(("text", "message"), NO_VALUE.items())
-def test_an_expression_without_a_value_says_why(text: str, message: str) -> None:
+@pytest.mark.parametrize(("text", "message"), EVALUATION_ERRORS.items())
+def test_an_evaluation_error_reports_its_cause(text: str, message: str) -> None:
     check(text, {})
     with pytest.raises(ExpressionError) as caught:
         evaluate(text, {})
     assert str(caught.value) == message
 
 
-@pytest.mark.parametrize(("text", "message"), WRONG_TYPES.items())
-def test_the_checker_names_the_place_of_an_error(text: str, message: str) -> None:
+@pytest.mark.parametrize(("text", "message"), CHECK_ERRORS.items())
+def test_the_checker_reports_the_position_of_an_error(text: str, message: str) -> None:
     with pytest.raises(ExpressionError) as caught:
         check(text, {})
     assert str(caught.value).startswith(f"ERROR: <input>:{message}")
 
 
-def doubled(start: str, step: str, times: int) -> str:
-    """An expression that applies ``step`` to ``x`` again and again."""
+def repeat_step(start: str, step: str, times: int) -> str:
+    """An expression that applies ``step`` to ``x`` repeatedly."""
     return f"[{start}]{f'.map(x, {step})' * times}"
 
 
@@ -170,12 +170,12 @@ def doubled(start: str, step: str, times: int) -> str:
         "text.matches('(.*a){1000}b')",
         "text.findAll('.*b|a')",
         "numbers.map(n, text).sort()",
-        doubled("text", "x + x", 40),
-        doubled("numbers", "x + x", 40),
-        f"{doubled('1', '[x, x]', 60)}.flatten(99)",
-        f"{doubled('1', '[x, x]', 60)}.distinct()",
-        f"'%s'.format({doubled('1', '[x, x]', 60)})",
-        f"{doubled('1', '[x, x]', 60)}.all(x, x == x)",
+        repeat_step("text", "x + x", 40),
+        repeat_step("numbers", "x + x", 40),
+        f"{repeat_step('1', '[x, x]', 60)}.flatten(99)",
+        f"{repeat_step('1', '[x, x]', 60)}.distinct()",
+        f"'%s'.format({repeat_step('1', '[x, x]', 60)})",
+        f"{repeat_step('1', '[x, x]', 60)}.all(x, x == x)",
     ],
     ids=lambda text: text[-60:],
 )
@@ -198,11 +198,11 @@ def test_expressions_share_a_budget() -> None:
         "(" * 5000 + "1" + ")" * 5000,
         "1" + " + 1" * 5000,
         "'a'" + " " * 100_000,
-        " == ".join([doubled("1", "{x: x}", 60)] * 2),
+        " == ".join([repeat_step("1", "{x: x}", 60)] * 2),
     ],
     ids=["brackets", "operators", "length", "types"],
 )
-def test_an_expression_that_is_too_large_is_refused(text: str) -> None:
+def test_an_oversized_expression_is_rejected(text: str) -> None:
     with pytest.raises(ExpressionError, match="limit"):
         check(text, {})
 
@@ -218,26 +218,26 @@ FORMS = [
     *(f"$.{macro}(x, $)" for macro in ("all", "map", "filter", "sortBy", "optMap", "optFlatMap")),
     *(f"$.{macro}(i, x, $)" for macro in ("transformMap", "transformMapEntry")),
     *{
-        f"{'$.' * each.is_method}{name}({', '.join('$' * (len(each.params) - each.is_method))})": 0
+        f"{'$.' * overload.is_method}{name}({', '.join('$' * (len(overload.params) - overload.is_method))})": 0
         for name, overloads in OVERLOADS.items()
-        for each in overloads
+        for overload in overloads
         if name[0].isalpha()
     },
 ]
 
 
-def any_expression(chance: random.Random, depth: int) -> str:
-    if not depth or chance.random() < 0.4:
-        return chance.choice(ATOMS)
-    return re.sub(r"\$", lambda _: f"({any_expression(chance, depth - 1)})", chance.choice(FORMS))
+def random_expression(rng: random.Random, depth: int) -> str:
+    if not depth or rng.random() < 0.4:
+        return rng.choice(ATOMS)
+    return re.sub(r"\$", lambda _: f"({random_expression(rng, depth - 1)})", rng.choice(FORMS))
 
 
-def test_any_expression_has_a_value_or_fails_cleanly() -> None:
-    chance = random.Random(0)
-    for text in (any_expression(chance, 2) for _ in range(5000)):
-        for examine in (check, evaluate):
+def test_random_expressions_evaluate_or_fail_cleanly() -> None:
+    rng = random.Random(0)
+    for text in (random_expression(rng, 2) for _ in range(5000)):
+        for run in (check, evaluate):
             with contextlib.suppress(ExpressionError):
-                examine(text, {})
+                run(text, {})
 
 
 @pytest.mark.parametrize(

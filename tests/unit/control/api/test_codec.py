@@ -1,4 +1,4 @@
-"""JSON and YAML of the Kubernetes objects: facts of the public API, and a round trip over every message."""
+"""JSON and YAML encoding of Kubernetes objects: public API behavior, and a round trip of every message."""
 
 import random
 from importlib import import_module
@@ -28,7 +28,7 @@ UNSERVED = sorted(
     for message in import_module(f"protos.k8s.{path.stem}_pb2").DESCRIPTOR.message_types_by_name.values()
     if "metadata" in message.fields_by_name and message.full_name not in MESSAGES
 )
-"""The other messages that have metadata: lists, and objects that no server of ours keeps."""
+"""The other messages that have metadata: lists, and objects that knarr does not store."""
 
 
 def fill(message: Any, rng: random.Random, depth: int = 0) -> Any:
@@ -103,22 +103,22 @@ def fill_field(message: Any, field: Any, rng: random.Random, depth: int) -> None
 @pytest.mark.parametrize("name", MESSAGES)
 @settings(max_examples=12)
 @given(seed=st.integers(0, 2**32))
-def test_json_and_back_means_the_same(name: str, seed: int) -> None:
+def test_messages_round_trip_through_json(name: str, seed: int) -> None:
     message = fill(class_of(name)(), random.Random(seed))
     data = codec.to_json(message)
-    again = codec.from_json(data)
-    assert codec.to_json(again) == data
+    decoded = codec.from_json(data)
+    assert codec.to_json(decoded) == data
     assert codec.from_envelope(codec.to_envelope(message)) == message
 
 
-def changed(message: Any, rng: random.Random) -> None:
+def mutate(message: Any, rng: random.Random) -> None:
     """Fill, clear or merely set a random field, at a random depth."""
     if fields_of(message.DESCRIPTOR).special:
         return message.Clear()
     field = rng.choice(message.DESCRIPTOR.fields)
     if field.message_type and not field.is_repeated and rng.random() < 0.8:
         getattr(message, field.name).SetInParent()
-        return changed(getattr(message, field.name), rng)
+        return mutate(getattr(message, field.name), rng)
     if rng.random() < 0.5:
         return message.ClearField(field.name)
     fill_field(message, field, rng, 6)
@@ -131,14 +131,14 @@ def test_messages_are_equal_if_their_json_is(name: str, seed: int) -> None:
     rng = random.Random(seed)
     one = fill(class_of(name)(), rng)
     other = copy_of(one)
-    changed(other, rng)
+    mutate(other, rng)
     assert equal(one, other) == (encode(one) == encode(other))
 
 
 @pytest.mark.parametrize("name", UNSERVED)
 @settings(max_examples=5)
 @given(seed=st.integers(0, 2**32))
-def test_json_of_other_messages_and_back_means_the_same(name: str, seed: int) -> None:
+def test_unserved_messages_round_trip_through_json(name: str, seed: int) -> None:
     message = fill(class_of(name)(), random.Random(seed))
     data = codec.to_json(message)
     assert codec.to_json(codec.from_json(data, class_of(name))) == data
@@ -154,7 +154,7 @@ def errors_of(data: Any, message: Any = None) -> dict[str, str]:
     return dict(caught.value.errors)
 
 
-def test_every_fault_is_reported_at_once_with_its_path() -> None:
+def test_all_errors_are_reported_together_with_their_paths() -> None:
     data = pod_json(
         containers=[{"name": "c", "imagePullPolcy": "Always", "ports": [{"containerPort": "80"}], "args": "x"}],
         volumes=[{"name": "v", "configMap": {"nam": "x"}}],
@@ -174,7 +174,7 @@ def test_every_fault_is_reported_at_once_with_its_path() -> None:
     }
 
 
-def test_a_document_that_names_no_known_type_says_what_to_write() -> None:
+def test_a_missing_or_unknown_kind_gets_a_suggestion() -> None:
     assert errors_of({}) == {
         "apiVersion": "required: specify the apiVersion, for example v1",
         "kind": "required: specify the kind, for example Pod",
@@ -208,7 +208,7 @@ def test_inlined_members_appear_in_their_parent() -> None:
     assert spec["containers"][0]["env"] == data["spec"]["containers"][0]["env"]
 
 
-def test_values_that_are_one_json_value_each() -> None:
+def test_times_and_quantities_are_encoded_as_canonical_strings() -> None:
     data = {
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",
@@ -242,7 +242,7 @@ def test_fields_that_go_always_writes_are_written_and_null_counts_as_absent() ->
     assert codec.to_json(core.PodList())["items"] == []
 
 
-def test_a_given_zero_differs_from_nothing_where_go_has_a_pointer() -> None:
+def test_an_explicit_zero_is_preserved_where_go_has_a_pointer() -> None:
     spec = codec.to_json(codec.from_json(pod_json(terminationGracePeriodSeconds=0, hostNetwork=False)))["spec"]
     assert spec["terminationGracePeriodSeconds"] == 0 and "hostNetwork" not in spec
 
@@ -268,7 +268,7 @@ items:
     assert codec.from_yaml_documents(codec.to_yaml(pod)) == [pod]
 
 
-def test_scalars_are_what_kubernetes_reads() -> None:
+def test_yaml_scalars_are_parsed_as_in_kubernetes() -> None:
     text = "a: [=, =~, 1:30.5, 1.5, .5, 1.5e3, -1.5e-1, 1.2.3, .inf, 7]\nb:\n- <<\nc: &c {d: 1}\ne: {<<: *c}\n"
     [loaded] = load(text)
     assert loaded["a"] == ["=", "=~", "1:30.5", 1.5, 0.5, 1500, -0.15, "1.2.3", float("inf"), 7]
@@ -283,12 +283,12 @@ def test_scalars_are_what_kubernetes_reads() -> None:
         ("apiVersion: v1\nkind: Pod\n---\napiVersion: v1\nkind: Nod\n", "document 2: kind: there is no kind 'Nod'"),
     ],
 )
-def test_a_bad_manifest_says_where(text: str, message: str) -> None:
+def test_an_invalid_manifest_reports_the_error_location(text: str, message: str) -> None:
     with pytest.raises(codec.DecodeError, match=message):
         codec.from_yaml_documents(text)
 
 
-def test_bad_json_and_bad_envelopes_are_refused() -> None:
+def test_invalid_json_and_envelopes_are_rejected() -> None:
     with pytest.raises(codec.DecodeError, match="b: duplicate field"):
         codec.parse_json('{"a": {"b": 1, "b": 2}}')
     with pytest.raises(codec.DecodeError, match="not JSON"):
@@ -298,7 +298,7 @@ def test_bad_json_and_bad_envelopes_are_refused() -> None:
             codec.from_envelope(data)
 
 
-def test_the_envelope_is_kubernetes_own() -> None:
+def test_the_envelope_has_the_kubernetes_format() -> None:
     data = codec.to_envelope(core.Pod(metadata=meta.ObjectMeta(name="x")))
     assert data.startswith(b"k8s\0\n\t\n\x02v1\x12\x03Pod\x12")
 
@@ -314,7 +314,7 @@ def test_kinds_are_found_by_every_name() -> None:
     assert by_name("svc").registry_prefix == "/registry/services/specs/"
 
 
-def test_duplicate_keys_are_reported_or_refused() -> None:
+def test_duplicate_keys_are_reported_or_rejected() -> None:
     text = '{"spec": {"a": 1, "b": [{"c": 1, "c": 2}], "a": {"d": 3}}}'
     duplicates: list[str] = []
     assert codec.parse_json(text, duplicates) == {"spec": {"a": {"d": 3}, "b": [{"c": 2}]}}

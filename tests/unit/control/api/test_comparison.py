@@ -23,17 +23,17 @@ SPECIAL = {"quantity": ("string", ["1", "1000m", "2"]), "time": ("seconds", [1, 
 
 def mutate(message: Any, rng: random.Random, depth: int = 5) -> None:
     """Set, clear and extend random fields, with few different values, so that keys and values often repeat."""
-    facts = fields_of(message.DESCRIPTOR)
-    if facts.special in SPECIAL:
-        name, values = SPECIAL[facts.special]
+    layout = fields_of(message.DESCRIPTOR)
+    if layout.special in SPECIAL:
+        name, values = SPECIAL[layout.special]
         setattr(message, name, rng.choice(values))
-    if facts.special or not depth:
+    if layout.special or not depth:
         return
-    for field in facts.ordered:
-        value, chance = getattr(message, field.name), rng.random()
-        if chance < 0.1:
+    for field in layout.ordered:
+        value, roll = getattr(message, field.name), rng.random()
+        if roll < 0.1:
             message.ClearField(field.name)
-        elif chance > 0.5 and field.name not in ("spec", "status"):
+        elif roll > 0.5 and field.name not in ("spec", "status"):
             continue
         elif field.message:
             key = rng.choice("ab")

@@ -1,4 +1,4 @@
-"""Schedules: which minutes they name, and what is none."""
+"""Cron schedules: start times and parse errors."""
 
 from datetime import UTC, datetime, timedelta
 from itertools import islice
@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 from control.api.formats import cron
 
 
-def starts(text: str, since: str, zone: str = "UTC", number: int = 3) -> list[str]:
-    """The first starts after a local time, in the same notation."""
-    where = ZoneInfo(zone)
-    begin = datetime.fromisoformat(since).replace(tzinfo=where).timestamp()
-    moments = cron.parse(text, zone).between(begin, begin + 10 * 366 * 86400)
-    return [datetime.fromtimestamp(start, where).strftime("%Y-%m-%d %H:%M") for start in islice(moments, number)]
+def start_times(text: str, since: str, zone: str = "UTC", number: int = 3) -> list[str]:
+    """The first start times after a local time, in the same notation."""
+    tzinfo = ZoneInfo(zone)
+    begin = datetime.fromisoformat(since).replace(tzinfo=tzinfo).timestamp()
+    timestamps = cron.parse(text, zone).between(begin, begin + 10 * 366 * 86400)
+    return [datetime.fromtimestamp(start, tzinfo).strftime("%Y-%m-%d %H:%M") for start in islice(timestamps, number)]
 
 
 @pytest.mark.parametrize(
@@ -39,13 +39,13 @@ def starts(text: str, since: str, zone: str = "UTC", number: int = 3) -> list[st
     ],
 )
 def test_starts_after_new_year(text: str, expected: list[str]) -> None:
-    assert starts(text, "2026-01-01 00:00") == expected
+    assert start_times(text, "2026-01-01 00:00") == expected
 
 
-def test_when_clocks_change_a_time_that_is_skipped_is_skipped_and_one_that_comes_twice_counts_twice() -> None:
+def test_dst_skips_a_missing_time_and_repeats_an_ambiguous_one() -> None:
     zone = "Europe/Berlin"
-    assert starts("30 2 * * *", "2026-03-28 12:00", zone, 1) == ["2026-03-30 02:30"]
-    assert starts("30 2 * * *", "2026-10-24 12:00", zone) == [
+    assert start_times("30 2 * * *", "2026-03-28 12:00", zone, 1) == ["2026-03-30 02:30"]
+    assert start_times("30 2 * * *", "2026-10-24 12:00", zone) == [
         "2026-10-25 02:30",
         "2026-10-25 02:30",
         "2026-10-26 02:30",
@@ -70,7 +70,7 @@ def test_when_clocks_change_a_time_that_is_skipped_is_skipped_and_one_that_comes
         ("² * * * *", 'failed to parse int from ²: strconv.Atoi: parsing "²": invalid syntax'),
     ],
 )
-def test_an_invalid_schedule_is_refused_in_the_words_of_kubernetes(text: str, message: str) -> None:
+def test_an_invalid_schedule_is_rejected_with_the_kubernetes_message(text: str, message: str) -> None:
     with pytest.raises(cron.CronError) as failure:
         cron.parse(text)
     assert str(failure.value) == message
@@ -81,7 +81,7 @@ def test_a_schedule_can_be_a_duration() -> None:
 
 
 @pytest.mark.parametrize("name", ["Mars/Olympus", "", "../etc/passwd", "/etc/passwd", "Europe", "a\0"])
-def test_unknown_time_zones_are_refused(name: str) -> None:
+def test_unknown_time_zones_are_rejected(name: str) -> None:
     with pytest.raises(cron.CronError, match="unknown time zone"):
         cron.zone_of(name)
 
@@ -92,12 +92,12 @@ def test_unknown_time_zones_are_refused(name: str) -> None:
     since=st.datetimes(datetime(2020, 1, 1), datetime(2030, 1, 1)),
     hours=st.integers(0, 100),
 )
-def test_the_last_start_is_found_from_behind_as_from_before(
+def test_backward_and_forward_search_agree_on_the_last_start(
     minute: int, step: int, since: datetime, hours: int
 ) -> None:
     schedule = cron.parse(f"{minute} */{step} * * 1-5", "UTC")
     begin = since.replace(tzinfo=UTC)
     until = begin + timedelta(hours=hours)
-    every = list(schedule.between(begin.timestamp(), until.timestamp()))
-    assert schedule.last_between(begin.timestamp(), until.timestamp()) == (every[-1] if every else None)
-    assert all(begin.timestamp() < start <= until.timestamp() for start in every)
+    all_starts = list(schedule.between(begin.timestamp(), until.timestamp()))
+    assert schedule.last_between(begin.timestamp(), until.timestamp()) == (all_starts[-1] if all_starts else None)
+    assert all(begin.timestamp() < start <= until.timestamp() for start in all_starts)

@@ -1,4 +1,4 @@
-"""The rules of custom kinds' definitions for names, versions and objects: facts of Kubernetes' own rules."""
+"""CustomResourceDefinitions follow the Kubernetes rules for names, versions and objects."""
 
 import copy
 from typing import Any
@@ -69,21 +69,21 @@ SCHEMA: dict[str, Any] = {
 }
 
 
-def definition(plural: str = "crontabs", kind: str = "CronTab", **more: Any) -> Any:
+def definition(plural: str = "crontabs", kind: str = "CronTab", **overrides: Any) -> Any:
     version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": SCHEMA}}
-    names = {"plural": plural, "kind": kind, **more.pop("names", {})}
-    spec = {"group": "stable.example.com", "scope": "Namespaced", "names": names, "versions": [version], **more}
+    names = {"plural": plural, "kind": kind, **overrides.pop("names", {})}
+    spec = {"group": "stable.example.com", "scope": "Namespaced", "names": names, "versions": [version], **overrides}
     head = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition"}
     obj = from_json({**head, "metadata": {"name": f"{plural}.{spec['group']}"}, "spec": spec})
     set_object_defaults(obj)
-    obj.status.storedVersions.extend(each.name for each in obj.spec.versions if each.storage)
+    obj.status.storedVersions.extend(version.name for version in obj.spec.versions if version.storage)
     return obj
 
 
-def faults_of(spec: Any, schema: dict[str, Any] = SCHEMA) -> list[str]:
-    faults = FieldErrors()
-    check({"spec": {"cronSpec": "1", **spec}}, schema, "", faults)
-    return [f"{cause.field}: {cause.message}" for cause in faults.causes]
+def validation_errors(spec: Any, schema: dict[str, Any] = SCHEMA) -> list[str]:
+    errors = FieldErrors()
+    check({"spec": {"cronSpec": "1", **spec}}, schema, "", errors)
+    return [f"{cause.field}: {cause.message}" for cause in errors.causes]
 
 
 # -- objects -----------------------------------------------------------------------------------------------------
@@ -97,8 +97,8 @@ def faults_of(spec: Any, schema: dict[str, Any] = SCHEMA) -> list[str]:
         {"port": "http", "tags": ["a", "b"], "labels": {"a": "b"}, "one": {"x": {}}},
     ],
 )
-def test_good_objects_pass(spec: Any) -> None:
-    assert faults_of(spec) == []
+def test_valid_objects_pass(spec: Any) -> None:
+    assert validation_errors(spec) == []
 
 
 @pytest.mark.parametrize(
@@ -128,18 +128,18 @@ def test_good_objects_pass(spec: Any) -> None:
         ),
     ],
 )
-def test_a_schema_refuses_in_the_words_of_kubernetes(spec: Any, field: str, message: str) -> None:
+def test_schema_violations_use_the_kubernetes_messages(spec: Any, field: str, message: str) -> None:
     at = f"spec.{field}"
-    assert faults_of(spec) == [f"{at}: {message.replace('{at}', f'{at} in body')}"]
+    assert validation_errors(spec) == [f"{at}: {message.replace('{at}', f'{at} in body')}"]
 
 
-def test_a_missing_field_is_named() -> None:
-    faults = FieldErrors()
-    check({"spec": {}}, SCHEMA, "", faults)
-    assert [(cause.field, cause.message) for cause in faults.causes] == [("spec.cronSpec", "Required value")]
+def test_a_missing_required_field_is_reported() -> None:
+    errors = FieldErrors()
+    check({"spec": {}}, SCHEMA, "", errors)
+    assert [(cause.field, cause.message) for cause in errors.causes] == [("spec.cronSpec", "Required value")]
 
 
-def test_unknown_fields_are_dropped_and_named() -> None:
+def test_unknown_fields_are_pruned_and_reported() -> None:
     value = {
         "spec": {
             "cronSpec": "1",
@@ -177,15 +177,15 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_pruning_and_defaulting_twice_is_once(spec: Any) -> None:
+def test_pruning_and_defaulting_are_idempotent(spec: Any) -> None:
     value = {"spec": spec}
     prune(value, SCHEMA)
     set_defaults(value, SCHEMA)
-    again = copy.deepcopy(value)
-    assert prune(again, SCHEMA) == []
-    set_defaults(again, SCHEMA)
-    assert again == value
-    faults_of(spec if isinstance(spec, dict) else {})  # judges anything without failing
+    second_pass = copy.deepcopy(value)
+    assert prune(second_pass, SCHEMA) == []
+    set_defaults(second_pass, SCHEMA)
+    assert second_pass == value
+    validation_errors(spec if isinstance(spec, dict) else {})  # validation must not raise on any input
 
 
 @pytest.mark.parametrize(
@@ -204,7 +204,7 @@ def test_pruning_and_defaulting_twice_is_once(spec: Any) -> None:
         ("^(a+)+$", "a" * 64 + "b", False),
     ],
 )
-def test_patterns_mean_what_they_mean_in_go(pattern: str, text: str, matches: bool) -> None:
+def test_patterns_follow_go_semantics(pattern: str, text: str, matches: bool) -> None:
     assert bool(regex(pattern).search(text)) is matches
 
 
@@ -218,7 +218,7 @@ def test_formats() -> None:
 # -- definitions -------------------------------------------------------------------------------------------------
 
 
-def test_a_good_definition_is_valid_and_its_kind_in_the_table_while_it_is_defined() -> None:
+def test_a_valid_crd_registers_its_kind_until_it_is_removed() -> None:
     crd = definition(names={"shortNames": ["ct"]})
     assert validate(crd) == [] and kinds_of(crd) == ()
     assert encode(crd.spec.versions[0].schema.openAPIV3Schema) == SCHEMA
@@ -244,7 +244,7 @@ def test_a_good_definition_is_valid_and_its_kind_in_the_table_while_it_is_define
         kinds.by_name("ct")
 
 
-def test_a_custom_kind_takes_no_name_from_a_built_in_one() -> None:
+def test_a_custom_kind_does_not_shadow_a_built_in_kind() -> None:
     crd = definition("pods", "Pod")
     accept_names(crd, [])
     try:
@@ -258,7 +258,7 @@ def test_a_custom_kind_takes_no_name_from_a_built_in_one() -> None:
         kinds.define("d", ())
 
 
-def test_names_in_use_are_not_given_twice() -> None:
+def test_conflicting_names_are_not_accepted() -> None:
     first, second = (
         definition(names={"shortNames": ["ct"]}),
         definition("others", "Other", names={"shortNames": ["ct"]}),
@@ -275,9 +275,9 @@ def test_names_in_use_are_not_given_twice() -> None:
     assert [kind.short_names for kind in kinds_of(second)] == [("ct",)]
 
 
-def test_versions_in_order() -> None:
-    wanted = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "v11alpha2", "foo1", "foo10"]
-    assert sorted(set(wanted), key=priority) == wanted
+def test_versions_sort_by_priority() -> None:
+    expected = ["v10", "v2", "v1", "v11beta2", "v10beta3", "v3beta1", "v12alpha1", "v11alpha2", "foo1", "foo10"]
+    assert sorted(set(expected), key=priority) == expected
 
 
 @pytest.mark.parametrize(
@@ -294,11 +294,11 @@ def test_versions_in_order() -> None:
     ],
 )
 def test_schemas_are_structural(field: dict[str, Any], message: str) -> None:
-    refused = refusals({"type": "object", "properties": {"a": field}})
-    assert len(refused) == 1 and refused[0].startswith(f"properties[a].{message}")
+    errors = schema_errors({"type": "object", "properties": {"a": field}})
+    assert len(errors) == 1 and errors[0].startswith(f"properties[a].{message}")
 
 
-def refusals(schema: dict[str, Any]) -> list[str]:
+def schema_errors(schema: dict[str, Any]) -> list[str]:
     version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
     path = "spec.validation.openAPIV3Schema."
     return [f"{cause.field}: {cause.message}".replace(path, "") for cause in validate(definition(versions=[version]))]
@@ -318,20 +318,22 @@ def test_errors_name_the_version_only_where_versions_differ() -> None:
     assert fields(good, bad) == ["spec.versions[1].schema.openAPIV3Schema.properties[a].type"]
 
 
-def test_the_root_is_an_object_whose_metadata_is_known() -> None:
-    assert refusals({"type": "string"}) == ['type: Invalid value: "string": must be object at the root']
+def test_the_root_must_be_an_object_and_may_not_redefine_metadata() -> None:
+    assert schema_errors({"type": "string"}) == ['type: Invalid value: "string": must be object at the root']
     metadata = {"type": "object", "properties": {"labels": OBJECT}}
-    assert refusals({"type": "object", "properties": {"metadata": metadata}})[0].startswith("properties[metadata]: ")
+    assert schema_errors({"type": "object", "properties": {"metadata": metadata}})[0].startswith(
+        "properties[metadata]: "
+    )
 
 
-def test_a_bad_definition_is_reported() -> None:
+def test_an_invalid_crd_is_reported_by_field() -> None:
     crd = definition("Crontabs", "CronTab", group="example", scope="Namespace", versions=[])
     crd.metadata.name = "x"
     fields = {cause.field for cause in validate(crd)}
     assert fields == {"metadata.name", "spec.group", "spec.scope", "spec.names.plural", "spec.versions"}
 
 
-def test_a_schema_decides_which_parts_have_their_own_owners() -> None:
+def test_the_schema_determines_the_granularity_of_field_ownership() -> None:
     type_ = structure.of_schema(SCHEMA)
     spec = {
         "tags": ["a"],

@@ -1,4 +1,4 @@
-"""Sets of fields: the laws of sets, and how people read them."""
+"""Field sets: set operations and human-readable paths."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,27 +9,27 @@ KEYS = ("f:a", "f:b", 'k:{"name":"x"}')
 
 
 def tree_of(members: set[tuple[str, ...]]) -> Tree:
-    """The tree of these paths, as FieldsV1 has it."""
+    """The FieldsV1 tree of these paths."""
     tree: Tree = {}
     for path in members:
-        tree = union(tree, _one(path))
+        tree = union(tree, _path_tree(path))
     return tree
 
 
-def _one(path: tuple[str, ...]) -> Tree:
-    return {path[0]: _one(path[1:]) if len(path) > 1 else {}}
+def _path_tree(path: tuple[str, ...]) -> Tree:
+    return {path[0]: _path_tree(path[1:]) if len(path) > 1 else {}}
 
 
-def members_of(tree: Tree, before: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
-    members = {(*before, key) for key, node in tree.items() if key != SELF and has(node)}
-    return members.union(*(members_of(node, (*before, key)) for key, node in tree.items() if key != SELF))
+def members_of(tree: Tree, prefix: tuple[str, ...] = ()) -> set[tuple[str, ...]]:
+    members = {(*prefix, key) for key, node in tree.items() if key != SELF and has(node)}
+    return members.union(*(members_of(node, (*prefix, key)) for key, node in tree.items() if key != SELF))
 
 
 sets = st.sets(st.lists(st.sampled_from(KEYS), min_size=1, max_size=3).map(tuple), max_size=8)
 
 
 @given(sets, sets)
-def test_they_are_sets(one: set[tuple[str, ...]], other: set[tuple[str, ...]]) -> None:
+def test_field_sets_behave_like_sets(one: set[tuple[str, ...]], other: set[tuple[str, ...]]) -> None:
     a, b = tree_of(one), tree_of(other)
     assert members_of(a) == one
     assert members_of(union(a, b)) == one | other
@@ -38,7 +38,7 @@ def test_they_are_sets(one: set[tuple[str, ...]], other: set[tuple[str, ...]]) -
     assert difference(a, a) == {} and union(a, difference(b, a)) == union(b, a)
 
 
-def test_paths_are_for_people() -> None:
+def test_paths_are_human_readable() -> None:
     ports = 'k:{"containerPort":80,"protocol":"TCP"}'
     tree: Tree = {"f:spec": {"f:ports": {ports: {".": {}, "f:name": {}}}, "f:replicas": {}}, 'v:"x"': {}}
     assert list(paths(tree)) == [

@@ -1,4 +1,4 @@
-"""The status that Gateways and routes get."""
+"""The status of Gateways and routes."""
 
 import re
 from typing import Any
@@ -47,7 +47,7 @@ def test_a_valid_gateway_reports_its_address_and_routes() -> None:
     assert problems(gateway_status(gateway(), addresses=())) == {"Programmed": "AddressNotAssigned"}
 
 
-def test_gateways_of_other_classes_are_left_alone() -> None:
+def test_gateways_of_other_classes_are_ignored() -> None:
     other = manifest("GatewayClass", "other", controllerName="example.com/other")
     assert resolve_gateways(Objects(other, gateway(gatewayClassName="other"))) == []
     assert route_status(other, gateway(gatewayClassName="other"), route("shop")) == {}
@@ -171,14 +171,14 @@ def test_the_status_names_an_unsupported_filter() -> None:
     assert message == "knarr does not support spec.rules[0].filters[0].type: RequestMirror"
 
 
-def test_a_route_keeps_foreign_entries_and_transition_times() -> None:
-    (ours,) = route_status(gateway(), service(), route("r"))["parents"]
-    for condition in ours["conditions"]:
+def test_a_route_keeps_transition_times_and_entries_of_other_controllers() -> None:
+    (own_entry,) = route_status(gateway(), service(), route("r"))["parents"]
+    for condition in own_entry["conditions"]:
         condition["lastTransitionTime"] = "2020-01-01T00:00:00Z"
     foreign = {"controllerName": "example.com/other", "parentRef": {"name": "theirs"}, "conditions": []}
-    stale = {**ours, "parentRef": {"name": "former"}}
-    stored = {**route("r"), "status": {"parents": [stale, ours, foreign]}}
-    assert route_status(gateway(), service(), stored) == {"parents": [ours, foreign]}
+    stale = {**own_entry, "parentRef": {"name": "former"}}
+    stored = {**route("r"), "status": {"parents": [stale, own_entry, foreign]}}
+    assert route_status(gateway(), service(), stored) == {"parents": [own_entry, foreign]}
     times = [
         condition["lastTransitionTime"] for condition in route_status(gateway(), stored)["parents"][0]["conditions"]
     ]

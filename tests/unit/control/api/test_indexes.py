@@ -1,4 +1,4 @@
-"""Sets of indexes behave as sets, and are written as Kubernetes writes them."""
+"""Index sets behave like sets and use the Kubernetes text format."""
 
 from itertools import islice
 
@@ -12,7 +12,7 @@ NUMBERS = st.sets(st.integers(0, 30))
 
 
 @given(NUMBERS, NUMBERS)
-def test_they_are_sets(one: set[int], other: set[int]) -> None:
+def test_index_sets_behave_like_sets(one: set[int], other: set[int]) -> None:
     left, right = indexes.merge(indexes.single(one)), indexes.merge(indexes.single(other))
     assert indexes.parse(indexes.text(left), 31) == left
     assert indexes.count(left) == len(one) and indexes.common(left, right) == len(one & other)
@@ -21,13 +21,13 @@ def test_they_are_sets(one: set[int], other: set[int]) -> None:
     assert indexes.text(indexes.below(left, 9)) == indexes.text(indexes.merge(indexes.single(one & set(range(9)))))
 
 
-def test_a_billion_take_no_room() -> None:
+def test_a_billion_indexes_are_stored_as_intervals() -> None:
     many = indexes.parse("0-3,5-999999999", 10**9)
     assert indexes.count(many) == 10**9 - 1 and list(islice(indexes.missing(many, 2**31), 2)) == [4, 10**9]
     assert indexes.text(indexes.parse("0,1,3,4,5,9", 10)) == "0,1,3-5,9"
 
 
 @pytest.mark.parametrize("text", ["a", "1-", "3,1", "1-3,3", "5-2", "1-2-3", "10", "0-10", " 1", "1,", "²"])
-def test_an_invalid_index_set_is_refused(text: str) -> None:
+def test_an_invalid_index_set_is_rejected(text: str) -> None:
     with pytest.raises(indexes.IndexesError):
         indexes.parse(text, 10)

@@ -1,4 +1,4 @@
-"""Jobs and CronJobs: what is refused, and what may not change."""
+"""Validation of Jobs and CronJobs, including immutable fields."""
 
 from typing import Any
 
@@ -17,8 +17,8 @@ LABELS = {"a": "b"}
 INDEXED = {"completionMode": "Indexed", "completions": 3}
 
 
-def stored(kind: str, name: str, spec: dict[str, Any]) -> Any:
-    """An object as the apiserver has it when it validates."""
+def prepare(kind: str, name: str, spec: dict[str, Any]) -> Any:
+    """An object as the apiserver sees it at validation time."""
     metadata = {"name": name, "namespace": "default"}
     obj = from_json({"apiVersion": "batch/v1", "kind": kind, "metadata": metadata, "spec": spec})
     prepare_create(by_message(obj), obj, Time(seconds=1))
@@ -27,11 +27,13 @@ def stored(kind: str, name: str, spec: dict[str, Any]) -> Any:
 
 
 def job(name: str = "pi", **spec: Any) -> Any:
-    return stored("Job", name, {"template": {"spec": POD}, **spec})
+    return prepare("Job", name, {"template": {"spec": POD}, **spec})
 
 
 def cron_job(name: str = "tick", **spec: Any) -> Any:
-    return stored("CronJob", name, {"schedule": "@daily", "jobTemplate": {"spec": {"template": {"spec": POD}}}, **spec})
+    return prepare(
+        "CronJob", name, {"schedule": "@daily", "jobTemplate": {"spec": {"template": {"spec": POD}}}, **spec}
+    )
 
 
 def policy(**rule: Any) -> dict[str, Any]:
@@ -59,7 +61,7 @@ def on_exit(*values: int, operator: str = "In", container: str = "c") -> dict[st
         cron_job(schedule="*/5 9-17 * * mon-fri", timeZone="Europe/Berlin"),
     ],
 )
-def test_good_ones_pass(obj: Any) -> None:
+def test_valid_jobs_and_cron_jobs_pass(obj: Any) -> None:
     assert not validate(obj)
 
 
@@ -132,23 +134,23 @@ def test_good_ones_pass(obj: Any) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 60 else "",
 )
-def test_bad_jobs_are_reported_by_field(obj: Any, field: str, expected: str) -> None:
+def test_invalid_jobs_are_reported_by_field(obj: Any, field: str, expected: str) -> None:
     causes = [(cause.field, cause.message) for cause in validate_new(obj, by_message(obj))]
-    assert any(at == field and expected in message for at, message in causes), causes
+    assert any(path == field and expected in message for path, message in causes), causes
 
 
-def changes(old: Any, **spec: Any) -> list[str]:
+def update_errors(old: Any, **spec: Any) -> list[str]:
     new = meta.copy_of(old)
     new.spec.MergeFrom(type(new.spec)(**spec))
     return [cause.field for cause in validate_update(new, old)]
 
 
 def test_a_jobs_template_is_immutable_but_its_parallelism_is_not() -> None:
-    assert not changes(job(), parallelism=5, suspend=True, backoffLimit=1, activeDeadlineSeconds=9)
-    assert changes(job(), completions=2) == ["spec.completions"]
-    assert not changes(job(**INDEXED), completions=2, parallelism=2)
-    assert changes(job(), managedBy="acme.io/foo") == ["spec.managedBy"]
-    assert "spec.podFailurePolicy" in changes(job(), **policy(**on_exit(1)))
+    assert not update_errors(job(), parallelism=5, suspend=True, backoffLimit=1, activeDeadlineSeconds=9)
+    assert update_errors(job(), completions=2) == ["spec.completions"]
+    assert not update_errors(job(**INDEXED), completions=2, parallelism=2)
+    assert update_errors(job(), managedBy="acme.io/foo") == ["spec.managedBy"]
+    assert "spec.podFailurePolicy" in update_errors(job(), **policy(**on_exit(1)))
 
 
 def test_only_placement_and_resources_change_in_the_template_of_a_suspended_job() -> None:

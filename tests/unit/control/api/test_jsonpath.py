@@ -1,4 +1,4 @@
-"""JSONPath as kubectl speaks it (kubernetes.io/docs/reference/kubectl/jsonpath)."""
+"""The JSONPath syntax of kubectl (kubernetes.io/docs/reference/kubectl/jsonpath)."""
 
 import pytest
 
@@ -79,7 +79,7 @@ def test_template_renders_as_kubectl_renders_it(template: str, expected: str) ->
         ("{.items[x]}", "invalid array index"),
     ],
 )
-def test_wrong_template_says_what_is_wrong(template: str, message: str) -> None:
+def test_an_invalid_template_reports_the_error(template: str, message: str) -> None:
     with pytest.raises(JSONPathError) as caught:
         render(template, DOCUMENT)
     assert message in str(caught.value)

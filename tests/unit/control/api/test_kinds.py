@@ -1,4 +1,4 @@
-"""Every built-in kind has all its parts, and each is a function that takes what the kind's callers give."""
+"""Every built-in kind defines all required hooks, with the signatures that their callers expect."""
 
 import dataclasses
 import inspect
@@ -24,7 +24,7 @@ ARGUMENTS = {
     "warnings": 2,
     "cells": 2,
 }
-NEEDED = ("names", "validation", "columns", "cells", "description")
+REQUIRED = ("names", "validation", "columns", "cells", "description")
 
 
 def by_resource(kind: Kind) -> str:
@@ -32,8 +32,8 @@ def by_resource(kind: Kind) -> str:
 
 
 @pytest.mark.parametrize("kind", kinds.KINDS, ids=by_resource)
-def test_a_kind_lacks_no_part(kind: Kind) -> None:
-    missing = [name for name in NEEDED if not getattr(kind, name)]
+def test_a_kind_defines_all_required_hooks(kind: Kind) -> None:
+    missing = [name for name in REQUIRED if not getattr(kind, name)]
     assert not missing, f"{kind.resource} needs {', '.join(missing)}: see control/api/groups"
     for name, count in ARGUMENTS.items():
         if reference := getattr(kind, name):
@@ -43,14 +43,14 @@ def test_a_kind_lacks_no_part(kind: Kind) -> None:
 
 
 @pytest.mark.parametrize("kind", kinds.KINDS, ids=by_resource)
-def test_an_empty_object_is_shown(kind: Kind) -> None:
+def test_an_empty_object_can_be_printed(kind: Kind) -> None:
     obj, printer = kind.message(), printer_of(kind)
     assert len(printer.cells(obj, time.time())) == len(printer.names)
     describer = inspect.signature(load(kind.description)).parameters
     assert list(describer)[-1] == "now_s"
 
 
-def test_attributes_of_a_kind_are_those_that_a_group_may_name() -> None:
+def test_kind_accepts_only_known_attributes() -> None:
     with pytest.raises(TypeError, match="colums"):
         Kind("", "v1", "Pod", "pods", "pod", (), True, "k8s.io.api.core.v1", colums="NAME")  # type: ignore[call-arg]
-    assert {field.name for field in dataclasses.fields(Kind)} >= {*ARGUMENTS, *NEEDED}
+    assert {field.name for field in dataclasses.fields(Kind)} >= {*ARGUMENTS, *REQUIRED}

@@ -1,4 +1,4 @@
-"""Limit ranges and quotas: what is filled in, what is refused, in which words."""
+"""LimitRanges and ResourceQuotas: defaults, violations and their messages."""
 
 from typing import Any
 
@@ -18,8 +18,8 @@ def object_of(kind: str, name: str = "x", **members: Any) -> Any:
 
 
 def pod(*containers: dict[str, Any], name: str = "web", **spec: Any) -> Any:
-    listed = [{"name": f"c{n}", "image": "i", "resources": resources} for n, resources in enumerate(containers)]
-    return object_of("Pod", name, spec={"containers": listed, **spec})
+    specs = [{"name": f"c{n}", "image": "i", "resources": resources} for n, resources in enumerate(containers)]
+    return object_of("Pod", name, spec={"containers": specs, **spec})
 
 
 def limit_range(**item: Any) -> Any:
@@ -37,11 +37,11 @@ def test_containers_get_default_resources_for_those_they_omit() -> None:
     defaults = limit_range(default={"memory": "512Mi"}, defaultRequest={"memory": "256Mi"})
     web = pod({}, memory(limit="1Gi"), memory(request="128Mi"))
     limits.apply_defaults(web, [defaults])
-    stated = [(c.resources.requests["memory"].string, c.resources.limits["memory"].string) for c in web.spec.containers]
-    assert stated == [("256Mi", "512Mi"), ("1Gi", "1Gi"), ("128Mi", "512Mi")]
+    actual = [(c.resources.requests["memory"].string, c.resources.limits["memory"].string) for c in web.spec.containers]
+    assert actual == [("256Mi", "512Mi"), ("1Gi", "1Gi"), ("128Mi", "512Mi")]
 
 
-def test_a_range_of_bounds_alone_has_defaults() -> None:
+def test_a_limit_range_derives_defaults_from_its_bounds() -> None:
     item = limit_range(max={"memory": "1Gi"}, min={"memory": "1Mi", "cpu": "1m"}).spec.limits[0]
     assert item.default["memory"].string == item.defaultRequest["memory"].string == "1Gi"
     assert item.defaultRequest["cpu"].string == "1m" and "cpu" not in item.default
@@ -74,8 +74,8 @@ def test_containers_out_of_bounds_are_reported(item: Any, resources: Any, expect
 
 
 def test_pods_and_claims_have_bounds_too() -> None:
-    whole = limit_range(type="Pod", max={"memory": "1Gi"})
-    assert limits.violations(pod(memory(limit="600Mi"), memory(limit="600Mi")), [whole]) == [
+    pod_range = limit_range(type="Pod", max={"memory": "1Gi"})
+    assert limits.violations(pod(memory(limit="600Mi"), memory(limit="600Mi")), [pod_range]) == [
         "maximum memory usage per Pod is 1Gi, but limit is 1200Mi"
     ]
     storage = limit_range(type="PersistentVolumeClaim", max={"storage": "2Gi"}, min={"storage": "1Gi"})
@@ -94,13 +94,13 @@ def quota(hard: dict[str, str], **spec: Any) -> Any:
 
 
 def usage(*objects: Any) -> quotas.Usage:
-    return [each for obj in objects for each in quotas.usage_of(obj)]
+    return [entry for obj in objects for entry in quotas.usage_of(obj)]
 
 
 CPU = {"requests": {"cpu": "400m"}, "limits": {"cpu": "800m"}}
 
 
-def test_a_quota_is_used_up_to_its_end() -> None:
+def test_a_quota_can_be_used_exactly_up_to_its_limit() -> None:
     demo = quota({"requests.cpu": "1", "limits.cpu": "2", "pods": "9"})
     others = [pod(CPU, name="a"), pod(CPU, name="b")]
     assert quotas.violation(demo, pod({"requests": {"cpu": "200m"}, "limits": {"cpu": "400m"}}), usage(*others)) == ""
@@ -116,7 +116,7 @@ def test_a_quota_is_used_up_to_its_end() -> None:
     }  # fmt: skip
 
 
-def test_a_resource_that_a_quota_measures_must_be_stated() -> None:
+def test_a_pod_must_specify_the_resources_that_a_quota_tracks() -> None:
     demo = quota({"limits.memory": "1Gi", "requests.cpu": "1"})
     assert quotas.violation(demo, pod({}, memory("1Mi", "1Mi")), []) == (
         "failed quota: demo: must specify limits.memory for: c0; requests.cpu for: c0,c1"
@@ -134,7 +134,7 @@ def test_objects_are_counted() -> None:
     assert quotas.violation(demo, object_of("Secret"), quotas.usage_by_count(by_name("secrets"), 1)) == ""
 
 
-def near(**term: Any) -> dict[str, Any]:
+def anti_affinity(**term: Any) -> dict[str, Any]:
     weighted = {"weight": 1, "podAffinityTerm": {"topologyKey": "zone", **term}}
     return {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [weighted]}}
 
@@ -153,23 +153,27 @@ def near(**term: Any) -> dict[str, Any]:
             pod({}, priorityClassName="a"),
             pod({}, priorityClassName="b"),
         ),
-        ({"scopes": ["CrossNamespacePodAffinity"]}, pod({}, affinity=near(namespaces=["x"])), pod({}, affinity=near())),
+        (
+            {"scopes": ["CrossNamespacePodAffinity"]},
+            pod({}, affinity=anti_affinity(namespaces=["x"])),
+            pod({}, affinity=anti_affinity()),
+        ),
     ],
 )
 def test_a_scope_counts_only_its_pods(scope: Any, inside: Any, outside: Any) -> None:
-    none = quota({"pods": "0"}, **scope)
-    assert quotas.violation(none, inside, []) and not quotas.violation(none, outside, [])
-    assert quotas.used(none, usage(inside, outside)) == {"pods": 1}
+    zero_quota = quota({"pods": "0"}, **scope)
+    assert quotas.violation(zero_quota, inside, []) and not quotas.violation(zero_quota, outside, [])
+    assert quotas.used(zero_quota, usage(inside, outside)) == {"pods": 1}
 
 
 def test_a_scope_of_claims_counts_only_claims_of_its_class() -> None:
     condition = {"scopeName": "VolumeAttributesClass", "operator": "NotIn", "values": ["fast"]}
-    none = quota({"persistentvolumeclaims": "0", "pods": "0"}, scopeSelector={"matchExpressions": [condition]})
+    zero_quota = quota({"persistentvolumeclaims": "0", "pods": "0"}, scopeSelector={"matchExpressions": [condition]})
     slow, fast = (
         object_of("PersistentVolumeClaim", spec={"volumeAttributesClassName": name}) for name in ("slow", "fast")
     )
-    assert quotas.violation(none, slow, []) and not quotas.violation(none, fast, [])
-    assert not quotas.violation(none, pod({}), [])
+    assert quotas.violation(zero_quota, slow, []) and not quotas.violation(zero_quota, fast, [])
+    assert not quotas.violation(zero_quota, pod({}), [])
 
 
 def test_a_quota_limits_the_devices_of_a_class() -> None:
@@ -184,5 +188,5 @@ def test_a_quota_limits_the_devices_of_a_class() -> None:
     assert quotas.applies_to(quota, by_name("resourceclaims"))
     assert quotas.violation(quota, three, []) == ""
     assert f"requested: {entry}=3, used: {entry}=3" in quotas.violation(quota, three, quotas.usage_of(three))
-    every = claim({"name": "x", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}})
-    assert f"requested: {entry}=32" in quotas.violation(quota, every, [])
+    all_devices = claim({"name": "x", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}})
+    assert f"requested: {entry}=32" in quotas.violation(quota, all_devices, [])

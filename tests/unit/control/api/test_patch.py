@@ -58,14 +58,16 @@ def test_json_patch_as_rfc_6902(target: Any, operation: Any, result: Any) -> Non
         ("x", patch.MalformedPatch, "op and path"),
     ],
 )
-def test_json_patches_that_cannot_be(operation: Any, kind: type[Exception], message: str) -> None:
+def test_an_invalid_json_patch_fails_and_leaves_the_target_unchanged(
+    operation: Any, kind: type[Exception], message: str
+) -> None:
     target = {"a": 1, "l": [0, 0]}
     with pytest.raises(kind, match=message):
         patch.apply_operations(target, [{"op": "add", "path": "/z", "value": 1}, operation])
     assert target == {"a": 1, "l": [0, 0]}
 
 
-def merged(target: Any, change: Any) -> Any:
+def strategic_merge(target: Any, change: Any) -> Any:
     return patch.strategic({"spec": target}, {"spec": change}, Pod.DESCRIPTOR)["spec"]
 
 
@@ -73,39 +75,43 @@ CONTAINERS = {"containers": [{"name": "a", "image": "1"}, {"name": "b", "image":
 
 
 def test_lists_merge_by_their_key() -> None:
-    result = merged(CONTAINERS, {"containers": [{"name": "b", "image": "2"}, {"name": "c", "image": "3"}]})
+    result = strategic_merge(CONTAINERS, {"containers": [{"name": "b", "image": "2"}, {"name": "c", "image": "3"}]})
     assert [(c["name"], c["image"]) for c in result["containers"]] == [("a", "1"), ("b", "2"), ("c", "3")]
-    result = merged(CONTAINERS, {"containers": [{"name": "new"}, {"name": "b"}]})
+    result = strategic_merge(CONTAINERS, {"containers": [{"name": "new"}, {"name": "b"}]})
     assert [c["name"] for c in result["containers"]] == ["new", "a", "b"]
     ports = {"containers": [{"name": "a", "ports": [{"containerPort": 80}]}]}
-    result = merged(ports, {"containers": [{"name": "a", "ports": [{"containerPort": 80, "name": "http"}]}]})
+    result = strategic_merge(ports, {"containers": [{"name": "a", "ports": [{"containerPort": 80, "name": "http"}]}]})
     assert result["containers"][0]["ports"] == [{"containerPort": 80, "name": "http"}]
 
 
 def test_directives_delete_replace_and_order() -> None:
-    result = merged(CONTAINERS, {"containers": [{"name": "a", "$patch": "delete"}]})
+    result = strategic_merge(CONTAINERS, {"containers": [{"name": "a", "$patch": "delete"}]})
     assert [c["name"] for c in result["containers"]] == ["b"]
-    result = merged(CONTAINERS, {"containers": [{"$patch": "replace"}, {"name": "z"}]})
+    result = strategic_merge(CONTAINERS, {"containers": [{"$patch": "replace"}, {"name": "z"}]})
     assert result["containers"] == [{"name": "z"}]
     order = [{"name": "c"}, {"name": "b"}, {"name": "a"}]
-    result = merged(CONTAINERS, {"containers": [{"name": "c"}], "$setElementOrder/containers": order})
+    result = strategic_merge(CONTAINERS, {"containers": [{"name": "c"}], "$setElementOrder/containers": order})
     assert [c["name"] for c in result["containers"]] == ["c", "b", "a"]
     finalizers = {"metadata": {"finalizers": ["a", "b"]}}
     change = {"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"], "finalizers": ["c"]}}
     assert patch.strategic(finalizers, change, Pod.DESCRIPTOR)["metadata"]["finalizers"] == ["c", "b"]
     volume = {"volumes": [{"name": "v", "emptyDir": {}}]}
     change = {"volumes": [{"name": "v", "hostPath": {"path": "/x"}, "$retainKeys": ["name", "hostPath"]}]}
-    assert merged(volume, change)["volumes"] == [{"name": "v", "hostPath": {"path": "/x"}}]
+    assert strategic_merge(volume, change)["volumes"] == [{"name": "v", "hostPath": {"path": "/x"}}]
 
 
 def test_maps_merge_other_lists_replace_and_null_removes() -> None:
-    assert merged({"nodeSelector": {"a": "b"}}, {"nodeSelector": {"c": "d", "a": None}}) == {"nodeSelector": {"c": "d"}}
-    args = merged({"containers": [{"name": "a", "args": ["x"]}]}, {"containers": [{"name": "a", "args": ["y"]}]})
+    assert strategic_merge({"nodeSelector": {"a": "b"}}, {"nodeSelector": {"c": "d", "a": None}}) == {
+        "nodeSelector": {"c": "d"}
+    }
+    args = strategic_merge(
+        {"containers": [{"name": "a", "args": ["x"]}]}, {"containers": [{"name": "a", "args": ["y"]}]}
+    )
     assert args["containers"][0]["args"] == ["y"]
     with pytest.raises(patch.MalformedPatch, match="needs its merge key name"):
-        merged(CONTAINERS, {"containers": [{"image": "x"}]})
+        strategic_merge(CONTAINERS, {"containers": [{"image": "x"}]})
     for directive in ("$retainKeys", "$deleteFromPrimitiveList/args"):
         with pytest.raises(patch.MalformedPatch, match="is a list, got the number 5"):
-            merged(CONTAINERS, {directive: 5})
+            strategic_merge(CONTAINERS, {directive: 5})
     with pytest.raises(patch.MalformedPatch, match="unknown directive"):
-        merged(CONTAINERS, {"$patch": "explode"})
+        strategic_merge(CONTAINERS, {"$patch": "explode"})

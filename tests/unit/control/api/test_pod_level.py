@@ -12,7 +12,7 @@ from control.api.pods.resources import scoring_requests
 from control.api.validation import validate, validate_resize_update
 
 
-def make(kind: str, spec: dict[str, Any]) -> Any:
+def build(kind: str, spec: dict[str, Any]) -> Any:
     obj = from_json({"apiVersion": "v1", "kind": kind, "metadata": {"name": "x", "namespace": "default"}, "spec": spec})
     set_defaults(obj)
     return obj
@@ -23,7 +23,7 @@ def container(name: str = "c", **members: Any) -> dict[str, Any]:
 
 
 def pod(resources: Any = None, own: Any = None, **spec: Any) -> Any:
-    return make("Pod", {"containers": [container(resources=own or {})], "resources": resources, **spec})
+    return build("Pod", {"containers": [container(resources=own or {})], "resources": resources, **spec})
 
 
 CPU = {"requests": {"cpu": "600m"}}
@@ -65,11 +65,11 @@ def test_a_resize_changes_amounts_but_removes_none() -> None:
 
 
 def test_quotas_and_limit_ranges_count_the_pods_own_resources() -> None:
-    quota = make("ResourceQuota", {"hard": {"limits.cpu": "1"}})
+    quota = build("ResourceQuota", {"hard": {"limits.cpu": "1"}})
     assert "must specify limits.cpu" in quotas.violation(quota, pod(), [])
     assert quotas.violation(quota, pod({"limits": {"cpu": "1"}}), []) == ""
     assert "requested: limits.cpu=2" in quotas.violation(quota, pod({"limits": {"cpu": "2"}}), [])
-    ranges = [make("LimitRange", {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]})]
+    ranges = [build("LimitRange", {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]})]
     assert limits.violations(pod({"limits": {"cpu": "2"}}), ranges) == [
         "maximum cpu usage per Pod is 1, but limit is 2"
     ]

@@ -1,4 +1,4 @@
-"""The Pod Security Standards, with Kubernetes' own words."""
+"""The Pod Security Standards, with the same messages as Kubernetes."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ SAFE = {
 }
 
 
-def violated(level: str, security: dict[str, Any] | None = None, **spec: Any) -> list[str]:
+def check_level(level: str, security: dict[str, Any] | None = None, **spec: Any) -> list[str]:
     container = {"name": "c", "image": "i", "securityContext": security or {}}
     body = {"containers": [container], **spec}
     head = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}}
@@ -23,8 +23,8 @@ def violated(level: str, security: dict[str, Any] | None = None, **spec: Any) ->
 
 
 def test_a_plain_pod_meets_baseline_only() -> None:
-    assert violated("privileged", {"privileged": True}) == violated("baseline") == []
-    assert violated("restricted") == [
+    assert check_level("privileged", {"privileged": True}) == check_level("baseline") == []
+    assert check_level("restricted") == [
         'allowPrivilegeEscalation != false (container "c" must set securityContext.allowPrivilegeEscalation=false)',
         'unrestricted capabilities (container "c" must set securityContext.capabilities.drop=["ALL"])',
         'runAsNonRoot != true (pod or container "c" must set securityContext.runAsNonRoot=true)',
@@ -33,11 +33,11 @@ def test_a_plain_pod_meets_baseline_only() -> None:
     ]
 
 
-def test_a_careful_pod_meets_restricted() -> None:
-    assert violated("restricted", SAFE) == []
+def test_a_hardened_pod_meets_restricted() -> None:
+    assert check_level("restricted", SAFE) == []
     pod = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
-    own = {name: SAFE[name] for name in ("allowPrivilegeEscalation", "capabilities")}
-    assert violated("restricted", own, securityContext=pod) == []
+    container_context = {name: SAFE[name] for name in ("allowPrivilegeEscalation", "capabilities")}
+    assert check_level("restricted", container_context, securityContext=pod) == []
 
 
 @pytest.mark.parametrize(
@@ -68,40 +68,42 @@ def test_a_careful_pod_meets_restricted() -> None:
         ),
     ],
 )
-def test_baseline_refuses_each_forbidden_setting(security: dict[str, Any], spec: dict[str, Any], why: str) -> None:
-    assert violated("baseline", security, **spec) == [why]
-    assert violated("restricted", {**SAFE, **security}, **spec)
+def test_baseline_rejects_each_forbidden_setting(security: dict[str, Any], spec: dict[str, Any], why: str) -> None:
+    assert check_level("baseline", security, **spec) == [why]
+    assert check_level("restricted", {**SAFE, **security}, **spec)
 
 
-def test_restricted_names_what_a_container_asks_for() -> None:
-    assert violated("restricted", {**SAFE, "runAsUser": 0}) == ['runAsUser=0 (container "c" must not set runAsUser=0)']
-    more = {**SAFE, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE", "KILL"]}}
-    assert violated("restricted", more) == [
+def test_restricted_reports_the_offending_settings() -> None:
+    assert check_level("restricted", {**SAFE, "runAsUser": 0}) == [
+        'runAsUser=0 (container "c" must not set runAsUser=0)'
+    ]
+    extra_capabilities = {**SAFE, "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE", "KILL"]}}
+    assert check_level("restricted", extra_capabilities) == [
         'unrestricted capabilities (container "c" must not include "KILL" in securityContext.capabilities.add)'
     ]
     nfs = [{"name": "v", "nfs": {"server": "s", "path": "/"}}]
-    assert violated("restricted", SAFE, volumes=nfs) == [
+    assert check_level("restricted", SAFE, volumes=nfs) == [
         'restricted volume types (volume "v" uses restricted volume type "nfs")'
     ]
 
 
 def test_probes_may_not_name_a_host_since_1_34() -> None:
     probing = [{"name": "c", "image": "i", "readinessProbe": {"httpGet": {"host": "router", "port": 80}}}]
-    why = 'probe or lifecycle host (container "c" uses probe or lifecycle host "router")'
-    assert violated("baseline", containers=probing) == violated("baseline:v1.34", containers=probing) == [why]
-    assert violated("baseline:v1.33", containers=probing) == []
+    message = 'probe or lifecycle host (container "c" uses probe or lifecycle host "router")'
+    assert check_level("baseline", containers=probing) == check_level("baseline:v1.34", containers=probing) == [message]
+    assert check_level("baseline:v1.33", containers=probing) == []
 
 
-def test_a_pod_with_users_of_its_own_may_be_root_there() -> None:
+def test_a_pod_in_a_user_namespace_may_run_as_root() -> None:
     root = {**SAFE, "runAsNonRoot": False, "runAsUser": 0}
-    assert violated("restricted", root, hostUsers=False) == []
+    assert check_level("restricted", root, hostUsers=False) == []
     assert (
-        len(violated("restricted", root, hostUsers=True))
-        == len(violated("restricted:v1.34", root, hostUsers=False))
+        len(check_level("restricted", root, hostUsers=True))
+        == len(check_level("restricted:v1.34", root, hostUsers=False))
         == 2
     )
-    assert violated("baseline", {"procMount": "Unmasked"}, hostUsers=False) == []
-    assert violated("restricted", {**SAFE, "procMount": "Unmasked"}, hostUsers=False)
+    assert check_level("baseline", {"procMount": "Unmasked"}, hostUsers=False) == []
+    assert check_level("restricted", {**SAFE, "procMount": "Unmasked"}, hostUsers=False)
 
 
 def test_warnings_follow_the_enforced_level_and_unknown_stored_levels_are_strict() -> None:

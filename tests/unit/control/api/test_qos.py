@@ -1,4 +1,4 @@
-"""The resources that a pod states for itself: their defaults, and the pod's quality of service class."""
+"""Pod-level resources: their defaults, and the pod's quality of service class."""
 
 from typing import Any
 
@@ -12,9 +12,12 @@ from control.api.pods.resources import pod_requests
 BOTH = {"cpu": "1", "memory": "1Gi"}
 
 
-def pod(own: dict[str, Any] | None, *containers: dict[str, Any]) -> Any:
-    stated = [{"name": f"c{index}", "image": "i", "resources": each} for index, each in enumerate(containers or ({},))]
-    spec = {"containers": stated, **({} if own is None else {"resources": own})}
+def pod(pod_resources: dict[str, Any] | None, *containers: dict[str, Any]) -> Any:
+    specs = [
+        {"name": f"c{index}", "image": "i", "resources": resources}
+        for index, resources in enumerate(containers or ({},))
+    ]
+    spec = {"containers": specs, **({} if pod_resources is None else {"resources": pod_resources})}
     obj = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"}, "spec": spec})
     set_defaults(obj)
     return obj
@@ -30,7 +33,7 @@ def pod(own: dict[str, Any] | None, *containers: dict[str, Any]) -> Any:
         ({}, [{"requests": {"cpu": "1"}}], None),
     ],
 )
-def test_a_pod_requests_what_its_containers_do_or_what_it_limits(
+def test_pod_requests_default_to_container_requests_or_pod_limits(
     own: dict[str, Any], containers: list[dict[str, Any]], requests: dict[str, str] | None
 ) -> None:
     assert to_json(pod(own, *containers))["spec"]["resources"].get("requests") == requests
@@ -47,13 +50,13 @@ def test_a_pod_requests_what_its_containers_do_or_what_it_limits(
         ({}, [{"limits": BOTH}], "BestEffort"),
     ],
 )
-def test_a_pods_own_resources_decide_on_its_class(
+def test_pod_level_resources_determine_the_qos_class(
     own: dict[str, Any] | None, containers: list[dict[str, Any]], kind: str
 ) -> None:
     assert qos_class(pod(own, *containers)) == kind
 
 
-def test_the_scheduler_counts_what_the_pod_requests_itself() -> None:
+def test_the_scheduler_uses_pod_level_requests() -> None:
     assert pod_requests(pod({"requests": {"cpu": "1"}}, {"requests": {"cpu": "2", "memory": "1Ki"}})) == {
         "cpu": 1000,
         "memory": 1024,

@@ -36,7 +36,7 @@ def test_canonical_text(text: str, canonical: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1.2.3", "1KB", "m", "1e", "abc", "1 Gi", "--1", "1Mib", "1e1.5"])
-def test_an_invalid_quantity_is_refused(text: str) -> None:
+def test_an_invalid_quantity_is_rejected(text: str) -> None:
     with pytest.raises(quantity.QuantityError, match="is not a quantity"):
         quantity.parse(text)
 
@@ -59,5 +59,5 @@ def test_canonical_text_keeps_the_value_and_is_stable(number: int, suffix: str) 
 
 
 @given(st.integers(0, 10**15))
-def test_thousandths_round_trip(value: int) -> None:
+def test_milli_values_round_trip(value: int) -> None:
     assert quantity.milli(quantity.format_milli(value)) == value

@@ -1,4 +1,4 @@
-"""Resource quotas and limit ranges: what is refused, and what may not change."""
+"""Validation of ResourceQuotas and LimitRanges, including immutable fields."""
 
 from collections.abc import Callable
 from typing import Any
@@ -18,7 +18,7 @@ def quota(hard: dict[str, Any] | None = None, **spec: Any) -> Any:
     )
 
 
-def selecting(scope: str, operator: str = "Exists", *values: str, **hard: str) -> Any:
+def scoped_quota(scope: str, operator: str = "Exists", *values: str, **hard: str) -> Any:
     condition = {"scopeName": scope, "operator": operator, "values": list(values)}
     return quota(hard or {"pods": "1"}, scopeSelector={"matchExpressions": [condition]})
 
@@ -29,10 +29,10 @@ def limits(type_: str = "Container", *more: dict[str, Any], **item: Any) -> Any:
     return from_json({"apiVersion": "v1", "kind": "LimitRange", "metadata": metadata, "spec": spec})
 
 
-def fault_texts(rule: Callable[..., None], *objects: Any) -> list[str]:
-    faults = FieldErrors()
-    rule(*objects, faults)
-    return [f"{cause.field}: {cause.message}" for cause in faults.causes]
+def error_messages(rule: Callable[..., None], *objects: Any) -> list[str]:
+    errors = FieldErrors()
+    rule(*objects, errors)
+    return [f"{cause.field}: {cause.message}" for cause in errors.causes]
 
 
 @pytest.mark.parametrize(
@@ -45,13 +45,13 @@ def fault_texts(rule: Callable[..., None], *objects: Any) -> list[str]:
         quota({"gold.storageclass.storage.k8s.io/requests.storage": "500Gi", "requests.hugepages-1Gi": "1Gi"}),
         quota({"pods": "1", "cpu": "2"}, scopes=["NotBestEffort", "Terminating"]),
         quota({"pods": "1", "count/secrets": "1"}, scopes=["BestEffort"]),
-        selecting("PriorityClass", "In", "high"),
-        selecting("CrossNamespacePodAffinity"),
-        selecting("VolumeAttributesClass", "NotIn", "gold", persistentvolumeclaims="3"),
+        scoped_quota("PriorityClass", "In", "high"),
+        scoped_quota("CrossNamespacePodAffinity"),
+        scoped_quota("VolumeAttributesClass", "NotIn", "gold", persistentvolumeclaims="3"),
     ],
 )
-def test_good_quotas_pass(obj: Any) -> None:
-    assert fault_texts(validate_quota, obj) == []
+def test_valid_quotas_pass(obj: Any) -> None:
+    assert error_messages(validate_quota, obj) == []
 
 
 @pytest.mark.parametrize(
@@ -81,27 +81,27 @@ def test_good_quotas_pass(obj: Any) -> None:
             'spec.scopes: Invalid value: ["Terminating","NotTerminating"]: conflicting scopes',
         ),
         (
-            selecting("PriorityClass", "In"),
+            scoped_quota("PriorityClass", "In"),
             "spec.scopeSelector.matchExpressions.values: Required value: "
             "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector",
         ),
         (
-            selecting("PriorityClass", "Exists", "high"),
+            scoped_quota("PriorityClass", "Exists", "high"),
             'spec.scopeSelector.matchExpressions.values: Invalid value: ["high"]: '
             "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector",
         ),
         (
-            selecting("PriorityClass", "Like", "high"),
+            scoped_quota("PriorityClass", "Like", "high"),
             'spec.scopeSelector.matchExpressions.operator: Invalid value: "Like": not a valid selector operator',
         ),
         (
-            selecting("PriorityClass", secrets="1"),
+            scoped_quota("PriorityClass", secrets="1"),
             "spec.scopeSelector.matchExpressions: Invalid value: "
             '{"MatchExpressions":[{"ScopeName":"PriorityClass","Operator":"Exists","Values":null}]}: '
             "unsupported scope applied to resource",
         ),
         (
-            selecting("BestEffort", "DoesNotExist"),
+            scoped_quota("BestEffort", "DoesNotExist"),
             'spec.scopeSelector.matchExpressions.operator: Invalid value: "DoesNotExist": '
             "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, "
             "ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or "
@@ -109,12 +109,12 @@ def test_good_quotas_pass(obj: Any) -> None:
         ),
     ],
 )
-def test_bad_quotas_are_reported_by_field(obj: Any, fault: str) -> None:
-    assert fault_texts(validate_quota, obj) == [fault]
+def test_invalid_quotas_are_reported_by_field(obj: Any, fault: str) -> None:
+    assert error_messages(validate_quota, obj) == [fault]
 
 
-def test_a_resource_that_nobody_knows_has_both_faults() -> None:
-    assert fault_texts(validate_quota, quota({"gpus": "1"})) == [
+def test_an_unknown_resource_causes_both_errors() -> None:
+    assert error_messages(validate_quota, quota({"gpus": "1"})) == [
         'spec.hard[gpus]: Invalid value: "gpus": must be a standard resource type or fully qualified',
         'spec.hard[gpus]: Invalid value: "gpus": must be a standard resource for quota',
     ]
@@ -124,24 +124,24 @@ def test_the_status_of_a_quota_obeys_the_same_rules() -> None:
     obj = quota({"pods": "1"})
     obj.status.hard["pods"].string = "-1"
     obj.status.used["cpu"].string = "many"
-    hard, used = fault_texts(validate_quota, obj)
+    hard, used = error_messages(validate_quota, obj)
     assert hard == 'status.hard[pods]: Invalid value: "-1": must be greater than or equal to 0'
     assert used.startswith("status.used[cpu]: Invalid value: \"many\": 'many' is not a quantity")
 
 
-def test_the_scopes_of_a_quota_are_fixed() -> None:
+def test_the_scopes_of_a_quota_are_immutable() -> None:
     old, new = (quota({"pods": "1"}, scopes=scopes) for scopes in (["Terminating", "BestEffort"], ["BestEffort"]))
-    turned = quota({"pods": "5"}, scopes=["BestEffort", "Terminating"])
-    assert fault_texts(validate_quota_update, turned, old) == []
-    fixed = 'spec.scopes: Invalid value: ["BestEffort"]: field is immutable'
-    assert fault_texts(validate_quota_update, new, old) == [fixed]
+    reordered = quota({"pods": "5"}, scopes=["BestEffort", "Terminating"])
+    assert error_messages(validate_quota_update, reordered, old) == []
+    immutable = 'spec.scopes: Invalid value: ["BestEffort"]: field is immutable'
+    assert error_messages(validate_quota_update, new, old) == [immutable]
 
 
-def test_a_quota_from_before_the_rules_can_be_updated() -> None:
+def test_a_quota_that_predates_validation_can_be_updated() -> None:
     old, new, worse = quota({"cpu": "-1"}), quota({"cpu": "-1"}), quota({"cpu": "-2"})
     new.metadata.labels["a"] = "b"
-    for each in (old, new, worse):
-        each.metadata.resourceVersion = "1"
+    for obj in (old, new, worse):
+        obj.metadata.resourceVersion = "1"
     assert validate_update(new, old) == []
     assert [cause.field for cause in validate_update(worse, old)] == ["spec.hard[cpu]"]
 
@@ -163,8 +163,8 @@ def test_a_quota_from_before_the_rules_can_be_updated() -> None:
         limits("acme.io/Volume", max={"storage": "1Gi"}),
     ],
 )
-def test_good_limit_ranges_pass(obj: Any) -> None:
-    assert fault_texts(validate_limit_range, obj) == []
+def test_valid_limit_ranges_pass(obj: Any) -> None:
+    assert error_messages(validate_limit_range, obj) == []
 
 
 @pytest.mark.parametrize(
@@ -228,10 +228,10 @@ def test_good_limit_ranges_pass(obj: Any) -> None:
         ),
     ],
 )
-def test_bad_limit_ranges_are_reported_by_field(obj: Any, fault: str) -> None:
-    assert fault_texts(validate_limit_range, obj) == [f"spec.limits[0].{fault}"]
+def test_invalid_limit_ranges_are_reported_by_field(obj: Any, fault: str) -> None:
+    assert error_messages(validate_limit_range, obj) == [f"spec.limits[0].{fault}"]
 
 
-def test_each_type_has_one_item() -> None:
+def test_a_duplicate_limit_type_is_rejected() -> None:
     obj = limits("Pod", {"type": "Pod"}, max={"cpu": "1"})
-    assert fault_texts(validate_limit_range, obj) == ['spec.limits[1].type: Duplicate value: "Pod"']
+    assert error_messages(validate_limit_range, obj) == ['spec.limits[1].type: Duplicate value: "Pod"']

@@ -1,4 +1,4 @@
-"""The validation rules of schemas: in definitions, and for objects."""
+"""CEL validation rules: checking them in CustomResourceDefinitions, and enforcing them on objects."""
 
 from typing import Any
 
@@ -26,7 +26,7 @@ def array(items: Any, list_type: str = "atomic", **more: Any) -> dict[str, Any]:
     return {"type": "array", "items": items, "x-kubernetes-list-type": list_type, **keys, **more}
 
 
-def ruled(schema: dict[str, Any], rule: str, **more: Any) -> dict[str, Any]:
+def with_rule(schema: dict[str, Any], rule: str, **more: Any) -> dict[str, Any]:
     return {**schema, RULES: [{"rule": rule, **more}]}
 
 
@@ -57,10 +57,10 @@ def definition(spec: dict[str, Any]) -> Any:
     return new
 
 
-def broken(spec: dict[str, Any], new: Any, old: Any = None) -> list[str]:
-    faults = FieldErrors()
-    check_rules({"spec": new}, old and {"spec": old}, fields(spec=spec), faults)
-    return [f"{cause.field}: {cause.message}" for cause in faults.causes]
+def violations(spec: dict[str, Any], new: Any, old: Any = None) -> list[str]:
+    errors = FieldErrors()
+    check_rules({"spec": new}, old and {"spec": old}, fields(spec=spec), errors)
+    return [f"{cause.field}: {cause.message}" for cause in errors.causes]
 
 
 @pytest.mark.parametrize(
@@ -86,86 +86,92 @@ def broken(spec: dict[str, Any], new: Any, old: Any = None) -> list[str]:
         ("self.inner.kind == 'Pod'", {"inner": {"kind": "Pod"}}, {"inner": {"kind": "Job"}}),
     ],
 )
-def test_a_rule_refuses_what_breaks_it(rule: str, good: Any, bad: Any) -> None:
-    assert validate(definition(ruled(SAMPLE, rule))) == []
-    assert broken(ruled(SAMPLE, rule), good) == []
-    assert broken(ruled(SAMPLE, rule), bad) == [f"spec: Invalid value: failed rule: {rule}"]
+def test_a_rule_rejects_values_that_violate_it(rule: str, good: Any, bad: Any) -> None:
+    assert validate(definition(with_rule(SAMPLE, rule))) == []
+    assert violations(with_rule(SAMPLE, rule), good) == []
+    assert violations(with_rule(SAMPLE, rule), bad) == [f"spec: Invalid value: failed rule: {rule}"]
 
 
-def test_a_rule_chooses_message_reason_and_field() -> None:
+def test_a_rule_can_set_the_message_reason_and_field() -> None:
     rule, bad = "self.min < self.max", {"min": 2, "max": 1}
-    assert broken(ruled(SAMPLE, rule, message="too big"), bad) == ["spec: Invalid value: too big"]
-    own = {"messageExpression": "'min is ' + string(self.min)", "reason": "FieldValueForbidden"}
-    assert broken(ruled(SAMPLE, rule, **own, fieldPath=".labels['a.b']"), bad) == [
+    assert violations(with_rule(SAMPLE, rule, message="too big"), bad) == ["spec: Invalid value: too big"]
+    options = {"messageExpression": "'min is ' + string(self.min)", "reason": "FieldValueForbidden"}
+    assert violations(with_rule(SAMPLE, rule, **options, fieldPath=".labels['a.b']"), bad) == [
         "spec.labels[a.b]: Forbidden: min is 2"
     ]
-    fallback = ruled(SAMPLE, rule, message="too big", messageExpression="self.note")
-    assert broken(fallback, bad) == ["spec: Invalid value: too big"]
-    assert broken(ruled(SAMPLE, rule), {}) == [
+    fallback = with_rule(SAMPLE, rule, message="too big", messageExpression="self.note")
+    assert violations(fallback, bad) == ["spec: Invalid value: too big"]
+    assert violations(with_rule(SAMPLE, rule), {}) == [
         f'spec: Invalid value: "object": no such key: min evaluating rule: {rule}'
     ]
 
 
 def test_a_transition_rule_compares_with_the_previous_value() -> None:
     a, b = {"name": "a", "port": 1}, {"name": "b", "port": 2}
-    growing = array(ruled(NAMED, "self.port >= oldSelf.port"), "map")
-    assert broken(growing, [a]) == [] == broken(growing, [b, a], [a, b])
-    assert [text.partition(":")[0] for text in broken(growing, [{**b, "port": 1}, a], [a, b])] == ["spec[0]"]
-    assert broken(ruled(array(NAMED, "map"), "self == oldSelf"), [b, a], [a, b]) == []
-    only_at_first = ruled(INTEGER, "oldSelf.hasValue() || self == 1", optionalOldSelf=True)
-    assert (len(broken(only_at_first, 2)), len(broken(only_at_first, 2, 1))) == (1, 0)
+    growing = array(with_rule(NAMED, "self.port >= oldSelf.port"), "map")
+    assert violations(growing, [a]) == [] == violations(growing, [b, a], [a, b])
+    assert [text.partition(":")[0] for text in violations(growing, [{**b, "port": 1}, a], [a, b])] == ["spec[0]"]
+    assert violations(with_rule(array(NAMED, "map"), "self == oldSelf"), [b, a], [a, b]) == []
+    create_only = with_rule(INTEGER, "oldSelf.hasValue() || self == 1", optionalOldSelf=True)
+    assert (len(violations(create_only, 2)), len(violations(create_only, 2, 1))) == (1, 0)
 
 
-def test_an_update_may_leave_a_value_that_breaks_a_newer_rule() -> None:
-    spec = fields(ports=array(ruled(INTEGER, "self > 0")), other=INTEGER)
-    assert broken(spec, {"ports": [0], "other": 2}, {"ports": [0], "other": 1}) == []
-    assert len(broken(spec, {"ports": [0, 1]}, {"ports": [0]})) == 1
+def test_ratcheting_allows_an_unchanged_invalid_value() -> None:
+    spec = fields(ports=array(with_rule(INTEGER, "self > 0")), other=INTEGER)
+    assert violations(spec, {"ports": [0], "other": 2}, {"ports": [0], "other": 1}) == []
+    assert len(violations(spec, {"ports": [0, 1]}, {"ports": [0]})) == 1
 
 
-def test_a_rule_that_runs_too_long_ends_the_validation() -> None:
-    spec = array(ruled(array(INTEGER), "self.all(a, self.all(b, a + b >= 0))"))
-    (error,) = broken(spec, [[*range(2000)]] * 3)
+def test_exceeding_the_cost_limit_stops_validation() -> None:
+    spec = array(with_rule(array(INTEGER), "self.all(a, self.all(b, a + b >= 0))"))
+    (error,) = violations(spec, [[*range(2000)]] * 3)
     assert error.startswith("spec[0]") and "no further validation rules will be run due to call cost exceeds" in error
 
 
-REFUSED = [
-    (ruled(STRING, "self > 3"), "rule", "found no matching overload for '_>_' applied to '(string, int)'"),
-    (ruled(STRING, "self.size() >"), "rule", "Syntax error"),
-    (ruled(SAMPLE, "self.nothing == 1"), "rule", "undefined field 'nothing'"),
-    (ruled(SAMPLE, "self.inner.spec == 1"), "rule", "undefined field 'spec'"),
-    (ruled(SAMPLE, "self.min"), "rule", "cel expression must evaluate to a bool"),
-    (ruled(SAMPLE, "true", messageExpression="self.min"), "messageExpression", "must evaluate to a string"),
-    (ruled(SAMPLE, "true", fieldPath=".nothing"), "fieldPath", "must be a valid path"),
-    (ruled(SAMPLE, "true", optionalOldSelf=True), "optionalOldSelf", "may not be set if oldSelf is not used"),
-    (array(fields(v=ruled(INTEGER, "self >= oldSelf"))), "rule", f"uncorrelatable portion of the schema within {SPEC}"),
-    (ruled(array(STRING), "self.all(x, self.exists(y, x.contains(y)))"), "rule", "by factor of more than 100x"),
-    (ruled(array(STRING, maxItems=40), "self.all(x, x.contains('a'))"), "rule", "by factor of 1.258308x"),
-    (array(ruled({**STRING, "maxLength": 100}, "self.matches('^a+$')")), "rule", "by factor of 4.4x"),
-    ({**ruled(INTEGER, "self > 0"), "default": 0}, "default", "failed rule: self > 0"),
+INVALID_RULES = [
+    (with_rule(STRING, "self > 3"), "rule", "found no matching overload for '_>_' applied to '(string, int)'"),
+    (with_rule(STRING, "self.size() >"), "rule", "Syntax error"),
+    (with_rule(SAMPLE, "self.nothing == 1"), "rule", "undefined field 'nothing'"),
+    (with_rule(SAMPLE, "self.inner.spec == 1"), "rule", "undefined field 'spec'"),
+    (with_rule(SAMPLE, "self.min"), "rule", "cel expression must evaluate to a bool"),
+    (with_rule(SAMPLE, "true", messageExpression="self.min"), "messageExpression", "must evaluate to a string"),
+    (with_rule(SAMPLE, "true", fieldPath=".nothing"), "fieldPath", "must be a valid path"),
+    (with_rule(SAMPLE, "true", optionalOldSelf=True), "optionalOldSelf", "may not be set if oldSelf is not used"),
+    (
+        array(fields(v=with_rule(INTEGER, "self >= oldSelf"))),
+        "rule",
+        f"uncorrelatable portion of the schema within {SPEC}",
+    ),
+    (with_rule(array(STRING), "self.all(x, self.exists(y, x.contains(y)))"), "rule", "by factor of more than 100x"),
+    (with_rule(array(STRING, maxItems=40), "self.all(x, x.contains('a'))"), "rule", "by factor of 1.258308x"),
+    (array(with_rule({**STRING, "maxLength": 100}, "self.matches('^a+$')")), "rule", "by factor of 4.4x"),
+    ({**with_rule(INTEGER, "self > 0"), "default": 0}, "default", "failed rule: self > 0"),
 ]
 
 
-@pytest.mark.parametrize(("spec", "field", "message"), REFUSED)
-def test_a_definition_with_a_bad_rule_is_refused(spec: dict[str, Any], field: str, message: str) -> None:
+@pytest.mark.parametrize(("spec", "field", "message"), INVALID_RULES)
+def test_a_crd_with_an_invalid_rule_is_rejected(spec: dict[str, Any], field: str, message: str) -> None:
     cause = validate(definition(spec))[0]
     assert cause.field.startswith(SPEC) and cause.field.endswith(f".{field}")
     assert message in cause.message
 
 
-def test_a_stored_definition_with_a_bad_rule_stays_usable() -> None:
-    spec = fields(a=ruled(INTEGER, "nobody(self)"), b=ruled(INTEGER, "self > 0"))
+def test_a_stored_crd_with_an_invalid_rule_stays_usable() -> None:
+    spec = fields(a=with_rule(INTEGER, "nobody(self)"), b=with_rule(INTEGER, "self > 0"))
     stored = definition(spec)
     stored.status.conditions.add(type=RULES_CONDITION, status="False", message="all rules")
     assert validate(stored) and validate_update(stored, stored) == []
-    assert broken(spec, {"a": 0, "b": 0}) == ["spec.b: Invalid value: 0: failed rule: self > 0"]
+    assert violations(spec, {"a": 0, "b": 0}) == ["spec.b: Invalid value: 0: failed rule: self > 0"]
     report_unevaluated_rules(stored)
     (warning,) = warnings_of(stored)
     assert warning.endswith("does not evaluate: v1.properties[spec].properties[a]: nobody(self)")
 
 
 def test_each_write_warns_of_stored_patterns_that_are_not_enforced() -> None:
-    ahead = {**STRING, "pattern": "^(?!root$)"}
-    stored = definition(fields(user=ahead, good={**STRING, "pattern": "^a"}, more=array({**STRING, "anyOf": [ahead]})))
+    lookahead = {**STRING, "pattern": "^(?!root$)"}
+    stored = definition(
+        fields(user=lookahead, good={**STRING, "pattern": "^a"}, more=array({**STRING, "anyOf": [lookahead]}))
+    )
     stored.status.acceptedNames.CopyFrom(stored.spec.names)
     kind = kind_of(stored, stored.spec.versions[0])
     warnings = sorted(warnings_of_object(kind, kind.message()))

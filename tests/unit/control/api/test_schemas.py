@@ -8,16 +8,18 @@ def test_every_message_and_field_has_a_description() -> None:
     schemas = schemas_of(SERVED)
     fields = {f"{name}.{key}": field for name in schemas for key, field in schemas[name].get("properties", {}).items()}
     assert len(fields) > 2000
-    assert [name for name, each in (schemas | fields).items() if not each.get("description", "").endswith(".")] == []
+    assert [
+        name for name, schema in (schemas | fields).items() if not schema.get("description", "").endswith(".")
+    ] == []
 
 
-def test_a_member_of_an_inlined_message_has_the_description_from_there() -> None:
+def test_fields_of_an_inlined_message_keep_their_descriptions() -> None:
     probe = schemas_of([by_name("pods")])["io.k8s.api.core.v1.Probe"]["properties"]
     assert "handler" not in probe
     assert probe["exec"]["description"].startswith("Runs a command")
 
 
-def test_required_fields_are_listed_and_not_called_so_in_their_description() -> None:
+def test_required_fields_are_listed_and_not_marked_in_their_descriptions() -> None:
     schemas = schemas_of([by_name("deployments")])
     spec = schemas["io.k8s.api.apps.v1.DeploymentSpec"]
     assert spec["required"] == ["selector", "template"]

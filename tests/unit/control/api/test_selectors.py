@@ -57,18 +57,18 @@ def test_label_selectors(text: str, matches: bool) -> None:
         ("=x", "found '=', expected: !, identifier, or 'end of string'"),
     ],
 )
-def test_unreadable_selectors_are_reported_as_kubernetes_does(text: str, message: str) -> None:
-    with pytest.raises(selectors.SelectorError) as refused:
+def test_invalid_selectors_are_rejected_with_the_kubernetes_message(text: str, message: str) -> None:
+    with pytest.raises(selectors.SelectorError) as caught:
         selectors.parse_labels(text)
-    assert str(refused.value) == message
+    assert str(caught.value) == message
 
 
 def test_values_of_field_selectors_can_be_escaped() -> None:
     assert selectors.parse_fields(r"a=b\,c\=d,e!=").terms == (("a", True, "b,c=d"), ("e", False, ""))
     for text, message in (("a=b=c", "unescaped character in value: 61"), (r"a=b\c", r"invalid escape sequence: \c")):
-        with pytest.raises(selectors.SelectorError) as refused:
+        with pytest.raises(selectors.SelectorError) as caught:
             selectors.parse_fields(text)
-        assert str(refused.value) == f"invalid field selector: {message}"
+        assert str(caught.value) == f"invalid field selector: {message}"
 
 
 names = st.sampled_from(["a", "b", "c"])
@@ -81,7 +81,7 @@ requirement = st.builds(
 
 
 @given(st.lists(requirement, max_size=3), st.dictionaries(names, names))
-def test_the_text_of_a_selector_selects_the_same(terms: list[selectors.Requirement], labels: dict[str, str]) -> None:
+def test_a_selector_round_trips_through_its_text(terms: list[selectors.Requirement], labels: dict[str, str]) -> None:
     selector = selectors.Selector(tuple(terms))
     assert selectors.parse_labels(str(selector)).matches(labels) is selector.matches(labels)
 
@@ -98,7 +98,7 @@ def test_selectors_of_objects() -> None:
         selectors.from_message(message)
 
 
-def test_node_selectors_any_term_all_conditions() -> None:
+def test_a_node_selector_matches_if_all_conditions_of_any_term_match() -> None:
     selector = NodeSelector()
     selector.nodeSelectorTerms.add()
     assert not selectors.node_selector_matches(selector, {}, {})
@@ -107,13 +107,13 @@ def test_node_selectors_any_term_all_conditions() -> None:
     term.matchFields.add(key="metadata.name", operator="In", values=["n1"])
     assert selectors.node_selector_matches(selector, {"cores": "8"}, {"metadata.name": "n1"})
     assert not selectors.node_selector_matches(selector, {"cores": "2"}, {"metadata.name": "n1"})
-    for odd in ("many", "²", "9" * 5000):
-        assert not selectors.node_selector_matches(selector, {"cores": odd}, {"metadata.name": "n1"})
+    for non_numeric in ("many", "²", "9" * 5000):
+        assert not selectors.node_selector_matches(selector, {"cores": non_numeric}, {"metadata.name": "n1"})
     term.matchExpressions.add(key="cores", operator="Like", values=["8"])
     assert not selectors.node_selector_matches(selector, {"cores": "8"}, {"metadata.name": "n1"})
 
 
-def test_field_selectors_know_the_fields_of_each_kind() -> None:
+def test_field_selectors_accept_only_the_fields_of_the_kind() -> None:
     pods, pod = by_name("pods"), Pod()
     pod.metadata.name, pod.spec.nodeName, pod.status.phase = "web", "n1", "Running"
     for text, matches in (

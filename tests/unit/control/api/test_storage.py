@@ -30,7 +30,7 @@ def claim(**spec: Any) -> Any:
 LARGER = {"resources": {"requests": {"storage": "2Gi"}}}
 
 
-def bound(**spec: Any) -> Any:
+def bound_claim(**spec: Any) -> Any:
     return object_of("PersistentVolumeClaim", spec={**CLAIM, **spec}, status={"phase": "Bound"})
 
 
@@ -74,7 +74,7 @@ def fields(causes: list[Any]) -> list[str]:
         (budget(unhealthyPodEvictionPolicy="Never"), ["spec.unhealthyPodEvictionPolicy"]),
     ],
 )
-def test_each_fault_names_its_field(obj: Any, wrong: list[str]) -> None:
+def test_each_error_names_its_field(obj: Any, wrong: list[str]) -> None:
     assert fields(validate(obj)) == wrong
 
 
@@ -82,7 +82,7 @@ def test_each_fault_names_its_field(obj: Any, wrong: list[str]) -> None:
     ("old", "new", "wrong"),
     [
         (claim(), claim(volumeName="v", storageClassName="fast"), []),
-        (bound(), bound(**LARGER), []),
+        (bound_claim(), bound_claim(**LARGER), []),
         (claim(), claim(**LARGER), ["spec"]),
         (claim(volumeName="v"), claim(volumeName="w"), ["spec"]),
         (claim(volumeName="v"), claim(), ["spec"]),

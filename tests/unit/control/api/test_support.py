@@ -75,7 +75,7 @@ def names_read_by(source: str) -> frozenset[str]:
     return frozenset(names)
 
 
-def unread(source: str, table: str) -> list[str]:
+def unused_fields(source: str, table: str) -> list[str]:
     """The fields of a table that the source does not mention, by their name in protobuf or in JSON."""
     listed = ((name, all_fields()[name][0]) for name in parse_table(table))
     return [name for name, field in listed if not {field.name, field.json} & names_read_by(source)]
@@ -95,13 +95,13 @@ def test_the_tables_name_only_existing_fields_and_each_once() -> None:
 
 @pytest.mark.parametrize("source", [source for source in IMPLEMENTED if source])
 def test_a_component_reads_the_fields_that_it_implements(source: str) -> None:
-    assert unread(source, IMPLEMENTED[source]) == []
+    assert unused_fields(source, IMPLEMENTED[source]) == []
 
 
 def test_a_field_that_is_only_validated_or_defaulted_cannot_be_listed_as_implemented() -> None:
     assert "seLinuxMount" in names_read_by("control/api/defaults.py")
     table = "storage.CSIDriverSpec: attachRequired seLinuxMount"
-    assert unread("control/api", table) == ["storage.CSIDriverSpec.seLinuxMount"]
+    assert unused_fields("control/api", table) == ["storage.CSIDriverSpec.seLinuxMount"]
 
 
 @pytest.fixture
@@ -141,7 +141,7 @@ LABELED = {"containers": [{"name": "a"}, {"name": "b", "securityContext": {"seLi
 LABEL_PATH = "spec.containers[1].securityContext.seLinuxOptions"
 
 
-def test_pod_templates_count() -> None:
+def test_pod_templates_are_checked() -> None:
     assert paths("pods", spec=LABELED) == [LABEL_PATH]
     for plural in ("deployments", "replicasets", "daemonsets", "statefulsets", "jobs", "replicationcontrollers"):
         assert paths(plural, spec={"template": {"spec": LABELED}}) == [f"spec.template.{LABEL_PATH}"]
@@ -158,7 +158,7 @@ def test_defaults_and_empty_values_are_not_reported() -> None:
         assert kind.source == MEASURED or find_unsupported(obj) == [], kind.kind
 
 
-def annotated(key: str, value: str) -> dict[str, Any]:
+def with_annotation(key: str, value: str) -> dict[str, Any]:
     return {"metadata": {"annotations": {key: value}}}
 
 
@@ -172,9 +172,9 @@ DEVICE = {"name": "d", "taints": [{"effect": "NoExecute"}], "capacity": {"memory
         ("pods", {"spec": {"volumes": [{"name": "v", "gitRepo": {"repository": "r"}}]}}, ["spec.volumes[0].gitRepo"]),
         ("pods", {"spec": {"schedulingGroup": {"podGroupName": "g"}}}, ["spec.schedulingGroup"]),
         ("services", {"spec": {"ports": [{"port": 1}, {"port": 2, "protocol": "SCTP"}]}}, ["spec.ports[1].protocol"]),
-        ("services", annotated(BALANCE, "random"), []),
-        ("services", annotated(BALANCE, "fastest"), [f"metadata.annotations[{BALANCE}]"]),
-        ("services", annotated("service.kubernetes.io/topology-mode", "Disabled"), []),
+        ("services", with_annotation(BALANCE, "random"), []),
+        ("services", with_annotation(BALANCE, "fastest"), [f"metadata.annotations[{BALANCE}]"]),
+        ("services", with_annotation("service.kubernetes.io/topology-mode", "Disabled"), []),
         ("persistentvolumes", {"spec": {"nfs": {"path": "/"}, "mountOptions": ["ro"]}}, []),
         ("persistentvolumes", {"spec": {**LOCAL, "mountOptions": ["noatime"]}}, ["spec.mountOptions"]),
         ("storageclasses", {"provisioner": "disks.example.com", "parameters": {"a": "b"}}, []),
@@ -204,12 +204,12 @@ def test_unsupported_settings(plural: str, members: dict[str, Any], expected: li
     ("plural", "members"),
     [
         ("persistentvolumes", {"spec": {**LOCAL, "mountOptions": ["noatime,noexec"]}}),
-        ("persistentvolumes", annotated("volume.beta.kubernetes.io/mount-options", "hard, ro")),
+        ("persistentvolumes", with_annotation("volume.beta.kubernetes.io/mount-options", "hard, ro")),
         ("storageclasses", {"provisioner": "knarr.io/node-disk", "mountOptions": ["nosuid"]}),
-        ("serviceaccounts", annotated("kubernetes.io/enforce-mountable-secrets", "true")),
+        ("serviceaccounts", with_annotation("kubernetes.io/enforce-mountable-secrets", "true")),
     ],
 )
-def test_restrictions_that_would_not_be_enforced_are_refused(plural: str, members: dict[str, Any]) -> None:
+def test_restrictions_that_would_not_be_enforced_are_rejected(plural: str, members: dict[str, Any]) -> None:
     assert [finding.gap.is_refused for finding in find_unsupported(create(plural, **members))] == [True]
 
 
@@ -256,4 +256,4 @@ def test_the_proxies_read_the_supported_annotations() -> None:
     ],
 )
 def test_ingress_annotations_that_have_no_effect(key: str, value: str, count: int) -> None:
-    assert len(list(ingress_annotations.ignored_annotations(Ingress(**annotated(key, value))))) == count
+    assert len(list(ingress_annotations.ignored_annotations(Ingress(**with_annotation(key, value))))) == count

@@ -1,4 +1,4 @@
-"""The validation and its messages: one row per rule."""
+"""Validation and its messages: one row per rule."""
 
 import copy
 from typing import Any
@@ -71,7 +71,7 @@ def deployment(**spec: Any) -> Any:
     return workload("Deployment", **spec)
 
 
-def mounted(source: dict[str, Any], **mount: Any) -> Any:
+def pod_with_volume(source: dict[str, Any], **mount: Any) -> Any:
     """A pod with one volume and one mount of it."""
     mounts = [{"name": "v", "mountPath": "/v", **mount}]
     containers = [{"name": "c", "image": "i", "volumeMounts": mounts}]
@@ -79,12 +79,12 @@ def mounted(source: dict[str, Any], **mount: Any) -> Any:
 
 
 def with_variable_from(**source: Any) -> Any:
-    """A pod whose container has a variable from elsewhere."""
+    """A pod whose container has an environment variable with ``valueFrom``."""
     return container(env=[{"name": "A", "valueFrom": source}])
 
 
-def apart(**term: Any) -> Any:
-    """A pod that keeps away from others."""
+def anti_affinity(**term: Any) -> Any:
+    """A pod with a required anti-affinity term."""
     return pod(affinity={"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}})
 
 
@@ -130,7 +130,7 @@ ENV, VOLUME, TERM = (
 PEER, PATH = "spec.ingress[0].from[0]", "spec.rules[0].http.paths[0]"
 
 
-def faults(subject: Any) -> list[tuple[str, str]]:
+def validation_errors(subject: Any) -> list[tuple[str, str]]:
     return [(cause.field, cause.message) for cause in validate(subject)]
 
 
@@ -148,10 +148,10 @@ def faults(subject: Any) -> list[tuple[str, str]]:
         ),
         with_variable_from(fieldRef={"fieldPath": "metadata.annotations['Acme.io/a']"}),
         with_variable_from(resourceFieldRef={"resource": "limits.hugepages-2Mi"}),
-        mounted({"hostPath": {"path": "/dev", "type": "Directory"}}, subPathExpr="$(A)/b"),
-        mounted({"projected": {"sources": [{"secret": {"name": "s"}}]}}),
-        mounted({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.labels"}}]}}),
-        apart(topologyKey="kubernetes.io/hostname", labelSelector={"matchLabels": {"a": "b"}}),
+        pod_with_volume({"hostPath": {"path": "/dev", "type": "Directory"}}, subPathExpr="$(A)/b"),
+        pod_with_volume({"projected": {"sources": [{"secret": {"name": "s"}}]}}),
+        pod_with_volume({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.labels"}}]}}),
+        anti_affinity(topologyKey="kubernetes.io/hostname", labelSelector={"matchLabels": {"a": "b"}}),
         pod(topologySpreadConstraints=[spread(), spread(whenUnsatisfiable="DoNotSchedule", minDomains=2)]),
         pod(tolerations=[{"key": "a", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5}]),
         service(),
@@ -190,10 +190,10 @@ def faults(subject: Any) -> list[tuple[str, str]]:
         autoscaler(),
         autoscaler(behavior={"scaleDown": {"selectPolicy": "Disabled"}}),
     ],
-    ids=lambda each: type(each).__name__,
+    ids=lambda subject: type(subject).__name__,
 )
-def test_good_objects_pass(subject: Any) -> None:
-    assert faults(subject) == []
+def test_valid_objects_pass(subject: Any) -> None:
+    assert validation_errors(subject) == []
 
 
 @pytest.mark.parametrize(
@@ -304,37 +304,43 @@ def test_good_objects_pass(subject: Any) -> None:
             "a valid config key",
         ),
         (with_variable_from(secretKeyRef={"key": "a"}), f"{ENV}.secretKeyRef.name", "RFC 1123 subdomain"),
-        (mounted({"hostPath": {"path": "/a/../b"}}), f"{VOLUME}.hostPath.path", "must not contain '..'"),
-        (mounted({"hostPath": {"path": "/a", "type": "Dir"}}), f"{VOLUME}.hostPath.type", "Unsupported value"),
+        (pod_with_volume({"hostPath": {"path": "/a/../b"}}), f"{VOLUME}.hostPath.path", "must not contain '..'"),
+        (pod_with_volume({"hostPath": {"path": "/a", "type": "Dir"}}), f"{VOLUME}.hostPath.type", "Unsupported value"),
         (
-            mounted({"configMap": {"name": "c", "items": [{"key": "a", "path": "a", "mode": 0o1000}]}}),
+            pod_with_volume({"configMap": {"name": "c", "items": [{"key": "a", "path": "a", "mode": 0o1000}]}}),
             f"{VOLUME}.configMap.items[0].mode",
             "between 0 and 0777",
         ),
-        (mounted({"downwardAPI": {"items": [{"path": "a"}]}}), f"{VOLUME}.downwardAPI", "one of fieldRef and"),
+        (pod_with_volume({"downwardAPI": {"items": [{"path": "a"}]}}), f"{VOLUME}.downwardAPI", "one of fieldRef and"),
         (
-            mounted({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "status.podIP"}}]}}),
+            pod_with_volume({"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "status.podIP"}}]}}),
             f"{VOLUME}.downwardAPI.fieldRef.fieldPath",
             "Unsupported value",
         ),
         (
-            mounted({"projected": {"sources": [{"serviceAccountToken": {"path": "/t", "expirationSeconds": 60}}]}}),
+            pod_with_volume(
+                {"projected": {"sources": [{"serviceAccountToken": {"path": "/t", "expirationSeconds": 60}}]}}
+            ),
             f"{VOLUME}.projected.sources[0].serviceAccountToken.expirationSeconds",
             "less than 10 minutes",
         ),
         (
-            mounted({"projected": {"sources": [{"secret": {"name": "s"}, "configMap": {"name": "c"}}]}}),
+            pod_with_volume({"projected": {"sources": [{"secret": {"name": "s"}, "configMap": {"name": "c"}}]}}),
             f"{VOLUME}.projected.sources[0]",
             "may not specify more than 1",
         ),
-        (mounted({}, subPath="a", subPathExpr="b"), "spec.containers[0].volumeMounts[0].subPathExpr", "exclusive"),
         (
-            mounted({}, mountPropagation="Bidirectional"),
+            pod_with_volume({}, subPath="a", subPathExpr="b"),
+            "spec.containers[0].volumeMounts[0].subPathExpr",
+            "exclusive",
+        ),
+        (
+            pod_with_volume({}, mountPropagation="Bidirectional"),
             "spec.containers[0].volumeMounts.mountPropagation",
             "only to privileged containers",
         ),
-        (apart(), f"{TERM}.topologyKey", "Required value"),
-        (apart(topologyKey="a", namespaces=["A"]), f"{TERM}.namespace", "RFC 1123 label"),
+        (anti_affinity(), f"{TERM}.topologyKey", "Required value"),
+        (anti_affinity(topologyKey="a", namespaces=["A"]), f"{TERM}.namespace", "RFC 1123 label"),
         (
             pod(topologySpreadConstraints=[spread()] * 2),
             "spec.topologySpreadConstraints[0].{topologyKey, whenUnsatisfiable}",
@@ -498,12 +504,12 @@ def test_good_objects_pass(subject: Any) -> None:
     ],
     ids=lambda value: value if isinstance(value, str) and len(value) < 60 else "",
 )
-def test_bad_objects_are_reported_by_field(subject: Any, field: str, expected: str) -> None:
-    messages = [message for at, message in faults(subject) if at == field]
-    assert messages and any(expected in message for message in messages), faults(subject)
+def test_invalid_objects_are_reported_by_field(subject: Any, field: str, expected: str) -> None:
+    messages = [message for path, message in validation_errors(subject) if path == field]
+    assert messages and any(expected in message for message in messages), validation_errors(subject)
 
 
-def changed(original: Any, **spec: Any) -> Any:
+def with_spec(original: Any, **spec: Any) -> Any:
     new = meta.copy_of(original)
     for name, value in spec.items():
         setattr(new.spec, name, value)
@@ -513,8 +519,8 @@ def changed(original: Any, **spec: Any) -> Any:
 def test_updates_may_not_change_immutable_fields() -> None:
     old = pod()
     assert not validate_update(copy.deepcopy(old), old)
-    assert [c.field for c in validate_update(changed(old, restartPolicy="Never"), old)] == ["spec"]
-    assert "spec.restartPolicy" in validate_update(changed(old, restartPolicy="Never"), old)[0].message
+    assert [c.field for c in validate_update(with_spec(old, restartPolicy="Never"), old)] == ["spec"]
+    assert "spec.restartPolicy" in validate_update(with_spec(old, restartPolicy="Never"), old)[0].message
     renamed = meta.copy_of(old)
     renamed.metadata.name = "other"
     assert [c.field for c in validate_update(renamed, old)] == ["metadata.name"]
@@ -537,8 +543,8 @@ def test_updates_may_not_change_immutable_fields() -> None:
     moved.spec.template.metadata.labels["a"] = "c"
     assert [c.field for c in validate_update(moved, deployment)] == ["spec.selector"]
     stateful = workload("StatefulSet")
-    assert not validate_update(changed(stateful, replicas=5, minReadySeconds=3), stateful)
-    assert "other than 'replicas'" in validate_update(changed(stateful, serviceName="x"), stateful)[0].message
+    assert not validate_update(with_spec(stateful, replicas=5, minReadySeconds=3), stateful)
+    assert "other than 'replicas'" in validate_update(with_spec(stateful, serviceName="x"), stateful)[0].message
     revision = obj("ControllerRevision", "apps/v1", data={"spec": {}}, revision=1)
     renumbered, rewritten = meta.copy_of(revision), meta.copy_of(revision)
     renumbered.revision, rewritten.data.raw = 2, b"{}"
@@ -548,11 +554,11 @@ def test_updates_may_not_change_immutable_fields() -> None:
     rebound = meta.copy_of(bound)
     rebound.roleRef.name = "admin"
     assert "cannot change roleRef" in validate_update(rebound, bound)[0].message
-    assert [c.field for c in validate_update(changed(of_class, controller="a.io/b"), of_class)] == ["spec.controller"]
+    assert [c.field for c in validate_update(with_spec(of_class, controller="a.io/b"), of_class)] == ["spec.controller"]
 
 
-def test_an_empty_value_written_out_is_no_change() -> None:
-    """Go clients write zeros out in protobuf; a patch goes through JSON, where they are absent."""
+def test_an_explicit_zero_value_is_not_a_change() -> None:
+    """Go clients serialize zero values in protobuf; a patch goes through JSON, which omits them."""
     old = pod(tolerations=[{"operator": "Exists"}])
     new = meta.copy_of(old)
     old.spec.containers[0].workingDir = old.spec.tolerations[0].key = old.spec.subdomain = ""
@@ -561,21 +567,21 @@ def test_an_empty_value_written_out_is_no_change() -> None:
 
 
 @pytest.mark.parametrize("rule", [names.dns_label, names.dns_subdomain, names.dns_1035, names.port_name])
-def test_names_refuse_what_every_name_refuses(rule: Any) -> None:
+def test_all_name_rules_reject_common_invalid_names(rule: Any) -> None:
     for text in ("", "A", "a_b", "-a", "a-", "a" * 300, "a\n"):
         assert rule(text), text
     assert not rule("a") and not rule("a-1")
 
 
-def test_defaults_are_filled_in_once() -> None:
+def test_defaults_are_applied_and_idempotent() -> None:
     subject = container(image="kubia:1", ports=[{"containerPort": 80}], resources={"limits": {"cpu": "1"}})
     first = subject.spec.containers[0]
     assert (first.imagePullPolicy, first.ports[0].protocol) == ("IfNotPresent", "TCP")
     assert first.resources.requests["cpu"].string == "1"
     assert (subject.spec.restartPolicy, subject.spec.terminationGracePeriodSeconds) == ("Always", 30)
-    again = meta.copy_of(subject)
-    set_defaults(again)
-    assert again == subject
+    second_pass = meta.copy_of(subject)
+    set_defaults(second_pass)
+    assert second_pass == subject
     assert container(image="reg:5000/a").spec.containers[0].imagePullPolicy == "Always"
     assert container(image="a@sha256:00").spec.containers[0].imagePullPolicy == "IfNotPresent"
     assert obj("Secret", stringData={"a": "x"}).data == {"a": b"x"}
@@ -595,6 +601,6 @@ def test_policies_get_defaults_for_omitted_fields() -> None:
     assert (len(spec.behavior.scaleUp.policies), len(spec.behavior.scaleDown.policies)) == (2, 1)
 
 
-def test_a_missing_selector_is_one_fault() -> None:
+def test_a_missing_selector_causes_a_single_error() -> None:
     subject = obj("Deployment", "apps/v1", spec={"template": {"metadata": {"labels": {"a": "b"}}}})
-    assert [field for field, _ in faults(subject) if "selector" in field] == ["spec.selector"]
+    assert [field for field, _ in validation_errors(subject) if "selector" in field] == ["spec.selector"]

@@ -1,4 +1,4 @@
-"""Kinds that are stored in another version: nothing is lost on the way there and back."""
+"""Kinds that are stored in another version: conversion is lossless in both directions."""
 
 import json
 from typing import Any
@@ -13,12 +13,12 @@ ALPHA = "autoscaling.alpha.kubernetes.io/"
 TARGET = {"kind": "Deployment", "name": "web", "apiVersion": "apps/v1"}
 
 
-def shown(api_version: str, data: dict[str, Any]) -> dict[str, Any]:
-    """A stored object in another version."""
+def from_storage(api_version: str, data: dict[str, Any]) -> dict[str, Any]:
+    """Convert a stored object to another version."""
     return to_json(load(by_kind(api_version, data["kind"]).from_stored)(from_json(data)))
 
 
-def stored(data: dict[str, Any]) -> dict[str, Any]:
+def to_storage(data: dict[str, Any]) -> dict[str, Any]:
     return to_json(load(by_kind(data["apiVersion"], data["kind"]).to_stored)(from_json(data)))
 
 
@@ -29,9 +29,13 @@ def metric(type_: str, target: dict[str, Any], **members: Any) -> dict[str, Any]
 def test_versions_have_a_stored_kind() -> None:
     assert {kind.api_version for kind in VERSIONS} >= {"events.k8s.io/v1", "autoscaling/v1"}
     for kind in VERSIONS:
-        same = stored_kind(kind)
-        assert (same.kind, same.registry_prefix, same.stored_as) == (kind.kind, kind.registry_prefix, "")
-        assert set(kind.subresources) == set(same.subresources)
+        storage_kind = stored_kind(kind)
+        assert (storage_kind.kind, storage_kind.registry_prefix, storage_kind.stored_as) == (
+            kind.kind,
+            kind.registry_prefix,
+            "",
+        )
+        assert set(kind.subresources) == set(storage_kind.subresources)
         assert kind.to_stored and kind.from_stored and kind.description
 
 
@@ -57,17 +61,17 @@ def test_an_event_keeps_all_its_fields() -> None:
         "deprecatedLastTimestamp": time,
         "deprecatedCount": 3,
     }
-    core = stored(event)
+    core = to_storage(event)
     assert (core["involvedObject"], core["message"], core["reportingComponent"]) == (
         pod,
         "It runs.",
         "example.com/ours",
     )
     assert (core["source"], core["firstTimestamp"], core["count"]) == ({"component": "ours"}, time, 3)
-    assert shown("events.k8s.io/v1", core) == event
+    assert from_storage("events.k8s.io/v1", core) == event
 
 
-def test_an_autoscaler_has_the_rest_in_annotations() -> None:
+def test_a_v1_autoscaler_keeps_v2_fields_in_annotations() -> None:
     value, selector = {"type": "Value", "value": "5"}, {"matchLabels": {"a": "b"}}
     average = {"type": "AverageValue", "averageValue": "1k"}
     metrics = [
@@ -95,7 +99,7 @@ def test_an_autoscaler_has_the_rest_in_annotations() -> None:
             "conditions": [{"type": "AbleToScale", "status": "True", "lastTransitionTime": None}],
         },
     }
-    old = shown("autoscaling/v1", scaler)
+    old = from_storage("autoscaling/v1", scaler)
     assert (old["spec"]["targetCPUUtilizationPercentage"], old["status"]["currentCPUUtilizationPercentage"]) == (50, 4)
     annotated = json.loads(old["metadata"]["annotations"][f"{ALPHA}metrics"])
     assert annotated[1] == {
@@ -103,17 +107,19 @@ def test_an_autoscaler_has_the_rest_in_annotations() -> None:
         "pods": {"metricName": "hits", "selector": selector, "targetAverageValue": "1k"},
     }
     assert annotated[2]["object"] == {"target": TARGET, "metricName": "hits", "targetValue": "5"}
-    assert stored(old) == scaler
+    assert to_storage(old) == scaler
 
 
-def test_annotations_of_the_stored_version_mean_nothing() -> None:
+def test_conversion_annotations_on_the_stored_version_are_ignored() -> None:
     metadata = {"name": "web", "annotations": {f"{ALPHA}metrics": "[1]"}}
     scaler = {"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": metadata, "spec": {}}
-    assert "annotations" not in shown("autoscaling/v1", scaler)["metadata"]
+    assert "annotations" not in from_storage("autoscaling/v1", scaler)["metadata"]
 
 
 @pytest.mark.parametrize("text", ["{", "[1]", '[{"type": "Pods"}]', '[{"type": "Pods", "pods": {"metricName": 1}}]'])
-def test_an_annotation_that_cannot_be_read_is_refused(text: str) -> None:
+def test_a_malformed_conversion_annotation_is_rejected(text: str) -> None:
     metadata = {"name": "web", "annotations": {f"{ALPHA}metrics": text}}
     with pytest.raises(DecodeError):
-        stored({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": metadata, "spec": {}})
+        to_storage(
+            {"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": metadata, "spec": {}}
+        )

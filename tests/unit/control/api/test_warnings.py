@@ -1,4 +1,4 @@
-"""The warnings for valid but unlikely settings. The sentences are API: tools look for them."""
+"""Warnings for valid but suspicious settings. The messages are part of the API, because tools match them."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from control.api.codec import from_json
 from control.api.kinds import by_message
 
 
-def warned(kind: str, api_version: str, spec: dict[str, Any], name: str = "x", **annotations: str) -> list[str]:
+def warnings_for(kind: str, api_version: str, spec: dict[str, Any], name: str = "x", **annotations: str) -> list[str]:
     metadata = {"name": name, "namespace": "default", "annotations": annotations, "generation": 1}
     obj = from_json({"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec})
     defaults.set_defaults(obj)
@@ -18,13 +18,13 @@ def warned(kind: str, api_version: str, spec: dict[str, Any], name: str = "x", *
 
 
 def pod(spec: dict[str, Any] | None = None, **container: Any) -> list[str]:
-    return warned("Pod", "v1", {"containers": [{"name": "c", "image": "i", **container}], **(spec or {})})
+    return warnings_for("Pod", "v1", {"containers": [{"name": "c", "image": "i", **container}], **(spec or {})})
 
 
 HIDES = 'spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply'
 
 
-def test_repeated_variables_and_parts_of_bytes() -> None:
+def test_duplicate_variables_and_fractional_bytes() -> None:
     env = [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]
     assert pod(env=env, resources={"requests": {"memory": "100m", "cpu": "100m"}}) == [
         'spec.containers[0].resources.requests[memory]: fractional byte value "100m" is invalid, must be an integer',
@@ -41,7 +41,7 @@ def test_repeated_variables_and_parts_of_bytes() -> None:
         ({"valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}, [HIDES]),
     ],
 )
-def test_a_variable_may_build_on_the_one_before(second: dict[str, Any], expected: list[str]) -> None:
+def test_a_variable_may_extend_its_previous_definition(second: dict[str, Any], expected: list[str]) -> None:
     assert pod(env=[{"name": "A", "value": "/bin"}, {"name": "A", **second}]) == expected
 
 
@@ -51,18 +51,18 @@ def test_ports() -> None:
 
     other = {"name": "d", "image": "i", "ports": [port(80)]}
     containers = [{"name": "c", "image": "i", "ports": [port(80), port(81), port(81, protocol="UDP")]}, other]
-    assert warned("Pod", "v1", {"containers": containers}) == [
+    assert warnings_for("Pod", "v1", {"containers": containers}) == [
         "spec.containers[1].ports[0]: duplicate port definition with spec.containers[0].ports[0]"
     ]
-    same = "spec.containers[0].ports[1]: {} port definition with spec.containers[0].ports[0]"
-    assert pod(ports=[port(80), port(80, hostPort=90)]) == [same.format("overlapping")]
+    template = "spec.containers[0].ports[1]: {} port definition with spec.containers[0].ports[0]"
+    assert pod(ports=[port(80), port(80, hostPort=90)]) == [template.format("overlapping")]
     both = [port(80, hostPort=90), port(80, hostPort=90, hostIP="127.0.0.1")]
-    assert pod(ports=both) == [same.format("dangerously ambiguous")]
+    assert pod(ports=both) == [template.format("dangerously ambiguous")]
     assert not pod(ports=[port(80, hostPort=90), port(80, hostPort=91)])
     assert "hostIP set without hostPort" in pod(ports=[port(80, hostIP="127.0.0.1")])[0]
 
 
-def test_volumes_whose_files_are_in_each_others_way() -> None:
+def test_volumes_with_overlapping_paths() -> None:
     items = [{"key": "a", "path": "x"}, {"key": "b", "path": "x/y"}, {"key": "c", "path": "xy"}]
     sources = [{"configMap": {"name": "m", "items": items[:1]}}, {"secret": {"name": "s", "items": items[:1]}}]
     volumes = [
@@ -75,7 +75,7 @@ def test_volumes_whose_files_are_in_each_others_way() -> None:
     ]
 
 
-def test_names_that_have_changed_and_selectors_that_match_nothing() -> None:
+def test_deprecated_labels_null_selectors_and_duplicate_entries() -> None:
     term = {"matchExpressions": [{"key": "beta.kubernetes.io/os", "operator": "Exists"}]}
     spec = {
         "nodeSelector": {"beta.kubernetes.io/arch": "amd64"},
@@ -87,30 +87,35 @@ def test_names_that_have_changed_and_selectors_that_match_nothing() -> None:
         "imagePullSecrets": [{"name": "a"}, {"name": "a"}, {}],
         "hostAliases": [{"ip": "10.0.0.1"}, {"ip": "10.0.0.1"}],
     }
-    obj = pod(spec)
-    assert 'spec.nodeSelector[beta.kubernetes.io/arch]: deprecated since v1.14; use "kubernetes.io/arch" instead' in obj
-    assert any(text.startswith("spec.affinity.nodeAffinity.requiredDuring") and "beta" in text for text in obj)
-    assert "spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod" in obj
-    assert sum("a null labelSelector results in matching no pod" in text for text in obj) == 2
-    assert 'spec.hostAliases[1].ip: duplicate ip "10.0.0.1"' in obj
-    assert 'spec.imagePullSecrets[1].name: duplicate name "a"' in obj
-    assert 'spec.imagePullSecrets[2].name: invalid empty name ""' in obj
-    assert len(obj) == 7
+    warnings = pod(spec)
+    assert (
+        'spec.nodeSelector[beta.kubernetes.io/arch]: deprecated since v1.14; use "kubernetes.io/arch" instead'
+        in warnings
+    )
+    assert any(text.startswith("spec.affinity.nodeAffinity.requiredDuring") and "beta" in text for text in warnings)
+    assert (
+        "spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod" in warnings
+    )
+    assert sum("a null labelSelector results in matching no pod" in text for text in warnings) == 2
+    assert 'spec.hostAliases[1].ip: duplicate ip "10.0.0.1"' in warnings
+    assert 'spec.imagePullSecrets[1].name: duplicate name "a"' in warnings
+    assert 'spec.imagePullSecrets[2].name: invalid empty name ""' in warnings
+    assert len(warnings) == 7
 
 
 def test_templates_name_their_path_and_names_with_dots_are_reported() -> None:
     env = [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]
     template = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i", "env": env}]}}
     deployment = {"selector": {"matchLabels": {"a": "b"}}, "template": template}
-    name, hidden = warned("Deployment", "apps/v1", deployment, name="web-1.1")
+    name, hidden = warnings_for("Deployment", "apps/v1", deployment, name="web-1.1")
     assert name.startswith("metadata.name: this is used in Pod names and hostnames, which can result in surprising")
     assert hidden == f"spec.template.{HIDES}"
     template["spec"]["restartPolicy"] = "Never"  # type: ignore[index]
     job = {"schedule": "@daily", "jobTemplate": {"spec": {"template": template}}}
-    assert warned("CronJob", "batch/v1", job) == [f"spec.jobTemplate.spec.template.{HIDES}"]
+    assert warnings_for("CronJob", "batch/v1", job) == [f"spec.jobTemplate.spec.template.{HIDES}"]
 
 
-def test_a_change_is_judged_by_what_it_changes() -> None:
+def test_an_update_warns_only_about_what_it_changes() -> None:
     template = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
     template["spec"]["nodeSelector"] = {"beta.kubernetes.io/os": "linux"}  # type: ignore[index]
     body = {"selector": {"matchLabels": {"a": "b"}}, "template": template}
@@ -125,12 +130,12 @@ def test_a_change_is_judged_by_what_it_changes() -> None:
 
 def test_other_kinds() -> None:
     headless = {"clusterIP": "None", "externalIPs": ["2001:DB8::1"], "ports": [{"port": 1}]}
-    assert warned("Service", "v1", headless) == [
+    assert warnings_for("Service", "v1", headless) == [
         "spec.externalIPs is ignored for headless services",
         'spec.externalIPs[0]: IPv6 address "2001:DB8::1" should be in RFC 5952 canonical format ("2001:db8::1")',
     ]
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1500m"}}}
-    assert "fractional byte value" in warned("PersistentVolumeClaim", "v1", claim)[0]
+    assert "fractional byte value" in warnings_for("PersistentVolumeClaim", "v1", claim)[0]
     old = {"kubernetes.io/ingress.class": "x"}
-    assert len(warned("Ingress", "networking.k8s.io/v1", {}, **old)) == 1
-    assert not warned("Ingress", "networking.k8s.io/v1", {"ingressClassName": "x"}, **old)
+    assert len(warnings_for("Ingress", "networking.k8s.io/v1", {}, **old)) == 1
+    assert not warnings_for("Ingress", "networking.k8s.io/v1", {"ingressClassName": "x"}, **old)

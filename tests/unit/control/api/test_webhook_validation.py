@@ -1,4 +1,4 @@
-"""Webhook configurations: what is refused, in which words and order."""
+"""Validation of webhook configurations: the error messages and their order."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from control.api.validation import validate
 RULE = {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}
 
 
-def fault_texts(**hook: Any) -> list[str]:
+def error_messages(**hook: Any) -> list[str]:
     base = {"name": "a.b.c", "clientConfig": {"url": "https://a/b"}, "sideEffects": "None"}
     obj = from_json(
         {
@@ -65,5 +65,5 @@ def at(path: str) -> dict[str, Any]:
         ),
     ],
 )
-def test_webhooks_are_checked_as_kubernetes_does(hook: dict[str, Any], wrong: list[str]) -> None:
-    assert fault_texts(**hook) == wrong
+def test_webhooks_are_validated_as_in_kubernetes(hook: dict[str, Any], wrong: list[str]) -> None:
+    assert error_messages(**hook) == wrong
