@@ -1,4 +1,4 @@
-"""Objects in few words, and a real apiserver on a real etcd in this process."""
+"""Concise object builders, and a real in-process apiserver backed by a real etcd."""
 
 import asyncio
 import contextlib
@@ -37,13 +37,13 @@ NOW = 1_000_000.0
 
 @pytest.fixture
 def now() -> float:
-    """The present, seconds since the epoch."""
+    """The current time, in seconds since the epoch."""
     return NOW
 
 
 @pytest.fixture
 def make() -> Callable[[dict[str, Any]], Any]:
-    """From JSON to a message."""
+    """Convert JSON to a message."""
     return from_json
 
 
@@ -90,7 +90,7 @@ def pod() -> Callable[..., core.Pod]:
 
 @pytest.fixture
 def rc() -> core.ReplicationController:
-    """A ReplicationController that wants three pods labelled app=web."""
+    """A ReplicationController with three desired replicas labelled app=web."""
     template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
     obj: core.ReplicationController = from_json(
         {
@@ -156,7 +156,7 @@ async def client(tmp_path: Path) -> AsyncIterator[Client]:
 async def controllers(client: Client) -> AsyncIterator[Environment]:
     """All controllers, running."""
     env = Environment(client)
-    every = [
+    instances = [
         ReplicationManager(env),
         ReplicaSetController(env),
         DeploymentController(env),
@@ -174,7 +174,7 @@ async def controllers(client: Client) -> AsyncIterator[Environment]:
         PodGCController(env, quarantine_s=0.2),
         GarbageCollector(env),
     ]
-    tasks = [asyncio.create_task(env.run()), *(asyncio.create_task(c.run()) for c in every)]
+    tasks = [asyncio.create_task(env.run()), *(asyncio.create_task(c.run()) for c in instances)]
     try:
         yield env
     finally:
@@ -187,7 +187,7 @@ async def controllers(client: Client) -> AsyncIterator[Environment]:
 
 @pytest.fixture
 def until() -> Callable[..., Any]:
-    """``await until(lambda: check())``: what the check returns once it is true. NotFound counts as not yet."""
+    """``await until(lambda: check())`` returns the check's first truthy result. NotFound is retried."""
 
     async def wait(check: Callable[[], Any], timeout_s: float = 60.0) -> Any:
         async with asyncio.timeout(timeout_s):

@@ -1,4 +1,4 @@
-"""Namespaces get what their pods need to call the API."""
+"""Every namespace gets the service account and CA bundle that its pods need to call the API."""
 
 import asyncio
 from typing import Any

@@ -1,4 +1,4 @@
-"""Volumes of storage drivers: where they can be, on which node they are attached, and the whole way of one."""
+"""CSI volumes: topology, attachment to nodes, and the full volume lifecycle."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -43,35 +43,35 @@ def attachment(of: str, node: str, **status: Any) -> VolumeAttachment:
     return VolumeAttachment(metadata={"name": attachment_name(NAME, of, node)}, spec=spec, status=status)
 
 
-def test_a_node_attaches_wanted_volumes_and_detaches_the_others() -> None:
-    def wanted(*volumes: core.PersistentVolume) -> dict[str, core.PersistentVolume]:
-        return {attachment_name(NAME, each.metadata.name, "n1"): each for each in volumes}
+def test_a_node_attaches_desired_volumes_and_detaches_the_others() -> None:
+    def desired(*volumes: core.PersistentVolume) -> dict[str, core.PersistentVolume]:
+        return {attachment_name(NAME, pv.metadata.name, "n1"): pv for pv in volumes}
 
-    actions = plan("n1", wanted(volume("a")), [], ())
-    assert [(each.metadata.name, each.spec.source.persistentVolumeName) for each in actions.attach] == [
+    actions = plan("n1", desired(volume("a")), [], ())
+    assert [(item.metadata.name, item.spec.source.persistentVolumeName) for item in actions.attach] == [
         (attachment_name(NAME, "a", "n1"), "a")
     ]
-    actions = plan("n1", wanted(volume("a")), [attachment("a", "n2")], ())
+    actions = plan("n1", desired(volume("a")), [attachment("a", "n2")], ())
     assert (actions.attach, actions.refused) == ((), {"a": "n2"})
-    assert plan("n1", wanted(volume("a", "ReadWriteMany")), [attachment("a", "n2")], ()).attach
-    there = attachment("a", "n1", attached=True)
-    assert plan("n1", wanted(volume("a")), [there], ()).attached == (name_on_node(NAME, "a"),)
-    assert plan("n1", {}, [there], ()).detach == (there.metadata.name,)
-    actions = plan("n1", {}, [there], [name_on_node(NAME, "a")])
-    assert (actions.detach, actions.in_use) == ((), (there.metadata.name,))
-    by_hand = VolumeAttachment(metadata={"name": "mine"}, spec={"nodeName": "n1"})
-    assert plan("n1", {}, [by_hand], ()).detach == ()
+    assert plan("n1", desired(volume("a", "ReadWriteMany")), [attachment("a", "n2")], ()).attach
+    existing = attachment("a", "n1", attached=True)
+    assert plan("n1", desired(volume("a")), [existing], ()).attached == (name_on_node(NAME, "a"),)
+    assert plan("n1", {}, [existing], ()).detach == (existing.metadata.name,)
+    actions = plan("n1", {}, [existing], [name_on_node(NAME, "a")])
+    assert (actions.detach, actions.in_use) == ((), (existing.metadata.name,))
+    manual = VolumeAttachment(metadata={"name": "mine"}, spec={"nodeName": "n1"})
+    assert plan("n1", {}, [manual], ()).detach == ()
 
 
 def capacity(zone: str, free: str) -> CSIStorageCapacity:
-    about = {"metadata": {"name": zone}, "storageClassName": "fast", "capacity": free}
+    fields = {"metadata": {"name": zone}, "storageClassName": "fast", "capacity": free}
     return from_json(
-        {"apiVersion": "storage.k8s.io/v1", "kind": "CSIStorageCapacity", **about}
+        {"apiVersion": "storage.k8s.io/v1", "kind": "CSIStorageCapacity", **fields}
         | {"nodeTopology": {"matchLabels": {ZONE: zone}}}
     )
 
 
-def test_new_volumes_are_where_topologies_and_free_storage_allow() -> None:
+def test_provisioning_respects_topology_and_storage_capacity() -> None:
     claim = core.PersistentVolumeClaim(spec={"storageClassName": "fast"})
     claim.spec.resources.requests["storage"].string = "5Gi"
     anywhere = StorageClass(metadata={"name": "fast"}, provisioner=NAME)
@@ -88,10 +88,10 @@ def test_new_volumes_are_where_topologies_and_free_storage_allow() -> None:
     ]
 
 
-def test_a_node_has_no_more_volumes_than_its_driver_can_attach() -> None:
+def test_a_node_respects_the_attach_limit_of_its_driver() -> None:
     node = CSINode(spec={"drivers": [{"name": NAME, "allocatable": {"count": 2}}, {"name": "endless.test"}]})
     others = [{(NAME, "a"), ("endless.test", "x")}, {(NAME, "a"), (NAME, "b")}]
-    assert has_room(node, {(NAME, "b")}, lambda: others)  # it is there already
+    assert has_room(node, {(NAME, "b")}, lambda: others)  # already attached
     assert not has_room(node, {(NAME, "c")}, lambda: others)
     assert has_room(node, {("endless.test", "y")}, lambda: others)
     assert has_room(None, {(NAME, "c")}, lambda: others)
@@ -117,7 +117,7 @@ def test_files_belong_to_the_group_of_the_pod(tmp_path: Path) -> None:
 
 @pytest.fixture
 async def driver(client: Client, tmp_path: Path) -> AsyncIterator[HostPath]:
-    """A storage driver with its sidecars, two nodes in zones of their own, and the control plane's parts."""
+    """A CSI driver with its sidecars, two nodes in separate zones, and the control plane components."""
     for name in ("n1", "n2"):
         node = core.Node(metadata={"name": name, "labels": {ZONE: name, "kubernetes.io/hostname": name}})
         node.status.conditions.add(type="Ready", status="True")
@@ -126,8 +126,14 @@ async def driver(client: Client, tmp_path: Path) -> AsyncIterator[HostPath]:
         await client.update_status(node)
     env = Environment(client)
     (tmp_path / "data").mkdir()
-    every: list[Any] = [env, Scheduler(client), ClaimController(env), VolumeController(env), AttachmentController(env)]
-    tasks = [asyncio.create_task(one.run()) for one in (*every, Sidecars(client, tmp_path / "data"))]
+    components: list[Any] = [
+        env,
+        Scheduler(client),
+        ClaimController(env),
+        VolumeController(env),
+        AttachmentController(env),
+    ]
+    tasks = [asyncio.create_task(component.run()) for component in (*components, Sidecars(client, tmp_path / "data"))]
     served = HostPath(tmp_path / "data", tmp_path / "csi.sock")
     await served.start()
     yield served
@@ -137,11 +143,11 @@ async def driver(client: Client, tmp_path: Path) -> AsyncIterator[HostPath]:
     await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_a_volume_is_made_attached_mounted_grown_and_detached(
+async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
     client: Client, driver: HostPath, tmp_path: Path, until: Until
 ) -> None:
-    wishes = {"podInfoOnMount": True, "fsGroupPolicy": "File", "requiresRepublish": True}
-    await client.create(CSIDriver(metadata={"name": NAME}, spec=wishes))
+    driver_spec = {"podInfoOnMount": True, "fsGroupPolicy": "File", "requiresRepublish": True}
+    await client.create(CSIDriver(metadata={"name": NAME}, spec=driver_spec))
     class_ = StorageClass(
         metadata={"name": "fast"}, provisioner=NAME, volumeBindingMode="WaitForFirstConsumer", allowVolumeExpansion=True
     )
@@ -158,7 +164,7 @@ async def test_a_volume_is_made_attached_mounted_grown_and_detached(
     await client.create(from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
 
     async def attached() -> list[str]:
-        return [each.name for each in (await client.get(core.Node, "n2")).status.volumesAttached]
+        return [item.name for item in (await client.get(core.Node, "n2")).status.volumesAttached]
 
     (name,) = await until(attached)
     pod, volume = await client.get(core.Pod, "web", "default"), (await client.list(core.PersistentVolume)).items[0]
@@ -168,26 +174,26 @@ async def test_a_volume_is_made_attached_mounted_grown_and_detached(
     plugins: Any = SimpleNamespace(drivers={NAME: await describe(NAME, str(driver.socket))})
     mounter = Mounter(client, "n2", plugins, tmp_path / "pods", tmp_path / "stages")
     reporting = asyncio.create_task(mounter.in_use.run())
-    place = Path((await mounter.mount(pod, {"data": volume}))["data"])
+    mount_path = Path((await mounter.mount(pod, {"data": volume}))["data"])
     published = next(request for call, request in driver.received if call == "publish")
     assert published.publish_context == {"device": "/dev/made-up"}
     assert published.volume_context["csi.storage.k8s.io/pod.name"] == "web"
-    assert place.stat().st_gid == 4321
+    assert mount_path.stat().st_gid == 4321
     assert "expand" not in driver.calls()
-    unmount(place)  # as after a reboot
+    unmount(mount_path)  # as after a reboot
     await mounter.mount(pod, {"data": volume})
-    assert is_mounted(place) and driver.calls().count("publish") == 2
+    assert is_mounted(mount_path) and driver.calls().count("publish") == 2
 
     request = {"spec": {"resources": {"requests": {"storage": "3Gi"}}}}
     await client.patch(core.PersistentVolumeClaim, "data", request, namespace="default")
 
-    async def grown() -> core.PersistentVolume | None:
+    async def expanded() -> core.PersistentVolume | None:
         current = await client.get(core.PersistentVolumeClaim, "data", "default")
         pending = meta.condition_is(current.status.conditions, "FileSystemResizePending")
         return await client.get(core.PersistentVolume, volume.metadata.name) if pending else None
 
-    await mounter.mount(pod, {"data": await until(grown)})
-    assert driver.calls()[-2:] == ["publish", "expand"]  # the driver wants to hear of each volume regularly
+    await mounter.mount(pod, {"data": await until(expanded)})
+    assert driver.calls()[-2:] == ["publish", "expand"]  # the driver sets requiresRepublish
     assert driver.received[-1][1].capacity_range.required_bytes == 3 << 30
     status = (await client.get(core.PersistentVolumeClaim, "data", "default")).status
     assert (status.capacity["storage"].string, list(status.conditions)) == ("3Gi", [])
@@ -196,27 +202,29 @@ async def test_a_volume_is_made_attached_mounted_grown_and_detached(
         await client.patch(core.PersistentVolumeClaim, "data", request, namespace="default")
 
     await client.delete(core.Pod, "web", "default", grace_period_seconds=0)
-    await until(lambda: _no_more(client, core.Pod))
+    await until(lambda: _none_left(client, core.Pod))
     assert (await client.list(VolumeAttachment)).items  # the node has it mounted
     await mounter.release(pod.metadata.uid)
-    await until(lambda: _no_more(client, VolumeAttachment))
+    await until(lambda: _none_left(client, VolumeAttachment))
     assert not await attached()
     reporting.cancel()
 
 
-async def _no_more(client: Client, cls: Any) -> bool:
+async def _none_left(client: Client, cls: Any) -> bool:
     return not (await client.list(cls)).items
 
 
-async def test_only_claims_of_classes_that_allow_it_can_grow(client: Client, driver: HostPath, until: Until) -> None:
+async def test_claims_expand_only_if_their_storage_class_allows_it(
+    client: Client, driver: HostPath, until: Until
+) -> None:
     await client.create(StorageClass(metadata={"name": "rigid"}, provisioner=claims.NO_PROVISIONER))
     body = {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}}
     head = {"apiVersion": "v1", "metadata": {"name": "disk"}}
     await client.create(from_json({**head, "kind": "PersistentVolume", "spec": {**body, "storageClassName": "rigid"}}))
-    wish = {"accessModes": ["ReadWriteOnce"], "storageClassName": "rigid"}
-    wish["resources"] = {"requests": {"storage": "1Gi"}}  # type: ignore[assignment]
+    claim_spec = {"accessModes": ["ReadWriteOnce"], "storageClassName": "rigid"}
+    claim_spec["resources"] = {"requests": {"storage": "1Gi"}}  # type: ignore[assignment]
     head["metadata"]["namespace"] = "default"  # type: ignore[index]
-    await client.create(from_json({**head, "kind": "PersistentVolumeClaim", "spec": wish}))
+    await client.create(from_json({**head, "kind": "PersistentVolumeClaim", "spec": claim_spec}))
 
     async def bound() -> bool:
         return (await client.get(core.PersistentVolumeClaim, "disk", "default")).status.phase == "Bound"

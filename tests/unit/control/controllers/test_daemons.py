@@ -1,4 +1,4 @@
-"""One pod on each node that fits, also while its template changes and pods fail."""
+"""DaemonSets run one pod on each eligible node, even during template changes and pod failures."""
 
 from collections import Counter
 from typing import Any
@@ -38,8 +38,8 @@ def node(name: str, labels: dict[str, str] | None = None, **taints: str) -> core
     return obj
 
 
-class World:
-    """Nodes, and pods that the scheduler binds and the kubelet runs when told to."""
+class FakeCluster:
+    """A simulated cluster in which the scheduler binds pods and the kubelet runs them on demand."""
 
     def __init__(self, owner: apps.DaemonSet, *nodes: core.Node) -> None:
         self.owner, self.nodes, self.mark = owner, list(nodes), "v1"
@@ -71,7 +71,7 @@ class World:
                 mark(pod)
 
     def run(self, broken: str = "", steps: int = 40) -> tuple[int, int]:
-        """Until nothing happens; the fewest pods that served, and the most that there were."""
+        """Run until stable. Return the minimum number of serving pods and the maximum number of pods."""
         self.follow(broken)
         fewest, most = self.serving, len(self.pods)
         for _ in range(steps):
@@ -88,7 +88,7 @@ class World:
 
     @property
     def placed(self) -> dict[str, str]:
-        """Node to the template of its pod."""
+        """The template hash of each node's pod."""
         hashes = {node_of(pod): pod.metadata.labels["controller-revision-hash"] for pod in self.pods}
         assert len(hashes) == len(self.pods), "two pods on one node"
         return hashes
@@ -100,9 +100,9 @@ def mark(pod: core.Pod, ready: bool = True, phase: str = "Running") -> None:
     pod.status.conditions[0].lastTransitionTime.seconds = int(NOW) - 10
 
 
-def test_each_node_gets_a_pod_that_only_it_can_take_and_that_nodes_troubles_do_not_move() -> None:
-    world = World(daemons(), node("n1"), node("n2"))
-    created = world.step().create
+def test_each_node_gets_a_pinned_pod_that_tolerates_node_conditions() -> None:
+    cluster = FakeCluster(daemons(), node("n1"), node("n2"))
+    created = cluster.step().create
     assert [node_of(pod) for pod in created] == ["n1", "n2"]
     assert {(t.key.removeprefix("node.kubernetes.io/"), t.effect) for t in created[0].spec.tolerations} == {
         ("not-ready", "NoExecute"),
@@ -112,9 +112,9 @@ def test_each_node_gets_a_pod_that_only_it_can_take_and_that_nodes_troubles_do_n
         ("pid-pressure", "NoSchedule"),
         ("unschedulable", "NoSchedule"),
     }
-    assert not world.step().create
-    world.follow()
-    status = world.step().status
+    assert not cluster.step().create
+    cluster.follow()
+    status = cluster.step().status
     assert (status.desiredNumberScheduled, status.currentNumberScheduled, status.numberReady) == (2, 2, 2)
     assert (status.updatedNumberScheduled, status.numberAvailable, status.numberUnavailable) == (2, 2, 0)
 
@@ -132,86 +132,88 @@ REQUIRED = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "disk", "operato
         ({"nodeName": "plain"}, {"plain"}),
     ],
 )
-def test_it_goes_where_selector_affinity_and_taints_let_it(pod: dict[str, Any], where: set[str]) -> None:
+def test_placement_respects_selector_affinity_and_taints(pod: dict[str, Any], where: set[str]) -> None:
     nodes = node("plain"), node("ssd", {"disk": "ssd"}), node("kept", dedicated="NoSchedule")
-    world = World(daemons(pod=pod), *nodes, node("emptied", dedicated="NoExecute"))
-    world.run()
-    assert set(world.placed) == where
+    cluster = FakeCluster(daemons(pod=pod), *nodes, node("emptied", dedicated="NoExecute"))
+    cluster.run()
+    assert set(cluster.placed) == where
 
 
-def test_pods_leave_nodes_that_no_longer_fit_but_a_taint_that_does_not_evict_lets_them_stay() -> None:
-    world = World(daemons(pod={"nodeSelector": {"disk": "ssd"}}), *(node(n, {"disk": "ssd"}) for n in ("a", "b", "c")))
-    world.run()
-    world.nodes[0].metadata.labels.clear()
-    world.nodes[1].spec.taints.add(key="x", effect="NoExecute")
-    world.nodes[2].spec.taints.add(key="x", effect="NoSchedule")
-    world.run()
-    assert set(world.placed) == {"c"}
-    assert world.step().status.numberMisscheduled == 1
+def test_pods_are_removed_from_ineligible_nodes_but_stay_under_a_noschedule_taint() -> None:
+    cluster = FakeCluster(
+        daemons(pod={"nodeSelector": {"disk": "ssd"}}), *(node(n, {"disk": "ssd"}) for n in ("a", "b", "c"))
+    )
+    cluster.run()
+    cluster.nodes[0].metadata.labels.clear()
+    cluster.nodes[1].spec.taints.add(key="x", effect="NoExecute")
+    cluster.nodes[2].spec.taints.add(key="x", effect="NoSchedule")
+    cluster.run()
+    assert set(cluster.placed) == {"c"}
+    assert cluster.step().status.numberMisscheduled == 1
 
 
-def test_a_pod_that_waits_for_a_vanished_node_goes_with_it() -> None:
-    world = World(daemons(), node("a"), node("b"))
-    world.step()
-    world.pods[0].spec.nodeName = "a"
-    world.nodes.clear()
-    assert [node_of(pod) for pod in world.step().delete] == ["b"]
+def test_a_pending_pod_is_deleted_with_its_node() -> None:
+    cluster = FakeCluster(daemons(), node("a"), node("b"))
+    cluster.step()
+    cluster.pods[0].spec.nodeName = "a"
+    cluster.nodes.clear()
+    assert [node_of(pod) for pod in cluster.step().delete] == ["b"]
 
 
 @pytest.mark.parametrize(
     ("surge", "unavailable", "fewest", "most"), [(0, 1, 4, 5), (0, "40%", 3, 5), (2, 0, 5, 7), ("20%", 0, 5, 6)]
 )
 def test_a_rollout_stays_within_its_bounds(surge: Any, unavailable: Any, fewest: int, most: int) -> None:
-    world = World(daemons(surge, unavailable), *(node(f"n{number}") for number in range(5)))
-    world.run()
-    world.mark = "v2"
-    assert world.run() == (fewest, most)
-    assert set(world.placed.values()) == {"v2"}
+    cluster = FakeCluster(daemons(surge, unavailable), *(node(f"n{number}") for number in range(5)))
+    cluster.run()
+    cluster.mark = "v2"
+    assert cluster.run() == (fewest, most)
+    assert set(cluster.placed.values()) == {"v2"}
 
 
 @pytest.mark.parametrize(("surge", "unavailable", "serving"), [(0, 1, 4), (2, 0, 5)])
-def test_a_broken_template_stops_at_its_bounds_and_is_cured_by_the_next(
+def test_a_broken_rollout_stops_at_its_bounds_and_recovers_with_the_next_template(
     surge: int, unavailable: int, serving: int
 ) -> None:
-    world = World(daemons(surge, unavailable), *(node(f"n{number}") for number in range(5)))
-    world.run()
-    world.mark = "bad"
-    world.run(broken="bad")
-    assert world.serving == serving
-    world.mark = "v3"
-    world.run(broken="bad")
-    assert set(world.placed.values()) == {"v3"}
+    cluster = FakeCluster(daemons(surge, unavailable), *(node(f"n{number}") for number in range(5)))
+    cluster.run()
+    cluster.mark = "bad"
+    cluster.run(broken="bad")
+    assert cluster.serving == serving
+    cluster.mark = "v3"
+    cluster.run(broken="bad")
+    assert set(cluster.placed.values()) == {"v3"}
 
 
-def test_on_delete_renews_a_pod_when_it_is_deleted() -> None:
-    world = World(daemons(updateStrategy={"type": "OnDelete"}), node("a"), node("b"))
-    world.run()
-    world.mark = "v2"
-    assert world.run() == (2, 2)
-    world.pods = [pod for pod in world.pods if node_of(pod) == "a"]
-    world.run()
-    assert world.placed == {"a": "v1", "b": "v2"}
+def test_on_delete_updates_a_pod_only_when_it_is_deleted() -> None:
+    cluster = FakeCluster(daemons(updateStrategy={"type": "OnDelete"}), node("a"), node("b"))
+    cluster.run()
+    cluster.mark = "v2"
+    assert cluster.run() == (2, 2)
+    cluster.pods = [pod for pod in cluster.pods if node_of(pod) == "a"]
+    cluster.run()
+    assert cluster.placed == {"a": "v1", "b": "v2"}
 
 
-def test_failed_pods_are_replaced_ever_more_slowly() -> None:
-    world, now, waits = World(daemons(), node("a")), NOW, []
-    world.run()
+def test_failed_pods_are_replaced_with_exponential_backoff() -> None:
+    cluster, now, waits = FakeCluster(daemons(), node("a")), NOW, []
+    cluster.run()
     for _ in range(4):
-        mark(world.pods[0], ready=False, phase="Failed")
-        wait_s = world.step(now).look_again_s or 0.0
+        mark(cluster.pods[0], ready=False, phase="Failed")
+        wait_s = cluster.step(now).look_again_s or 0.0
         waits.append(wait_s)
         now += wait_s
         if wait_s:
-            assert world.step(now).failed
-        world.run()
+            assert cluster.step(now).failed
+        cluster.run()
     assert waits == [0, 1, 2, 4]
 
 
 def test_min_ready_seconds_hold_a_rollout_back() -> None:
-    world = World(daemons(minReadySeconds=30), node("a"), node("b"))
-    world.step()
-    world.follow()
-    actions = world.step()
+    cluster = FakeCluster(daemons(minReadySeconds=30), node("a"), node("b"))
+    cluster.step()
+    cluster.follow()
+    actions = cluster.step()
     assert (actions.status.numberReady, actions.status.numberAvailable, actions.look_again_s) == (2, 0, 20)
 
 
@@ -220,22 +222,22 @@ def test_min_ready_seconds_hold_a_rollout_back() -> None:
     st.sampled_from([(0, 1), (1, 0)]),
     st.lists(st.tuples(st.sampled_from(["vanish", "fail", "stumble", "change", "follow"]), st.integers(0, 3))),
 )
-def test_each_node_ends_with_one_pod_after_any_sequence_of_events(
+def test_each_node_converges_to_one_pod_after_any_sequence_of_events(
     bounds: tuple[int, int], events: list[tuple[str, int]]
 ) -> None:
-    world = World(daemons(*bounds), *(node(f"n{number}") for number in range(3)))
+    cluster = FakeCluster(daemons(*bounds), *(node(f"n{number}") for number in range(3)))
     for name, number in events:
         if name == "change":
-            world.mark = f"v{number}"
+            cluster.mark = f"v{number}"
         elif name == "follow":
-            world.follow()
-        elif number < len(world.pods) and name == "vanish":
-            del world.pods[number]
-        elif number < len(world.pods):
-            mark(world.pods[number], ready=False, phase="Failed" if name == "fail" else "Running")
-        world.step()
-        running = Counter(node_of(pod) for pod in world.pods if is_active(pod))
+            cluster.follow()
+        elif number < len(cluster.pods) and name == "vanish":
+            del cluster.pods[number]
+        elif number < len(cluster.pods):
+            mark(cluster.pods[number], ready=False, phase="Failed" if name == "fail" else "Running")
+        cluster.step()
+        running = Counter(node_of(pod) for pod in cluster.pods if is_active(pod))
         assert max(running.values(), default=0) <= (2 if bounds[0] else 1)
-    world.backoff = Backoff()
-    world.run()
-    assert world.placed == {f"n{number}": world.mark for number in range(3)}
+    cluster.backoff = Backoff()
+    cluster.run()
+    assert cluster.placed == {f"n{number}": cluster.mark for number in range(3)}

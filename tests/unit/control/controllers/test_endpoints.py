@@ -27,7 +27,7 @@ def test_ready_unready_terminating_finished(service: Any, pod: Any) -> None:
     assert [(p.port, p.protocol) for p in subset.ports] == [(8080, "TCP")]
 
 
-def test_unready_pods_are_published_when_asked_for(service: Any, pod: Any) -> None:
+def test_unready_pods_are_published_on_request(service: Any, pod: Any) -> None:
     (subset,) = desired_subsets(service(publishNotReadyAddresses=True), [pod("b", ready=False)])
     assert len(subset.addresses) == 1 and not subset.notReadyAddresses
 
@@ -41,14 +41,14 @@ def test_named_target_ports_are_looked_up_in_each_pod(service: Any, pod: Any) ->
 
 
 def test_endpoints_carry_the_service_labels(service: Any, pod: Any) -> None:
-    ours = {"endpoints.kubernetes.io/managed-by": "endpoint-controller"}
-    assert dict(desired_endpoints(service(), []).metadata.labels) == {"tier": "front", **ours}
+    managed_by = {"endpoints.kubernetes.io/managed-by": "endpoint-controller"}
+    assert dict(desired_endpoints(service(), []).metadata.labels) == {"tier": "front", **managed_by}
     headless = desired_endpoints(service(clusterIP="None"), [])
     assert "service.kubernetes.io/headless" in headless.metadata.labels
 
 
 def endpoints(*subsets: dict[str, Any], **labels: str) -> core.Endpoints:
-    """Endpoints that a user made."""
+    """User-managed Endpoints."""
     obj = core.Endpoints(metadata={"name": "web", "namespace": "default", "uid": "e", "labels": labels})
     obj.metadata.annotations["kubectl.kubernetes.io/last-applied-configuration"] = "{}"
     obj.metadata.annotations["note"] = "x"
@@ -57,15 +57,15 @@ def endpoints(*subsets: dict[str, Any], **labels: str) -> core.Endpoints:
     return obj
 
 
-def test_endpoints_that_a_user_made_are_copied_into_slices(service: Any) -> None:
+def test_user_managed_endpoints_are_mirrored_to_slices(service: Any) -> None:
     ports = [{"name": "http", "port": 80, "protocol": "TCP"}]
-    by_hand = endpoints(
+    manual = endpoints(
         {"addresses": [{"ip": "192.0.2.1"}, {"ip": "2001:db8::1"}], "ports": ports},
         {"notReadyAddresses": [{"ip": "192.0.2.2", "hostname": "b"}], "ports": ports},
         {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]},
         team="a",
     )
-    slices = _apply(mirroring.plan(mirroring.desired_slices(by_hand), []), [])
+    slices = _apply(mirroring.plan(mirroring.desired_slices(manual), []), [])
     by_group = {
         (item.addressType, item.ports[0].port): [(e.addresses[0], e.conditions.ready) for e in item.endpoints]
         for item in slices
@@ -78,15 +78,15 @@ def test_endpoints_that_a_user_made_are_copied_into_slices(service: Any) -> None
     metadata = slices[0].metadata
     assert (metadata.labels["kubernetes.io/service-name"], metadata.labels["team"]) == ("web", "a")
     assert dict(metadata.annotations) == {"note": "x"} and metadata.ownerReferences[0].kind == "Endpoints"
-    again = mirroring.plan(mirroring.desired_slices(by_hand), slices)
+    again = mirroring.plan(mirroring.desired_slices(manual), slices)
     assert (again.create, again.update, again.delete) == ([], [], [])
-    del by_hand.subsets[2]
-    by_hand.subsets[0].addresses[0].ip = "192.0.2.9"
-    changed = mirroring.plan(mirroring.desired_slices(by_hand), slices)
+    del manual.subsets[2]
+    manual.subsets[0].addresses[0].ip = "192.0.2.9"
+    changed = mirroring.plan(mirroring.desired_slices(manual), slices)
     assert (len(changed.create), len(changed.update), len(changed.delete)) == (0, 1, 1)
 
 
-def test_only_endpoints_of_services_without_selector_are_copied(service: Any) -> None:
+def test_only_endpoints_of_services_without_a_selector_are_mirrored(service: Any) -> None:
     assert mirroring.is_mirrored(service(selector={}), endpoints())
     assert not mirroring.is_mirrored(service(), endpoints())
     assert not mirroring.is_mirrored(None, endpoints())
@@ -120,24 +120,24 @@ def test_endpoints_have_hints_for_zones_and_nodes(service: Any, pod: Any) -> Non
         ("PreferClose", [(["north"], []), ([], []), ([], [])]),
         (None, [([], [])] * 3),
     ):
-        asked = {"trafficDistribution": distribution} if distribution else {}
-        (slice_,) = plan_slices(service(**asked), pods, [], zones).create
-        hints = [each.hints for each in slice_.endpoints]
-        assert [([z.name for z in each.forZones], [n.name for n in each.forNodes]) for each in hints] == expected
-        assert [each.HasField("hints") for each in slice_.endpoints] == [any(each) for each in expected]
+        spec = {"trafficDistribution": distribution} if distribution else {}
+        (slice_,) = plan_slices(service(**spec), pods, [], zones).create
+        hints = [endpoint.hints for endpoint in slice_.endpoints]
+        assert [([z.name for z in hint.forZones], [n.name for n in hint.forNodes]) for hint in hints] == expected
+        assert [item.HasField("hints") for item in slice_.endpoints] == [any(item) for item in expected]
 
 
 def _apply(plan: Any, slices: list[discovery.EndpointSlice]) -> list[discovery.EndpointSlice]:
     """The slices that the apiserver would hold after the plan."""
-    held = {item.metadata.name: item for item in slices}
+    stored = {item.metadata.name: item for item in slices}
     for item in plan.delete:
-        del held[item.metadata.name]
+        del stored[item.metadata.name]
     for item in plan.update:
-        held[item.metadata.name] = item
+        stored[item.metadata.name] = item
     for item in plan.create:
-        item.metadata.name = f"web-{len(held)}-{id(item)}"
-        held[item.metadata.name] = item
-    return list(held.values())
+        item.metadata.name = f"web-{len(stored)}-{id(item)}"
+        stored[item.metadata.name] = item
+    return list(stored.values())
 
 
 def test_one_changed_pod_of_many_rewrites_one_slice(service: Any, pod: Any) -> None:
@@ -158,7 +158,7 @@ def test_a_service_without_pods_has_a_slice_without_endpoints(service: Any, pod:
     again = plan_slices(service(), [], slices, {})
     assert (again.create, again.update, again.delete) == ([], [], [])
     first = plan_slices(service(), [pod("a")], slices, {})
-    assert (len(first.create), len(first.update), len(first.delete)) == (0, 1, 0)  # nobody sees both slices
+    assert (len(first.create), len(first.update), len(first.delete)) == (0, 1, 0)  # clients never see two slices
     slices = _apply(first, slices)
     assert [len(item.endpoints) for item in slices] == [1]
 

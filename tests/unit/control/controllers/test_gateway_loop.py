@@ -1,4 +1,4 @@
-"""The Gateway controller against a real API server, and what the API server then lets a node read."""
+"""The Gateway controller against a real API server, and the read access that nodes get as a result."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ async def node_may_watch(client: Client, resource: str, namespace: str = "", nam
     return (await client.create(SubjectAccessReview(spec=spec))).status.allowed
 
 
-async def test_a_gateway_from_the_crds_to_their_removal(
+async def test_gateway_lifecycle_from_crd_installation_to_removal(
     client: Client, controllers: Environment, make: Any, until: Any
 ) -> None:
     async def get(kind: str, name: str) -> Any:

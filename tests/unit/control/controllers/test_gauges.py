@@ -1,4 +1,4 @@
-"""Where custom and external metrics are read. The paths are those of the API types in k8s.io/metrics."""
+"""The paths of custom and external metrics, which follow the API types in k8s.io/metrics."""
 
 from collections.abc import Callable
 from fractions import Fraction
@@ -16,7 +16,7 @@ NAMED = {"name": "length", "selector": {"matchLabels": {"queue": "mails"}}}
 
 
 class Server:
-    """A client that knows these paths."""
+    """A fake client that serves the given paths."""
 
     def __init__(self, **answers: Any) -> None:
         self._answers = {
@@ -26,7 +26,7 @@ class Server:
         }
 
     async def read_elsewhere(self, path: str) -> Any:
-        """The answer. Raises NotFound."""
+        """Return the response for the path, or raise NotFound."""
         if path not in self._answers:
             raise errors.NotFound(f"nothing at {path}")
         return self._answers[path]
@@ -56,29 +56,29 @@ def described(kind: str, api_version: str = "") -> dict[str, str]:
         ("Object", {"metric": LENGTH, "describedObject": described("Namespace")}, "metrics/length"),
     ],
 )
-async def test_each_type_has_its_place(make: Make, type_: str, source: Any, path: str) -> None:
+async def test_each_metric_type_is_read_from_its_path(make: Make, type_: str, source: Any, path: str) -> None:
     items = [{"describedObject": {"name": "web"}, "value": "1500m"}]
     server = Server(**{f"/apis/custom.metrics.k8s.io/v1beta2/namespaces/shop/{path}": {"items": items}})
     assert await read(make, server, type_, **source) == {"web": Fraction(3, 2)}
 
 
-async def test_the_values_of_an_external_metric_are_added(make: Make) -> None:
+async def test_the_values_of_an_external_metric_are_summed(make: Make) -> None:
     path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/shop/length?labelSelector=queue%3Dmails"
     items = [{"metricName": "length", "value": "1k"}, {"metricName": "length", "value": "5"}]
     assert await read(make, Server(**{path: {"items": items}}), "External", metric=NAMED) == {"": 1005}
 
 
-async def test_a_missing_value_says_why(make: Make) -> None:
-    alone = Server()
-    alone._answers.clear()
+async def test_a_missing_value_reports_the_reason(make: Make) -> None:
+    no_adapter = Server()
+    no_adapter._answers.clear()
     path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/shop/length"
-    for server, type_, source, words in (
-        (alone, "Pods", {"metric": LENGTH}, "install a metrics adapter, such as prometheus-adapter"),
+    for server, type_, source, message in (
+        (no_adapter, "Pods", {"metric": LENGTH}, "install a metrics adapter, such as prometheus-adapter"),
         (Server(), "Pods", {"metric": LENGTH}, "nothing at /apis/custom.metrics.k8s.io/v1beta2/namespaces/shop/pods"),
         (Server(), "Object", {"metric": LENGTH, "describedObject": described("Nothing")}, "no resource type 'Nothing'"),
         (Server(**{path: {"items": []}}), "External", {"metric": LENGTH}, "returned no value for the metric"),
         (Server(**{path: {"items": [{}]}}), "External", {"metric": LENGTH}, "value"),
     ):
         values = await read(make, server, type_, **source)
-        assert isinstance(values, MetricUnavailable) and words in str(values)
+        assert isinstance(values, MetricUnavailable) and message in str(values)
         assert values.reason == f"FailedGet{type_}Metric"

@@ -1,4 +1,4 @@
-"""Jobs and CronJobs on a real apiserver and etcd; the test is the kubelet."""
+"""Jobs and CronJobs on a real apiserver and etcd; the test acts as the kubelet."""
 
 import asyncio
 import contextlib
@@ -24,14 +24,14 @@ POD = {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}
 
 @pytest.fixture
 async def clock(client: Client) -> AsyncIterator[list[float]]:
-    """The controllers, running; the clock adds its one item to the time."""
-    ahead, env = [0.0], Environment(client)
+    """Run the controllers. Yields a list whose only item is the offset of their clock."""
+    offset, env = [0.0], Environment(client)
     real = env.now
-    env.now = lambda: real() + ahead[0]
-    every = [JobController(env), OrphanedPodController(env), CronJobController(env), GarbageCollector(env)]
-    tasks = [asyncio.create_task(env.run()), *(asyncio.create_task(one.run()) for one in every)]
+    env.now = lambda: real() + offset[0]
+    instances = [JobController(env), OrphanedPodController(env), CronJobController(env), GarbageCollector(env)]
+    tasks = [asyncio.create_task(env.run()), *(asyncio.create_task(controller.run()) for controller in instances)]
     try:
-        yield ahead
+        yield offset
     finally:
         for task in tasks:
             task.cancel()
@@ -40,8 +40,8 @@ async def clock(client: Client) -> AsyncIterator[list[float]]:
                 await task
 
 
-async def end(client: Client, phase: str, delete: bool = False) -> None:
-    """All pods end, and are deleted if wanted before anybody has looked."""
+async def finish_pods(client: Client, phase: str, delete: bool = False) -> None:
+    """Finish all pods and optionally delete them before a controller observes the change."""
     for pod in (await client.list(core.Pod, "default")).items:
         if not meta.pod_is_finished(pod):
             pod.status.phase, pod.metadata.resourceVersion = phase, ""
@@ -50,7 +50,7 @@ async def end(client: Client, phase: str, delete: bool = False) -> None:
                 await client.delete(core.Pod, pod.metadata.name, "default")
 
 
-async def test_a_job_counts_pods_that_are_gone_and_leaves_none(
+async def test_a_job_counts_deleted_pods_and_leaves_none_behind(
     client: Client, clock: list[float], make: Any, until: Until
 ) -> None:
     spec = {"completions": 3, "parallelism": 2, "ttlSecondsAfterFinished": 60, "template": {"spec": POD}}
@@ -58,25 +58,25 @@ async def test_a_job_counts_pods_that_are_gone_and_leaves_none(
     await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
 
     async def complete() -> batch.Job | None:
-        await end(client, "Succeeded", delete=True)
+        await finish_pods(client, "Succeeded", delete=True)
         job = await client.get(batch.Job, "pi", "default")
         return job if meta.condition_is(job.status.conditions, "Complete") else None
 
     job = await until(complete)
     assert (job.status.succeeded, job.status.failed, job.status.active) == (3, 0, 0)
 
-    async def nothing(kind: type[Any] = core.Pod) -> bool:
+    async def none_left(kind: type[Any] = core.Pod) -> bool:
         return not (await client.list(kind, "default")).items
 
-    await until(nothing)
+    await until(none_left)
     reasons = {event.reason for event in (await client.list(core.Event, "default")).items}
     assert {"SuccessfulCreate", "Completed"} <= reasons
     clock[0] = 61.0
     await client.patch(batch.Job, "pi", {"metadata": {"labels": {"look": "again"}}}, namespace="default")
-    await until(lambda: nothing(batch.Job))
+    await until(lambda: none_left(batch.Job))
 
 
-async def test_a_job_with_a_selector_of_its_own_adopts_and_counts(
+async def test_a_job_with_a_manual_selector_adopts_and_counts_pods(
     client: Client, clock: list[float], make: Any, until: Until
 ) -> None:
     labels = {"app": "old"}
@@ -97,7 +97,7 @@ async def test_a_job_with_a_selector_of_its_own_adopts_and_counts(
         return meta.condition_is((await client.get(batch.Job, "pi", "default")).status.conditions, "Complete")
 
     await until(adopted)
-    await end(client, "Succeeded")
+    await finish_pods(client, "Succeeded")
     await until(complete)
     assert [pod.metadata.name for pod in (await client.list(core.Pod, "default")).items] == ["before"]
 
@@ -127,7 +127,7 @@ async def test_a_pod_that_lost_its_owner_is_adopted_again(
     assert released.metadata.uid == before.metadata.uid
 
 
-async def test_pods_go_with_their_job(client: Client, clock: list[float], make: Any, until: Until) -> None:
+async def test_pods_are_deleted_with_their_job(client: Client, clock: list[float], make: Any, until: Until) -> None:
     for name, propagation in (("a", "Background"), ("b", "Foreground")):
         spec, metadata = {"template": {"spec": POD}}, {"name": name, "namespace": "default"}
         await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
@@ -140,7 +140,7 @@ async def test_pods_go_with_their_job(client: Client, clock: list[float], make: 
         await until(lambda: pods(0))
 
 
-async def test_a_cron_job_makes_a_job_when_it_is_time(
+async def test_a_cron_job_creates_a_job_on_schedule(
     client: Client, clock: list[float], make: Any, until: Until
 ) -> None:
     half_an_hour_away = (int(time.time()) // 60 + 30) % 60
@@ -151,7 +151,7 @@ async def test_a_cron_job_makes_a_job_when_it_is_time(
     await client.patch(batch.CronJob, "tick", {"metadata": {"labels": {"look": "again"}}}, namespace="default")
 
     async def ran() -> bool:
-        await end(client, "Succeeded")
+        await finish_pods(client, "Succeeded")
         status = (await client.get(batch.CronJob, "tick", "default")).status
         return status.HasField("lastScheduleTime") and status.HasField("lastSuccessfulTime") and not status.active
 

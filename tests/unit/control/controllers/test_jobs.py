@@ -1,4 +1,4 @@
-"""Jobs in a world of their own: pods end as the test says, and the controller may be killed between any two writes."""
+"""Jobs in a simulated cluster: the test finishes pods, and the controller may crash between any two writes."""
 
 from itertools import chain, repeat
 from typing import Any
@@ -34,7 +34,7 @@ def new_job(**spec: Any) -> Any:
 
 
 class World:
-    """One job and its pods, as an apiserver, a node and a user would have them."""
+    """One job and its pods, with a simulated apiserver, node and user."""
 
     def __init__(self, **spec: Any) -> None:
         self.job, self.now = new_job(**spec), NOW
@@ -43,7 +43,7 @@ class World:
         self.look_again_s: float | None = None
 
     def step(self, writes: int = 4) -> None:
-        """Look once and act; after so many kinds of writes the controller is killed."""
+        """Reconcile once. The controller crashes after ``writes`` kinds of writes."""
         if finished_condition(self.job):
             return
         actions = reconcile(self.job, self.pods.values(), True, self.now)
@@ -57,7 +57,7 @@ class World:
             write()
 
     def settle(self) -> "World":
-        """Look until nothing changes any more."""
+        """Reconcile until the state is stable."""
         before = None
         while before != (before := (self.job.SerializeToString(deterministic=True), str(self.pods))):
             self.step()
@@ -78,7 +78,7 @@ class World:
             del self.pods[pod.metadata.name]
 
     def delete(self, name: str, grace_s: int = 30) -> None:
-        """Ask for the deletion of a pod; it runs on until ``end``, unless it has ended."""
+        """Request deletion of a pod. A running pod keeps running until ``end`` is called."""
         metadata = self.pods[name].metadata
         if not metadata.HasField("deletionTimestamp"):
             metadata.deletionTimestamp.seconds = int(self.now) + grace_s
@@ -92,7 +92,7 @@ class World:
             del self.pods[name]
 
     def end(self, name: str, code: int = 0) -> None:
-        """The pod's container ends."""
+        """Terminate the pod's container."""
         pod = self.pods[name]
         pod.status.phase = "Failed" if code else "Succeeded"
         del pod.status.containerStatuses[:]
@@ -106,14 +106,16 @@ class World:
         return [name for name, pod in self.pods.items() if not meta.pod_is_finished(pod) and not meta.is_deleting(pod)]
 
     def conditions(self) -> dict[str, str]:
-        return {one.type: one.reason for one in self.job.status.conditions if one.status == "True"}
+        return {
+            condition.type: condition.reason for condition in self.job.status.conditions if condition.status == "True"
+        }
 
     def counts(self) -> tuple[int, int, int]:
         status = self.job.status
         return status.active, status.succeeded, status.failed
 
 
-def test_a_job_runs_one_pod_and_is_complete() -> None:
+def test_a_job_runs_one_pod_and_completes() -> None:
     world = World().settle()
     assert world.counts() == (1, 0, 0) and world.job.status.startTime.seconds == NOW
     (name,) = world.running()
@@ -134,7 +136,7 @@ def test_a_job_runs_one_pod_and_is_complete() -> None:
     mode=st.sampled_from(["Indexed", "NonIndexed"]),
     happenings=st.lists(st.tuples(st.sampled_from(["end", "fail", "delete"]), st.integers(0, 3), st.integers(0, 4))),
 )
-def test_every_pod_is_counted_once_whoever_deletes_it_and_whenever_the_controller_dies(
+def test_every_pod_is_counted_once_despite_deletions_and_controller_crashes(
     parallelism: int, completions: int, mode: str, happenings: list[tuple[str, int, int]]
 ) -> None:
     world = World(parallelism=parallelism, completions=completions, completionMode=mode, backoffLimit=1000)
@@ -163,7 +165,7 @@ def test_every_pod_is_counted_once_whoever_deletes_it_and_whenever_the_controlle
 
 
 def test_pods_without_a_number_of_completions_share_the_work() -> None:
-    """The first success means that the work is done: the others end by themselves."""
+    """The first success means that the work is done; the other pods exit on their own."""
     world = World(parallelism=3).settle()
     assert not world.job.spec.HasField("completions") and len(world.running()) == 3
     world.end("p0")
@@ -192,7 +194,7 @@ def test_each_index_succeeds_once() -> None:
     assert world.settle().job.status.completedIndexes == "0-3" and finished_condition(world.job) == "Complete"
 
 
-def test_failed_pods_are_replaced_later_and_later_until_the_limit() -> None:
+def test_failed_pods_are_replaced_with_backoff_until_the_limit() -> None:
     world = World(backoffLimit=2)
     waits = []
     for _ in range(3):
@@ -208,7 +210,7 @@ def test_failed_pods_are_replaced_later_and_later_until_the_limit() -> None:
     assert not world.job.status.HasField("completionTime")
 
 
-def test_backoff_is_ten_minutes_at_most_and_forgets_failures_before_a_success() -> None:
+def test_backoff_is_capped_at_ten_minutes_and_reset_by_a_success() -> None:
     world = World(parallelism=20, completions=20).settle()
     for name in world.running()[:12]:
         world.end(name, code=1)
@@ -230,7 +232,7 @@ def test_restarts_in_place_count_as_failures() -> None:
     assert world.settle().counts() == (0, 0, 1) and finished_condition(world.job) == "Failed"
 
 
-def test_a_deadline_ends_the_job_with_its_pods() -> None:
+def test_a_deadline_fails_the_job_and_terminates_its_pods() -> None:
     world = World(activeDeadlineSeconds=60, parallelism=2, completions=2).settle()
     assert world.look_again_s == 60
     world.now += 60
@@ -243,7 +245,7 @@ def test_a_deadline_ends_the_job_with_its_pods() -> None:
     assert world.settle().counts() == (0, 0, 2) and finished_condition(world.job) == "Failed"
 
 
-def test_a_suspended_job_has_no_pods_and_its_deadline_begins_anew() -> None:
+def test_a_suspended_job_has_no_pods_and_its_deadline_is_reset() -> None:
     world = World(suspend=True, activeDeadlineSeconds=60).settle()
     assert not world.pods and not world.job.status.HasField("startTime")
     assert world.conditions() == {"Suspended": "JobSuspended"}
@@ -281,7 +283,7 @@ def test_a_limit_per_index_fails_one_index_and_runs_the_others() -> None:
     assert world.settle().counts() == (0, 1, 2) and world.conditions()["Failed"] == "FailedIndexes"
 
 
-def test_too_many_failed_indexes_end_the_job() -> None:
+def test_too_many_failed_indexes_fail_the_job() -> None:
     limits = {"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}
     world = World(completions=5, parallelism=5, completionMode="Indexed", **limits).settle()
     world.end("p0", code=1)
@@ -313,7 +315,7 @@ def test_a_failure_policy_ignores_some_pods_and_fails_the_job_for_others() -> No
     assert world.job.status.conditions[0].message == message
 
 
-def test_a_failure_policy_may_fail_an_index_at_once() -> None:
+def test_a_failure_policy_may_fail_an_index_immediately() -> None:
     policy = {"podFailurePolicy": {"rules": [rule("FailIndex", "In", 42)]}, "backoffLimitPerIndex": 3}
     world = World(completions=2, parallelism=2, completionMode="Indexed", **policy).settle()
     world.end("p1", 42)
@@ -321,7 +323,7 @@ def test_a_failure_policy_may_fail_an_index_at_once() -> None:
 
 
 @pytest.mark.parametrize(("policy", "replaced_at_once"), [("TerminatingOrFailed", True), ("Failed", False)])
-def test_a_deleted_pod_is_replaced_at_once_or_when_it_has_ended(policy: str, replaced_at_once: bool) -> None:
+def test_a_deleted_pod_is_replaced_according_to_the_replacement_policy(policy: str, replaced_at_once: bool) -> None:
     world = World(podReplacementPolicy=policy).settle()
     world.delete("p0")
     world.settle()
@@ -331,7 +333,7 @@ def test_a_deleted_pod_is_replaced_at_once_or_when_it_has_ended(policy: str, rep
     assert world.settle().counts() == (1, 0, 1)
 
 
-def test_a_success_policy_ends_the_job_early() -> None:
+def test_a_success_policy_completes_the_job_early() -> None:
     rules = [{"succeededIndexes": "0,2-3", "succeededCount": 2}]
     world = World(completions=5, parallelism=5, completionMode="Indexed", successPolicy={"rules": rules}).settle()
     for name in ("p1", "p2"):
@@ -345,7 +347,7 @@ def test_a_success_policy_ends_the_job_early() -> None:
     assert world.conditions() == {"SuccessCriteriaMet": "SuccessPolicy", "Complete": "SuccessPolicy"}
 
 
-def test_indexes_beyond_fewer_completions_go() -> None:
+def test_reducing_completions_drops_higher_indexes() -> None:
     world = World(completions=3, parallelism=3, completionMode="Indexed").settle()
     world.end("p2")
     world.settle()
@@ -354,7 +356,7 @@ def test_indexes_beyond_fewer_completions_go() -> None:
     assert (world.running(), world.job.status.succeeded, world.job.status.completedIndexes) == (["p0"], 0, "")
 
 
-def test_a_deleted_job_lets_its_pods_go(now: float) -> None:
+def test_a_deleted_job_releases_its_pods(now: float) -> None:
     world = World(parallelism=2, completions=2).settle()
     world.job.metadata.deletionTimestamp.seconds = int(now)
     actions = reconcile(world.job, world.pods.values(), True, now)
@@ -369,7 +371,7 @@ def test_an_adopted_pod_gets_the_finalizer_before_anything_else(now: float) -> N
     assert (actions.claim.adopt, actions.create, actions.delete) == ([orphan], (), ())
 
 
-def test_nothing_is_done_while_earlier_work_is_unseen(now: float) -> None:
+def test_nothing_is_done_while_expectations_are_unsatisfied(now: float) -> None:
     actions = reconcile(new_job(), [], False, now)
     assert (actions.create, actions.delete) == ((), ())
 

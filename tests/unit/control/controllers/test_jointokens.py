@@ -1,4 +1,4 @@
-"""Bootstrap tokens: what they sign, and their end."""
+"""Bootstrap tokens: signing and expiration."""
 
 import asyncio
 import time
@@ -16,7 +16,7 @@ TOKEN = jointokens.Token("abcdef", "0123456789abcdef")
 
 
 def test_a_token_signs_as_kubeadm_does() -> None:
-    """The example of Kubernetes' documentation has this header; the rest follows from RFC 7515."""
+    """The header is from the example in the Kubernetes documentation; the rest follows from RFC 7515."""
     signature = jointokens.sign("content", jointokens.Token("07401b", "f395accd246ae52d"))
     assert signature.startswith("eyJhbGciOiJIUzI1NiIsImtpZCI6IjA3NDAxYiJ9..")
     assert jointokens.is_signed("content", signature, jointokens.Token("07401b", "f395accd246ae52d"))
@@ -29,7 +29,7 @@ def test_a_token_signs_as_kubeadm_does() -> None:
 @pytest.mark.parametrize(
     "text", ["", "abcdef", "abcdef.0123456789abcde", "ABCDEF.0123456789abcdef", "abcdef.0123456789abcdef0"]
 )
-def test_other_texts_are_no_tokens(text: str) -> None:
+def test_malformed_tokens_are_rejected(text: str) -> None:
     assert jointokens.parse(text) is None
     assert jointokens.parse(str(TOKEN)) == TOKEN
     assert jointokens.parse(str(jointokens.generate()))
@@ -53,20 +53,20 @@ async def test_signatures_follow_the_tokens(client: Client, until: Any) -> None:
     await client.create(info)
     env = Environment(client)
     controller = JoinTokenController(env)
-    late = jointokens.generate()
+    expiring = jointokens.generate()
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         await client.create(jointokens.to_secret(TOKEN, None))
-        await client.create(jointokens.to_secret(late, int(time.time()) + 2))
+        await client.create(jointokens.to_secret(expiring, int(time.time()) + 2))
 
         async def signed(*tokens: jointokens.Token) -> bool:
             data = dict((await client.get(core.ConfigMap, "cluster-info", "kube-public")).data)
-            wanted = {f"jws-kubeconfig-{token.id}": jointokens.sign("{}", token) for token in tokens}
-            return data == {"kubeconfig": "{}", **wanted}
+            expected = {f"jws-kubeconfig-{token.id}": jointokens.sign("{}", token) for token in tokens}
+            return data == {"kubeconfig": "{}", **expected}
 
-        await until(lambda: signed(TOKEN, late))
+        await until(lambda: signed(TOKEN, expiring))
         await until(lambda: signed(TOKEN))
         with pytest.raises(errors.NotFound):
-            await client.get(core.Secret, f"bootstrap-token-{late.id}", "kube-system")
+            await client.get(core.Secret, f"bootstrap-token-{expiring.id}", "kube-system")
         for task in running:
             task.cancel()

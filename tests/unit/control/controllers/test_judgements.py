@@ -1,4 +1,4 @@
-"""Nodes, addresses, garbage: the smaller controllers' decisions."""
+"""Decisions of the node lifecycle, load balancer and garbage collection controllers."""
 
 import ipaddress
 from typing import Any
@@ -38,15 +38,15 @@ def test_unready_node_is_tainted_and_ready_again_untainted(now: float) -> None:
     assert clean is not None and [t.key for t in clean.spec.taints] == ["mine"]
 
 
-def test_a_taint_that_was_set_by_hand_is_dated_so_that_tolerations_run_out(pod: Any, now: float) -> None:
+def test_a_manual_taint_gets_a_timestamp_so_that_tolerations_expire(pod: Any, now: float) -> None:
     drained = node()
     drained.spec.taints.add(key="example.com/drain", effect="NoExecute")
     dated = with_taints(drained, ())
     assert dated is not None and with_taints(dated, ()) is None
-    patient = pod("patient", tolerations=[{"key": "example.com/drain", "operator": "Exists", "tolerationSeconds": 60}])
+    tolerant = pod("patient", tolerations=[{"key": "example.com/drain", "operator": "Exists", "tolerationSeconds": 60}])
     since = dated.spec.taints[0].timeAdded.seconds
-    assert not evictions(dated.spec.taints, [patient], since + 59).now
-    assert evictions(dated.spec.taints, [patient], since + 60).now
+    assert not evictions(dated.spec.taints, [tolerant], since + 59).now
+    assert evictions(dated.spec.taints, [tolerant], since + 60).now
 
 
 def test_silent_node_is_unknown_once() -> None:
@@ -76,20 +76,20 @@ def test_evictions(pod: Any, now: float) -> None:
 
 
 def test_addresses(service: Any) -> None:
-    wanted = service(type="LoadBalancer")
-    assert plan_address(wanted, [], NETWORK).address == "10.98.0.1"
-    assert plan_address(wanted, ["10.98.0.1", "10.98.0.2"], NETWORK).address == "10.98.0.3"
-    full = plan_address(wanted, [str(host) for host in NETWORK.hosts()], NETWORK)
+    balancer = service(type="LoadBalancer")
+    assert plan_address(balancer, [], NETWORK).address == "10.98.0.1"
+    assert plan_address(balancer, ["10.98.0.1", "10.98.0.2"], NETWORK).address == "10.98.0.3"
+    full = plan_address(balancer, [str(host) for host in NETWORK.hosts()], NETWORK)
     assert (full.address, full.problem) == (None, "no address is left in 10.98.0.0/29")
-    wanted.status.loadBalancer.ingress.add(ip="10.98.0.5")
-    assert plan_address(wanted, [], NETWORK).address == "10.98.0.5"
+    balancer.status.loadBalancer.ingress.add(ip="10.98.0.5")
+    assert plan_address(balancer, [], NETWORK).address == "10.98.0.5"
     assert plan_address(service(type="ClusterIP"), [], NETWORK).address is None
 
 
 def test_requested_address(service: Any) -> None:
-    asked = service(type="LoadBalancer", loadBalancerIP="10.98.0.4")
-    assert plan_address(asked, [], NETWORK).address == "10.98.0.4"
-    assert "belongs to another" in plan_address(asked, ["10.98.0.4"], NETWORK).problem
+    requested = service(type="LoadBalancer", loadBalancerIP="10.98.0.4")
+    assert plan_address(requested, [], NETWORK).address == "10.98.0.4"
+    assert "belongs to another" in plan_address(requested, ["10.98.0.4"], NETWORK).problem
     outside = service(type="LoadBalancer", loadBalancerIP="192.0.2.1")
     assert "is not in 10.98.0.0/29" in plan_address(outside, [], NETWORK).problem
 
@@ -121,7 +121,7 @@ def dependent(*uids: str) -> core.Pod:
     return obj
 
 
-def test_dependents_of_gone_owners_go(rc: Any) -> None:
+def test_dependents_of_deleted_owners_are_deleted(rc: Any) -> None:
     alive = {"a": owner("a")}
     find = lambda reference: alive.get(reference.uid)  # noqa: E731
     assert classify(dependent("a"), find) == classify(dependent(), find)
@@ -146,15 +146,15 @@ def test_foreground_and_blocking() -> None:
         ({"a": ["a"]}, {"a"}),
         ({"a": ["b"], "b": ["a"]}, {"a", "b"}),
         ({"a": ["b"], "b": ["c"], "c": ["a"]}, {"a", "b", "c"}),
-        # An owner that waits for a circle goes after it.
+        # An owner that waits for a cycle is deleted after it.
         ({"top": ["a"], "a": ["b"], "b": ["a"]}, {"a", "b"}),
-        # A circle goes after those of its dependents that can go by themselves: a pod, an owner of none.
+        # A cycle is deleted after its independent dependents: a pod, or an owner without dependents.
         ({"a": ["b"], "b": ["a", "pod"]}, set()),
         ({"a": ["b"], "b": ["a", "leaf"], "leaf": []}, {"leaf"}),
         ({"a": ["a", "b"], "b": ["b", "c"], "c": ["c"]}, {"a", "b", "c"}),
     ],
 )
-def test_owners_that_wait_for_each_other_in_a_circle_may_go(owned: dict[str, list[str]], going: set[str]) -> None:
+def test_owners_in_an_ownership_cycle_can_be_finalized(owned: dict[str, list[str]], going: set[str]) -> None:
     waiting = {uid: owner(uid, "foregroundDeletion", deleting=True) for uid in owned}
     find = lambda match: [waiting.get(uid) or owner(uid) for uid in owned[match.metadata.uid]]  # noqa: E731
     assert {uid for uid, obj in waiting.items() if can_finalize(obj, find)} == going

@@ -1,4 +1,4 @@
-"""The indexes of controllers find what a look at all objects finds."""
+"""Controller indexes return the same objects as a full scan."""
 
 from typing import Any
 
@@ -18,19 +18,23 @@ TERMS = st.lists(st.fixed_dictionaries({"key": KEYS, "operator": OPERATORS, "val
 
 
 @given(st.lists(st.tuples(st.sampled_from("mn"), LABELS, LABELS, TERMS), max_size=8))
-def test_labels_and_selectors_find_each_other(rows: list[tuple[str, Any, Any, Any]]) -> None:
+def test_label_and_selector_indexes_match_a_full_scan(rows: list[tuple[str, Any, Any, Any]]) -> None:
     store: Any = Store()
     store.add_index("namespace", lambda obj: [obj.metadata.namespace])
     selecting = SelectorIndex(store, lambda obj: from_message(obj.spec.selector))
-    for number, (namespace, labels, wanted, terms) in enumerate(rows):
+    for number, (namespace, labels, match_labels, terms) in enumerate(rows):
         metadata = {"name": str(number % 6), "namespace": namespace, "labels": labels}
-        store.put(ReplicaSet(metadata=metadata, spec={"selector": {"matchLabels": wanted, "matchExpressions": terms}}))
-    for one in store.list():
-        near = store.by_index("namespace", one.metadata.namespace)
-        selector = from_message(one.spec.selector)
-        assert list_selected(store, one.metadata.namespace, selector) == [
-            other for other in near if selector.matches(other.metadata.labels)
+        store.put(
+            ReplicaSet(metadata=metadata, spec={"selector": {"matchLabels": match_labels, "matchExpressions": terms}})
+        )
+    for replica_set in store.list():
+        in_namespace = store.by_index("namespace", replica_set.metadata.namespace)
+        selector = from_message(replica_set.spec.selector)
+        assert list_selected(store, replica_set.metadata.namespace, selector) == [
+            other for other in in_namespace if selector.matches(other.metadata.labels)
         ]
-        assert selecting.keys(one) == {
-            meta.key(other) for other in near if from_message(other.spec.selector).matches(one.metadata.labels)
+        assert selecting.keys(replica_set) == {
+            meta.key(other)
+            for other in in_namespace
+            if from_message(other.spec.selector).matches(replica_set.metadata.labels)
         }

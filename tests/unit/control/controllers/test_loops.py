@@ -1,4 +1,4 @@
-"""The behaviour that all loops have in common, and those of nodes and the scheduler, on a real apiserver and etcd."""
+"""Common controller behavior, the node controller and the scheduler, on a real apiserver and etcd."""
 
 import asyncio
 import contextlib
@@ -14,7 +14,7 @@ from control.scheduler.scheduler import Scheduler
 from protos.k8s import core_v1_pb2 as core
 
 
-async def test_an_object_that_cannot_be_understood_keeps_nobody_from_the_others() -> None:
+async def test_a_malformed_object_does_not_block_other_keys() -> None:
     reached = asyncio.Event()
 
     class Picky(Controller):
@@ -27,8 +27,8 @@ async def test_an_object_that_cannot_be_understood_keeps_nobody_from_the_others(
                 raise errors.Forbidden("", errors.Details(causes=(errors.Cause("NamespaceTerminating", ""),)))
             reached.set()
 
-    async with Client("127.0.0.1:1") as nobody:
-        picky = Picky(Environment(nobody))
+    async with Client("127.0.0.1:1") as unused_client:
+        picky = Picky(Environment(unused_client))
         picky.queue.add("odd")
         picky.queue.add("ending")
         picky.queue.add("good")
@@ -41,35 +41,37 @@ async def test_an_object_that_cannot_be_understood_keeps_nobody_from_the_others(
         assert picky.queue.failures("ending") == 0  # its namespace is being deleted
 
 
-async def test_silent_node_loses_its_pods_and_vanished_node_too(
+async def test_pods_are_removed_from_unreachable_and_missing_nodes(
     client: Client, controllers: Environment, pod: Any, until: Until
 ) -> None:
     node = await client.create(core.Node(metadata={"name": "n1"}))
     meta.set_condition(node.status.conditions, "Ready", "True")
     await write_status(client, node)
-    hasty = {
+    toleration = {
         "key": "node.kubernetes.io/unreachable",
         "operator": "Exists",
         "effect": "NoExecute",
         "tolerationSeconds": 1,
     }
-    for name, where in (("here", "n1"), ("nowhere", "n9")):
-        fresh = pod(name, on=where, tolerations=[hasty])
+    for name, node_name in (("here", "n1"), ("nowhere", "n9")):
+        fresh = pod(name, on=node_name, tolerations=[toleration])
         for field in ("uid", "creationTimestamp"):
             fresh.metadata.ClearField(field)
         await client.create(fresh)
 
-    async def judged() -> bool:
+    async def evicted() -> bool:
         current = await client.get(core.Node, "n1")
         here = await client.get(core.Pod, "here", "default")
         names = {p.metadata.name for p in (await client.list(core.Pod, "default")).items}
         unknown = meta.condition_is(current.status.conditions, "Ready", "Unknown")
         return unknown and len(current.spec.taints) == 2 and meta.is_deleting(here) and "nowhere" not in names
 
-    await until(judged)
+    await until(evicted)
 
 
-async def test_scheduler_places_waits_and_tells_why(client: Client, pod: Any, until: Until) -> None:
+async def test_scheduler_reports_why_a_pod_is_pending_and_binds_it_once_it_fits(
+    client: Client, pod: Any, until: Until
+) -> None:
     scheduler = asyncio.create_task(Scheduler(client).run())
     try:
         fresh = pod("p1", on="", ready=False, phase="Pending")
@@ -94,10 +96,10 @@ async def test_scheduler_places_waits_and_tells_why(client: Client, pod: Any, un
         node.status.allocatable["cpu"].string = "2"
         await write_status(client, node)
 
-        async def placed() -> bool:
+        async def scheduled() -> bool:
             return (await client.get(core.Pod, "p1", "default")).spec.nodeName == "n1"
 
-        await until(placed)
+        await until(scheduled)
     finally:
         scheduler.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -122,10 +124,10 @@ async def test_equal_events_are_counted(client: Client, rc: Any, until: Until) -
             await sending
 
 
-async def test_refused_pods_are_tried_again_without_a_new_status_each_time(
+async def test_rejected_pods_are_retried_without_a_status_update_each_time(
     client: Client, controllers: Environment, rc: Any, until: Until
 ) -> None:
-    """A new status wakes the controller, which would then try without any pause."""
+    """A status update wakes the controller, which would then retry without backoff."""
     rc.metadata.ClearField("uid")
     rc.spec.template.spec.priorityClassName = "missing"
     await client.create(rc)
@@ -133,13 +135,13 @@ async def test_refused_pods_are_tried_again_without_a_new_status_each_time(
     async def after(tries: int) -> Any:
         events = (await client.list(core.Event, "default")).items
         stored = await client.get(core.ReplicationController, "web", namespace="default")
-        is_late = sum(each.count for each in events if each.reason == "FailedCreate") >= tries
+        is_late = sum(event.count for event in events if event.reason == "FailedCreate") >= tries
         return is_late and stored.status.conditions and stored.status.conditions[0].message
 
     assert await until(lambda: after(1)) == await until(lambda: after(6))
 
 
-async def test_the_taint_out_of_service_frees_the_pods_of_a_dead_node(
+async def test_the_out_of_service_taint_force_deletes_the_pods_of_a_dead_node(
     client: Client, controllers: Environment, until: Until
 ) -> None:
     await client.create(core.Node(metadata={"name": "dead"}))

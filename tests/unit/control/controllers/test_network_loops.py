@@ -1,4 +1,4 @@
-"""The loops of services and ingresses on a real apiserver and etcd: endpoints, slices and addresses."""
+"""Service and Ingress controllers on a real apiserver and etcd: endpoints, slices and addresses."""
 
 from typing import Any
 
@@ -17,11 +17,11 @@ async def test_service_gets_endpoints_slices_and_address(
     web = service(type="LoadBalancer")
     web.metadata.ClearField("uid")
     web.spec.ClearField("clusterIP")
-    theirs = core.Service(metadata={"name": "theirs", "namespace": "default"}, spec=web.spec)
-    theirs.spec.loadBalancerClass = "metallb.io/metallb"
-    theirs = await client.create(theirs)
-    theirs.status.loadBalancer.ingress.add(ip="192.0.2.240")
-    theirs = await client.update_status(theirs)
+    other_class = core.Service(metadata={"name": "theirs", "namespace": "default"}, spec=web.spec)
+    other_class.spec.loadBalancerClass = "metallb.io/metallb"
+    other_class = await client.create(other_class)
+    other_class.status.loadBalancer.ingress.add(ip="192.0.2.240")
+    other_class = await client.update_status(other_class)
     await client.create(web)
     fresh = pod("p1", on="")
     for name in ("uid", "creationTimestamp"):
@@ -43,7 +43,7 @@ async def test_service_gets_endpoints_slices_and_address(
         return [entry.ip for entry in status.loadBalancer.ingress] == ["10.98.0.1"]
 
     await until(addressed)
-    assert await client.get(core.Service, "theirs", "default") == theirs, "a service of another class was changed"
+    assert await client.get(core.Service, "theirs", "default") == other_class, "a service of another class was changed"
     await client.delete(core.Service, "web", "default")
 
     async def gone() -> bool:
@@ -56,37 +56,39 @@ async def test_service_gets_endpoints_slices_and_address(
     await until(gone)
 
 
-async def test_endpoints_that_a_user_made_stay_and_serve(
+async def test_user_managed_endpoints_are_preserved_and_mirrored(
     client: Client, controllers: Environment, service: Any, until: Until
 ) -> None:
     subset = {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 80}]}
-    alone = await client.create(core.Endpoints(metadata={"name": "alone", "namespace": "default"}, subsets=[subset]))
+    standalone = await client.create(
+        core.Endpoints(metadata={"name": "alone", "namespace": "default"}, subsets=[subset])
+    )
     web = service(selector={})
     web.metadata.ClearField("uid")
     await client.create(web)
     await client.create(core.Endpoints(metadata={"name": "web", "namespace": "default"}, subsets=[subset]))
 
-    async def copied(address: str) -> bool:
+    async def mirrored(address: str) -> bool:
         selector = "kubernetes.io/service-name=web"
         slices = (await client.list(discovery.EndpointSlice, "default", label_selector=selector)).items
         return [e.addresses[0] for s in slices for e in s.endpoints] == [address]
 
-    await until(lambda: copied("192.0.2.1"))
+    await until(lambda: mirrored("192.0.2.1"))
     patch = [{"op": "replace", "path": "/subsets/0/addresses/0/ip", "value": "192.0.2.2"}]
     await client.patch(core.Endpoints, "web", patch, namespace="default", patch_type="json")
-    await until(lambda: copied("192.0.2.2"))
-    assert await client.get(core.Endpoints, "alone", "default") == alone
+    await until(lambda: mirrored("192.0.2.2"))
+    assert await client.get(core.Endpoints, "alone", "default") == standalone
     await client.delete(core.Service, "web", "default")
 
-    async def left() -> bool:
+    async def cleaned_up() -> bool:
         slices = (await client.list(discovery.EndpointSlice, "default")).items
-        names = [each.metadata.name for each in (await client.list(core.Endpoints, "default")).items]
+        names = [item.metadata.name for item in (await client.list(core.Endpoints, "default")).items]
         return "web" not in names and "alone" in names and not [s for s in slices if s.metadata.name != "kubernetes"]
 
-    await until(left)
+    await until(cleaned_up)
 
 
-async def test_an_ingress_gets_its_address_and_that_of_another_class_keeps_its_own(
+async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_untouched(
     client: Client, controllers: Environment, make: Any, until: Until
 ) -> None:
     async def create(name: str, class_name: str) -> networking.Ingress:
@@ -98,7 +100,7 @@ async def test_an_ingress_gets_its_address_and_that_of_another_class_keeps_its_o
 
     async def addresses(name: str) -> list[str]:
         stored = await client.get(networking.Ingress, name, "default")
-        return [each.ip for each in stored.status.loadBalancer.ingress]
+        return [entry.ip for entry in stored.status.loadBalancer.ingress]
 
     other = networking.IngressClass(metadata={"name": "other"}, spec={"controller": "example.com/other"})
     await client.create(other)
@@ -110,13 +112,13 @@ async def test_an_ingress_gets_its_address_and_that_of_another_class_keeps_its_o
     await until(lambda: addresses("ours"))
     assert await addresses("foreign") == ["192.0.2.1"]
 
-    async def is_warned(fault: str) -> bool:
+    async def is_warned(message: str) -> bool:
         events = (await client.list(core.Event, "default")).items
-        return any(each.reason == "MissingCertificate" and fault in each.message for each in events)
+        return any(event.reason == "MissingCertificate" and message in event.message for event in events)
 
-    ours = await client.get(networking.Ingress, "ours", "default")
-    ours.spec.tls.add(hosts=["shop.test"], secretName="shop")
-    await client.update(ours)
+    ingress = await client.get(networking.Ingress, "ours", "default")
+    ingress.spec.tls.add(hosts=["shop.test"], secretName="shop")
+    await client.update(ingress)
     await until(lambda: is_warned("Secret shop does not exist"))
     await client.create(core.Secret(metadata={"name": "shop", "namespace": "default"}))
     await until(lambda: is_warned("Secret shop has the type Opaque, not kubernetes.io/tls"))

@@ -1,4 +1,4 @@
-"""Numbered pods: their order and their templates hold whatever fails, and the end is reached."""
+"""StatefulSets preserve pod order and revisions under any failure, and eventually converge."""
 
 from collections.abc import Callable
 from typing import Any
@@ -34,7 +34,7 @@ def claim_template(name: str = "www") -> dict[str, Any]:
 
 
 class World:
-    """A cluster that follows the set when told to: pods leave and become ready, unless their image is broken."""
+    """A simulated cluster: ``follow`` removes deleted pods and makes the rest ready, unless their image is broken."""
 
     def __init__(self, owner: apps.StatefulSet) -> None:
         self.owner = owner
@@ -45,7 +45,7 @@ class World:
         self.births = 0
 
     def step(self) -> Actions:
-        """One look of the controller, and all it asks for."""
+        """Reconcile once and apply all actions."""
         history = build_history(self.owner, self.revisions.values())
         self.revisions[history.present.metadata.name] = history.present
         actions = reconcile(self.owner, history, list(self.pods.values()), self.claims.values(), True, NOW)
@@ -73,7 +73,7 @@ class World:
         self.log.append(f"+{pod.metadata.name}")
 
     def follow(self, broken: str = "") -> None:
-        """Remove the deleted pods and the claims of vanished owners; make the starting pods ready."""
+        """Remove deleted pods and the claims of deleted owners, and mark starting pods ready."""
         self.pods = {name: pod for name, pod in self.pods.items() if not meta.is_deleting(pod)}
         uids = {"u", *(pod.metadata.uid for pod in self.pods.values())}
         for name, claim in list(self.claims.items()):
@@ -85,7 +85,7 @@ class World:
                 mark(pod)
 
     def run(self, broken: str = "", steps: int = 60) -> list[str]:
-        """Until nothing happens; returns what was created (+) and deleted (-), in order."""
+        """Run until stable. Return the pods that were created (+) and deleted (-), in order."""
         self.log.clear()
         self.follow(broken)
         for _ in range(steps):
@@ -98,7 +98,7 @@ class World:
 
     @property
     def images(self) -> list[str]:
-        """By ordinal."""
+        """The pod images, by ordinal."""
         return [self.pods[name].spec.containers[0].image for name in sorted(self.pods)]
 
 
@@ -113,7 +113,7 @@ def change(owner: apps.StatefulSet, image: str) -> None:
     owner.metadata.generation += 1
 
 
-def test_pods_come_up_one_after_the_other_with_name_labels_and_address() -> None:
+def test_pods_start_in_order_with_name_labels_and_hostname() -> None:
     world = World(stateful(ordinals={"start": 5}, volumeClaimTemplates=[claim_template()]))
     assert [pod.metadata.name for pod in world.step().create] == ["web-5"]
     assert not world.step().create  # not before the first one is ready
@@ -131,7 +131,7 @@ def test_pods_come_up_one_after_the_other_with_name_labels_and_address() -> None
     assert world.claims["www-web-5"].metadata.labels == {"app": "web"}
 
 
-def test_scaling_down_takes_the_highest_first_and_waits_until_it_is_gone() -> None:
+def test_scaling_down_deletes_the_highest_ordinal_first_and_waits_for_it() -> None:
     world = World(stateful())
     world.run()
     world.owner.spec.replicas = 1
@@ -143,14 +143,14 @@ def test_scaling_down_takes_the_highest_first_and_waits_until_it_is_gone() -> No
     assert world.run() == ["-web-1"]
 
 
-def test_scaling_down_waits_while_several_are_not_well() -> None:
-    def left(*ill: int) -> int:
-        """How many of three pods stay when none is wanted."""
+def test_scaling_down_waits_while_several_pods_are_unready() -> None:
+    def remaining(*unready: int) -> int:
+        """The number of pods, out of three, that remain after scaling to zero."""
         world = World(stateful())
         while len(world.pods) < 3 or not all(map(meta.pod_is_ready, world.pods.values())):
             world.step()
             world.follow()
-        for ordinal in ill:
+        for ordinal in unready:
             mark(world.pods[f"web-{ordinal}"], ready=False)
         world.owner.spec.replicas = 0
         for _ in range(5):
@@ -158,10 +158,10 @@ def test_scaling_down_waits_while_several_are_not_well() -> None:
                 del world.pods[pod.metadata.name]
         return len(world.pods)
 
-    assert (left(), left(1), left(0, 1, 2), left(0, 1)) == (0, 0, 3, 2)
+    assert (remaining(), remaining(1), remaining(0, 1, 2), remaining(0, 1)) == (0, 0, 3, 2)
 
 
-def test_parallel_waits_for_nobody_but_when_it_renews() -> None:
+def test_parallel_pod_management_waits_only_during_updates() -> None:
     world = World(stateful(podManagementPolicy="Parallel"))
     assert len(world.step().create) == 3
     world.run()
@@ -179,7 +179,7 @@ def test_a_rollout_goes_from_the_highest_down_to_the_partition() -> None:
     assert world.run() == ["-web-2", "+web-2"]
     status = world.owner.status
     assert (status.currentRevision, status.currentReplicas, status.updatedReplicas) == (first, 2, 1)
-    del world.pods["web-1"]  # below the partition: it comes back as it was
+    del world.pods["web-1"]  # below the partition: recreated from the old revision
     world.run()
     assert world.images == ["app:1", "app:1", "app:2"]
     world.owner.spec.updateStrategy.rollingUpdate.partition = 0
@@ -187,14 +187,14 @@ def test_a_rollout_goes_from_the_highest_down_to_the_partition() -> None:
     assert world.owner.status.currentRevision == world.owner.status.updateRevision != first
 
 
-def test_as_many_may_be_missing_as_the_set_allows() -> None:
+def test_a_rollout_respects_max_unavailable() -> None:
     world = World(stateful(replicas=5, updateStrategy={"rollingUpdate": {"maxUnavailable": "40%"}}))
     world.run()
     change(world.owner, "app:2")
     assert [pod.metadata.name for pod in world.step().delete] == ["web-4", "web-3"]
 
 
-def test_a_pod_that_fails_during_a_rollout_keeps_its_template_until_it_is_its_turn() -> None:
+def test_a_pod_that_fails_during_a_rollout_keeps_its_revision_until_its_turn() -> None:
     world = World(stateful())
     world.run()
     change(world.owner, "app:2")
@@ -207,7 +207,7 @@ def test_a_pod_that_fails_during_a_rollout_keeps_its_template_until_it_is_its_tu
     assert world.images == ["app:2"] * 3
 
 
-def test_on_delete_leaves_pods_alone_until_somebody_deletes_them() -> None:
+def test_on_delete_updates_a_pod_only_when_it_is_deleted() -> None:
     world = World(stateful(updateStrategy={"type": "OnDelete"}))
     world.run()
     change(world.owner, "app:2")
@@ -219,19 +219,19 @@ def test_on_delete_leaves_pods_alone_until_somebody_deletes_them() -> None:
 
 @pytest.mark.parametrize("cure", ["app:1", "app:3"])
 @pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])
-def test_a_rollout_that_never_becomes_ready_stops_and_is_cured_by_another(policy: str, cure: str) -> None:
+def test_a_stuck_rollout_recovers_with_another_template(policy: str, cure: str) -> None:
     world = World(stateful(podManagementPolicy=policy))
     world.run()
     change(world.owner, "bad")
     assert world.run(broken="bad") == ["-web-2", "+web-2"]
-    mark(world.pods["web-2"], ready=False)  # it runs, and is never ready
+    mark(world.pods["web-2"], ready=False)  # running, but never ready
     change(world.owner, cure)
     world.run(broken="bad")
     assert world.images == [cure] * 3
 
 
 @pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])
-def test_a_first_template_that_never_started_is_cured_too(policy: str) -> None:
+def test_a_broken_first_template_can_be_replaced_too(policy: str) -> None:
     world = World(stateful("bad", podManagementPolicy=policy))
     world.run(broken="bad")
     change(world.owner, "app:1")
@@ -239,7 +239,7 @@ def test_a_first_template_that_never_started_is_cured_too(policy: str) -> None:
     assert world.images == ["app:1"] * 3
 
 
-def test_a_pod_that_recovers_is_waited_for() -> None:
+def test_a_rollout_waits_for_an_unready_pod() -> None:
     world = World(stateful())
     world.run()
     mark(world.pods["web-0"], ready=False)
@@ -256,7 +256,7 @@ def test_pods_are_available_after_min_ready_seconds() -> None:
     assert (actions.status.readyReplicas, actions.status.availableReplicas) == (1, 0)
 
 
-def test_a_finished_pod_is_replaced_and_a_strangers_name_is_waited_for() -> None:
+def test_a_finished_pod_is_replaced_and_a_name_conflict_is_waited_out() -> None:
     world = World(stateful(replicas=1))
     world.run()
     world.pods["web-0"].status.phase = "Failed"
@@ -277,7 +277,7 @@ def test_a_finished_pod_is_replaced_and_a_strangers_name_is_waited_for() -> None
         ("Delete", "Delete", ["StatefulSet"], ["Pod"]),
     ],
 )
-def test_claims_get_the_owners_that_the_retention_policy_names(
+def test_claim_owners_follow_the_retention_policy(
     deleted: str, scaled: str, stays: list[str], leaves: list[str]
 ) -> None:
     policy = {"whenDeleted": deleted, "whenScaled": scaled}
@@ -296,7 +296,7 @@ def test_claims_get_the_owners_that_the_retention_policy_names(
     assert ("www-web-1" in world.claims) == (scaled == "Retain")
 
 
-def test_a_pod_waits_until_the_claim_of_the_one_before_is_collected() -> None:
+def test_a_pod_waits_until_the_claim_of_its_predecessor_is_garbage_collected() -> None:
     policy = {"whenScaled": "Delete"}
     world = World(
         stateful(replicas=1, volumeClaimTemplates=[claim_template()], persistentVolumeClaimRetentionPolicy=policy)
@@ -335,7 +335,7 @@ def alive(world: World, ordinal: int) -> list[core.Pod]:
     st.sampled_from(["OrderedReady", "Parallel"]),
     st.lists(st.tuples(st.sampled_from(sorted(EVENTS)), st.integers(0, 4)), max_size=25),
 )
-def test_the_order_holds_and_the_end_is_reached_after_any_sequence_of_events(
+def test_order_is_preserved_and_the_set_converges_after_any_sequence_of_events(
     policy: str, events: list[tuple[str, int]]
 ) -> None:
     world = World(stateful(podManagementPolicy=policy))

@@ -1,4 +1,4 @@
-"""The garbage collector on a real apiserver and etcd: what goes with its owners, and what stays."""
+"""The garbage collector on a real apiserver and etcd: which dependents are deleted with their owners."""
 
 from typing import Any
 
@@ -43,13 +43,13 @@ async def test_an_owner_of_a_kind_that_is_not_served_counts_as_alive(
     await client.create(config_map("b-gone", {"name": "never", "uid": "u2"}))
 
     async def collected() -> bool:
-        return [each.metadata.name for each in (await client.list(core.ConfigMap, "default")).items] == ["a-kept"]
+        return [item.metadata.name for item in (await client.list(core.ConfigMap, "default")).items] == ["a-kept"]
 
     await until(collected)
 
 
-async def test_an_owner_in_a_namespace_that_is_not_named_counts_as_alive(client: Client) -> None:
-    """Otherwise the collector would ask for it for ever, since the server requires a namespace."""
+async def test_a_namespaced_owner_of_a_cluster_scoped_object_counts_as_alive(client: Client) -> None:
+    """Otherwise the collector would retry the lookup forever, since the server requires a namespace."""
     reference = {"apiVersion": "v1", "kind": "ConfigMap", "name": "never", "uid": "u3"}
     owned = core.Namespace(metadata={"name": "kept", "ownerReferences": [reference]})
     collector = GarbageCollector(Environment(client))
@@ -74,14 +74,14 @@ async def test_custom_objects_own_and_are_owned(
     owned = core.ConfigMap(metadata={"name": "owned", "namespace": "default"})
     owned.metadata.ownerReferences.append(meta.owner_reference(thing))
     owned = await client.create(owned)
-    below = make({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {**metadata, "name": "below"}})
-    below.metadata.ownerReferences.append(meta.owner_reference(owned))
-    await client.create(below)
+    grandchild = make({"apiVersion": "example.com/v1", "kind": "Thing", "metadata": {**metadata, "name": "below"}})
+    grandchild.metadata.ownerReferences.append(meta.owner_reference(owned))
+    await client.create(grandchild)
     await client.delete(type(thing), "a", "default")
 
     async def gone() -> bool:
-        left = [*(await client.list(type(thing))).items, *(await client.list(core.ConfigMap, "default")).items]
-        return not left
+        remaining = [*(await client.list(type(thing))).items, *(await client.list(core.ConfigMap, "default")).items]
+        return not remaining
 
     await until(gone)
     await client.delete(CustomResourceDefinition, "things.example.com")
@@ -89,15 +89,15 @@ async def test_custom_objects_own_and_are_owned(
 
 
 async def _is_gone(client: Client, cls: type[Any], name: str) -> bool:
-    return name not in [each.metadata.name for each in (await client.list(cls)).items]
+    return name not in [item.metadata.name for item in (await client.list(cls)).items]
 
 
 @pytest.mark.parametrize("length", [1, 2, 3])
-async def test_objects_that_own_each_other_go_and_hold_nobody_up(
+async def test_an_ownership_cycle_is_deleted_and_does_not_block_the_collector(
     client: Client, controllers: Environment, rc: Any, until: Until, length: int
 ) -> None:
-    circle = [await client.create(config_map(f"c{number}")) for number in range(length)]
-    for owned, owner in zip(circle, [*circle[1:], circle[0]], strict=True):
+    cycle = [await client.create(config_map(f"c{number}")) for number in range(length)]
+    for owned, owner in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
         reference = {"name": owner.metadata.name, "uid": owner.metadata.uid, "blockOwnerDeletion": True}
         patch = {"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", **reference}]}}
         await client.patch(core.ConfigMap, owned.metadata.name, patch, "default")
@@ -153,7 +153,7 @@ async def test_a_budget_survives_controllers_that_control_each_other(
     await until(counted)
 
 
-async def test_foreground_deletion_ends_when_its_last_dependent_stays_with_another_owner(
+async def test_foreground_deletion_completes_when_its_last_dependent_has_another_owner(
     client: Client, controllers: Environment, until: Until
 ) -> None:
     owners = [await client.create(config_map(name)) for name in ("going", "staying")]
@@ -161,9 +161,9 @@ async def test_foreground_deletion_ends_when_its_last_dependent_stays_with_anoth
     await client.create(config_map("shared", *references))
     await client.delete(core.ConfigMap, "going", "default", propagation="Foreground")
 
-    async def left() -> bool:
+    async def finalized() -> bool:
         remaining = {item.metadata.name: item for item in (await client.list(core.ConfigMap, "default")).items}
-        kept = [reference.name for reference in remaining["shared"].metadata.ownerReferences]
-        return sorted(remaining) == ["shared", "staying"] and kept == ["staying"]
+        owner_names = [reference.name for reference in remaining["shared"].metadata.ownerReferences]
+        return sorted(remaining) == ["shared", "staying"] and owner_names == ["staying"]
 
-    await until(left)
+    await until(finalized)

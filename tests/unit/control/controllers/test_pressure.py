@@ -1,4 +1,4 @@
-"""Pressure conditions keep new pods away by taints."""
+"""Node pressure conditions become taints that block new pods."""
 
 import pytest
 
@@ -21,17 +21,17 @@ def node(**conditions: str) -> core.Node:
     [("MemoryPressure", MEMORY_PRESSURE), ("DiskPressure", DISK_PRESSURE), ("PIDPressure", PID_PRESSURE)],
 )
 def test_a_condition_has_its_taint_while_it_is_true(condition: str, taint: str) -> None:
-    short = assess(node(**{condition: "True"}), 0, 0)
-    assert short.taints == ((taint, "NoSchedule"),)
-    assert short.is_ready  # its pods go on
-    tainted = with_taints(node(), short.taints)
+    pressured = assess(node(**{condition: "True"}), 0, 0)
+    assert pressured.taints == ((taint, "NoSchedule"),)
+    assert pressured.is_ready  # running pods are not evicted
+    tainted = with_taints(node(), pressured.taints)
     assert tainted is not None
     cleared = with_taints(tainted, assess(node(**{condition: "False"}), 0, 0).taints)
     assert cleared is not None
     assert not cleared.spec.taints
 
 
-def test_short_of_memory_only_best_effort_pods_are_kept_away() -> None:
+def test_memory_pressure_blocks_only_best_effort_pods() -> None:
     class Info:
         taints = [core.Taint(key=MEMORY_PRESSURE, effect="NoSchedule")]  # noqa: RUF012
 

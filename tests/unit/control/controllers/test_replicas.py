@@ -1,4 +1,4 @@
-"""How many pods, which ones, and whose."""
+"""ReplicaSet reconciliation: pod counts, deletion order and ownership."""
 
 from typing import Any
 
@@ -17,14 +17,14 @@ def names(pods: Any) -> list[str]:
 
 
 def test_missing_pods_are_created_and_surplus_deleted(rc: Any, pod: Any, now: float) -> None:
-    mine = [pod(f"p{n}", owner=rc) for n in range(5)]
-    assert reconcile(rc, mine[:1], True, now).create == 2
-    enough = reconcile(rc, mine[:3], True, now)
+    owned = [pod(f"p{n}", owner=rc) for n in range(5)]
+    assert reconcile(rc, owned[:1], True, now).create == 2
+    enough = reconcile(rc, owned[:3], True, now)
     assert (enough.create, enough.delete) == (0, ())
-    assert len(reconcile(rc, mine, True, now).delete) == 2
+    assert len(reconcile(rc, owned, True, now).delete) == 2
 
 
-def test_nothing_is_done_while_earlier_work_is_unseen(rc: Any, pod: Any, now: float) -> None:
+def test_nothing_is_done_while_expectations_are_unsatisfied(rc: Any, pod: Any, now: float) -> None:
     actions = reconcile(rc, [], False, now)
     assert (actions.create, actions.delete) == (0, ())
 
@@ -49,7 +49,7 @@ def test_deleted_controller_does_nothing(rc: Any, pod: Any, now: float) -> None:
 
 
 def test_deletion_order(rc: Any, pod: Any, now: float) -> None:
-    """Without a node, pending, unready, cheap, crowded, young in readiness, restarted, young."""
+    """Unscheduled, pending, unready, lower deletion cost, colocated, recently ready, restarted, newer."""
     rc.spec.replicas = 0
     restarted = pod("restarted", owner=rc, on="n2")
     restarted.status.containerStatuses.add(name="c", restartCount=3)
@@ -74,7 +74,7 @@ def test_deletion_order(rc: Any, pod: Any, now: float) -> None:
 
 
 @pytest.mark.parametrize("odd", ["--5", "²", "9" * 5000])
-def test_a_deletion_cost_that_is_no_number_counts_as_none(pod: Any, odd: str) -> None:
+def test_a_non_numeric_deletion_cost_is_ignored(pod: Any, odd: str) -> None:
     plain, priced = pod("a"), pod("a")
     priced.metadata.annotations[DELETION_COST] = odd
     assert deletion_rank(priced, 1) == deletion_rank(plain, 1)
@@ -103,21 +103,21 @@ def test_slow_start() -> None:
     assert list(slow_start_batches(10)) == [1, 2, 4, 3]
 
 
-def test_expectations_are_met_by_what_is_seen_or_by_time() -> None:
-    open_ = Expectations()
-    assert open_.met("k", 0)
-    open_.expect("k", 2, ["u"], 0)
-    open_.created("k")
-    open_.deleted("k", "u")
-    assert not open_.met("k", 1)
-    open_.created("k")
-    assert open_.met("k", 1)
-    open_.expect("k", 1, (), 10)
-    assert not open_.met("k", 10 + TIMEOUT_S)
-    assert open_.met("k", 11 + TIMEOUT_S)
+def test_expectations_are_satisfied_by_events_or_by_a_timeout() -> None:
+    expectations = Expectations()
+    assert expectations.met("k", 0)
+    expectations.expect("k", 2, ["u"], 0)
+    expectations.created("k")
+    expectations.deleted("k", "u")
+    assert not expectations.met("k", 1)
+    expectations.created("k")
+    assert expectations.met("k", 1)
+    expectations.expect("k", 1, (), 10)
+    assert not expectations.met("k", 10 + TIMEOUT_S)
+    assert expectations.met("k", 11 + TIMEOUT_S)
 
 
-def test_an_event_that_never_came_delays_a_controller_once() -> None:
+def test_a_missed_event_delays_a_controller_only_once() -> None:
     expectations = Expectations()
     expectations.expect("k", 1, (), now=0)
     assert expectations.met("k", now=TIMEOUT_S + 1)
@@ -127,8 +127,8 @@ def test_an_event_that_never_came_delays_a_controller_once() -> None:
 
 
 @given(st.integers(0, 12), st.lists(st.sampled_from(["ok", "gone", "over"]), max_size=12))
-def test_after_its_actions_the_controller_has_what_it_wants(replicas: int, kinds: list[str]) -> None:
-    """Whatever is there, doing what reconcile says once leads to exactly the wanted number, and then to rest."""
+def test_one_reconciliation_reaches_the_desired_replicas(replicas: int, kinds: list[str]) -> None:
+    """From any state, applying the actions once yields exactly the desired number of pods, and no further actions."""
     rc = core.ReplicationController(metadata={"name": "web", "namespace": "default", "uid": "uid-rc"})
     rc.spec.replicas = replicas
     rc.spec.selector["app"] = "web"
@@ -143,8 +143,8 @@ def test_after_its_actions_the_controller_has_what_it_wants(replicas: int, kinds
 
     pods = [build(f"p{n}", kind) for n, kind in enumerate(kinds)]
     actions = reconcile(rc, pods, True, 0)
-    left = [pod for pod in pods if pod not in actions.delete]
-    left += [build(f"new{n}", "ok") for n in range(actions.create)]
-    again = reconcile(rc, left, True, 0)
+    remaining = [pod for pod in pods if pod not in actions.delete]
+    remaining += [build(f"new{n}", "ok") for n in range(actions.create)]
+    again = reconcile(rc, remaining, True, 0)
     assert (again.create, again.delete) == (0, ())
     assert again.counts is not None and again.counts.replicas == replicas

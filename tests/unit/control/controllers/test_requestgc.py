@@ -1,4 +1,4 @@
-"""Requests for certificates go some time after the decision about them."""
+"""Certificate signing requests are deleted some time after they are approved or denied."""
 
 import asyncio
 import time
@@ -14,7 +14,7 @@ from control.controllers.controller import Environment
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 
-def test_an_open_request_has_a_day_and_a_decided_one_an_hour() -> None:
+def test_a_pending_request_expires_after_a_day_and_a_decided_one_after_an_hour() -> None:
     request = CertificateSigningRequest(metadata={"creationTimestamp": {"seconds": 1000}})
     assert expires_at(request) == 1000 + 24 * 3600
     request.status.conditions.add(type="Approved", lastUpdateTime={"seconds": 5000})
@@ -35,9 +35,9 @@ async def test_finished_requests_are_deleted(client: Client, until: Any) -> None
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
 
-        async def only_the_open_one() -> bool:
-            return [each.metadata.name for each in (await client.list(CertificateSigningRequest)).items] == ["open"]
+        async def only_pending_left() -> bool:
+            return [item.metadata.name for item in (await client.list(CertificateSigningRequest)).items] == ["open"]
 
-        await until(only_the_open_one)
+        await until(only_pending_left)
         for task in running:
             task.cancel()

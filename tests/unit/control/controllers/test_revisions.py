@@ -1,4 +1,4 @@
-"""One revision per template: found again, numbered anew, and forgotten in time."""
+"""ControllerRevisions: one per template, reused and renumbered on rollback, and eventually pruned."""
 
 from typing import Any
 
@@ -23,8 +23,8 @@ def daemons(image: str = "app:1", kind: str = "DaemonSet", **spec: Any) -> Any:
     return from_json({"apiVersion": "apps/v1", "kind": kind, "metadata": metadata, "spec": body})
 
 
-def lived(*images: str, **spec: Any) -> list[apps.ControllerRevision]:
-    """The revisions after the templates with these images."""
+def revisions_after(*images: str, **spec: Any) -> list[apps.ControllerRevision]:
+    """The revisions that result from applying templates with these images."""
     revisions: dict[str, apps.ControllerRevision] = {}
     for image in images:
         present = build_history(daemons(image, **spec), revisions.values()).present
@@ -33,7 +33,7 @@ def lived(*images: str, **spec: Any) -> list[apps.ControllerRevision]:
 
 
 def test_a_template_is_kept_once_and_a_rollback_is_a_new_revision() -> None:
-    first, second = lived("app:1", "app:2")
+    first, second = revisions_after("app:1", "app:2")
     assert [first.revision, second.revision] == [1, 2]
     assert first.metadata.annotations[CHANGE_CAUSE] == "use app:1"
     same = build_history(daemons("app:2"), [second, first])
@@ -47,7 +47,7 @@ def test_kinds_of_one_name_and_template_do_not_share_a_revision() -> None:
     assert len(names) == 2
 
 
-def test_a_revision_brings_its_template_back_as_kubectl_applies_it() -> None:
+def test_a_revision_restores_its_template_when_applied_as_kubectl_does() -> None:
     old, new = daemons("app:1"), daemons("app:2")
     new.spec.template.spec.nodeSelector["disk"] = "ssd"
     revision = build_history(old, []).present
@@ -57,17 +57,17 @@ def test_a_revision_brings_its_template_back_as_kubectl_applies_it() -> None:
     assert restored.spec.template == old.spec.template
 
 
-def test_history_ends_at_its_limit_but_keeps_what_pods_are_made_from() -> None:
-    known = lived(*(f"app:{n}" for n in range(5)), revisionHistoryLimit=1)
+def test_history_is_pruned_to_its_limit_but_keeps_revisions_in_use() -> None:
+    known = revisions_after(*(f"app:{n}" for n in range(5)), revisionHistoryLimit=1)
     owner = daemons("app:4", revisionHistoryLimit=1)
     history = build_history(owner, known)
     assert [revision.revision for revision in revisions_to_delete(owner, history, {known[0].metadata.name})] == [2, 3]
 
 
 def test_revisions_without_an_owner_are_adopted_by_labels() -> None:
-    mine, free, other = lived("app:1", "app:2", "app:3")
-    del free.metadata.ownerReferences[:]
+    owned, orphan, other = revisions_after("app:1", "app:2", "app:3")
+    del orphan.metadata.ownerReferences[:]
     del other.metadata.ownerReferences[:]
     other.metadata.labels["app"] = "other"
-    assert orphans(daemons(), [mine, free, other]) == [free]
-    assert meta.is_controlled_by(mine, daemons())
+    assert orphans(daemons(), [owned, orphan, other]) == [orphan]
+    assert meta.is_controlled_by(owned, daemons())

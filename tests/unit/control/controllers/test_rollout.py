@@ -1,4 +1,4 @@
-"""From one template to the next: the bounds hold at every step, and the end is reached."""
+"""Deployment rollouts stay within their bounds at every step and eventually complete."""
 
 from typing import Any
 
@@ -33,7 +33,7 @@ def deployment(image: str = "app:1", replicas: int = 3, **spec: Any) -> apps.Dep
 
 
 class World:
-    """A cluster that follows: ReplicaSets as told, pods ready when ``settle`` is called."""
+    """A simulated cluster: actions apply to ReplicaSets immediately, and pods become ready on ``settle``."""
 
     def __init__(self) -> None:
         self.sets: dict[str, apps.ReplicaSet] = {}
@@ -66,32 +66,32 @@ class World:
         return actions
 
     def run(self, wanted: apps.Deployment, broken: str = "", steps: int = 60) -> list[tuple[int, int]]:
-        """Step until nothing happens; returns (pods asked for, pods available) after each step."""
-        seen = []
+        """Step until stable. Return (desired pods, available pods) after each step."""
+        counts = []
         for _ in range(steps):
             actions = self.step(wanted)
-            # A pod that is to go is gone at once, a new one available only when the world settles.
+            # Surplus pods disappear immediately; new pods become available only after ``settle``.
             for rs in self.sets.values():
                 rs.status.availableReplicas = min(rs.status.availableReplicas, rs.spec.replicas)
             total = sum(rs.spec.replicas for rs in self.sets.values())
-            seen.append((total, sum(rs.status.availableReplicas for rs in self.sets.values())))
+            counts.append((total, sum(rs.status.availableReplicas for rs in self.sets.values())))
             self.settle(broken)
             if not (actions.create or actions.scale):
                 break
-        return seen
+        return counts
 
 
 def images(world: World) -> dict[str, int]:
     return {rs.spec.template.spec.containers[0].image: rs.spec.replicas for rs in world.sets.values()}
 
 
-def test_first_rollout_makes_one_replica_set_with_a_hash() -> None:
+def test_first_rollout_creates_one_replica_set_with_a_hash() -> None:
     world, web = World(), deployment()
     world.run(web)
     (rs,) = world.sets.values()
-    mark = rs.metadata.labels[HASH_LABEL]
-    assert rs.metadata.name == f"web-{mark}" and len(mark) == 10
-    assert rs.spec.selector.matchLabels[HASH_LABEL] == rs.spec.template.metadata.labels[HASH_LABEL] == mark
+    template_hash = rs.metadata.labels[HASH_LABEL]
+    assert rs.metadata.name == f"web-{template_hash}" and len(template_hash) == 10
+    assert rs.spec.selector.matchLabels[HASH_LABEL] == rs.spec.template.metadata.labels[HASH_LABEL] == template_hash
     assert (rs.spec.replicas, rs.metadata.annotations[REVISION]) == (3, "1")
     assert is_complete(web.status, 3)
     assert meta.condition_is(web.status.conditions, "Available")
@@ -100,17 +100,17 @@ def test_first_rollout_makes_one_replica_set_with_a_hash() -> None:
 def test_rolling_update_keeps_its_bounds() -> None:
     world = World()
     world.run(deployment(replicas=4))
-    seen = world.run(deployment("app:2", replicas=4))
+    counts = world.run(deployment("app:2", replicas=4))
     assert images(world) == {"app:1": 0, "app:2": 4}
-    assert max(total for total, _ in seen) == 5
-    assert min(available for _, available in seen) >= 3
+    assert max(total for total, _ in counts) == 5
+    assert min(available for _, available in counts) >= 3
     revisions = {
         rs.spec.template.spec.containers[0].image: rs.metadata.annotations[REVISION] for rs in world.sets.values()
     }
     assert revisions == {"app:1": "1", "app:2": "2"}
 
 
-def test_broken_template_stops_half_way_and_says_so_after_the_deadline() -> None:
+def test_a_broken_rollout_stalls_and_reports_the_progress_deadline() -> None:
     world = World()
     world.run(deployment())
     bad = deployment("app:bad")
@@ -131,8 +131,8 @@ def test_rollback_uses_the_old_replica_set_as_a_new_revision() -> None:
     assert {rs.metadata.annotations[REVISION] for rs in world.sets.values()} == {"2", "3"}
 
 
-def test_a_template_that_means_the_same_is_no_new_one() -> None:
-    """Kubernetes' own apiserver stores what Go writes: every zero."""
+def test_an_equivalent_template_creates_no_new_replica_set() -> None:
+    """The upstream apiserver stores what Go serializes, including zero values."""
     world, web = World(), deployment()
     web.spec.template.spec.containers[0].stdin = False
     world.run(web)
@@ -143,8 +143,8 @@ def test_a_template_that_means_the_same_is_no_new_one() -> None:
 def test_recreate_goes_through_zero() -> None:
     world, recreate = World(), {"strategy": {"type": "Recreate"}}
     world.run(deployment(**recreate))
-    seen = world.run(deployment("app:2", **recreate))
-    assert (0, 0) in seen
+    counts = world.run(deployment("app:2", **recreate))
+    assert (0, 0) in counts
     assert images(world) == {"app:1": 0, "app:2": 3}
 
 
@@ -157,7 +157,7 @@ def test_paused_deployment_changes_nothing_but_its_size() -> None:
 
 
 def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
-    """The numbers are those of Kubernetes' page on Deployments, "Proportional scaling"."""
+    """The numbers are from "Proportional scaling" on the Kubernetes page on Deployments."""
     world, strategy = World(), {"strategy": {"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}
     world.run(deployment(replicas=10, **strategy))
     world.run(deployment("app:bad", replicas=10, **strategy), broken="app:bad")
@@ -166,7 +166,7 @@ def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
     assert images(world) == {"app:1": 11, "app:bad": 7}
 
 
-def test_the_failure_that_keeps_a_replica_set_from_its_pods_is_reported() -> None:
+def test_a_replica_failure_of_a_replica_set_is_reported() -> None:
     world, web = World(), deployment()
     world.run(web)
     (rs,) = world.sets.values()
@@ -215,14 +215,14 @@ def test_bounds() -> None:
 
 
 @given(st.integers(1, 12), st.integers(0, 12), st.integers(0, 5), st.integers(0, 5))
-def test_any_rollout_ends_within_its_bounds(before: int, after: int, surge: int, missing: int) -> None:
+def test_any_rollout_completes_within_its_bounds(before: int, after: int, surge: int, missing: int) -> None:
     strategy = {"strategy": {"rollingUpdate": {"maxSurge": surge, "maxUnavailable": missing}}}
     world = World()
     world.run(deployment(replicas=before, **strategy))
     target = deployment("app:2", replicas=after, **strategy)
-    wanted, above, below = bounds(target)
-    seen = world.run(target)
+    desired, above, below = bounds(target)
+    counts = world.run(target)
     assert images(world) == {"app:1": 0, "app:2": after}
     if before <= after:
-        assert max(total for total, _ in seen) <= wanted + above
-    assert min(available for _, available in seen) >= min(before, wanted - below)
+        assert max(total for total, _ in counts) <= desired + above
+    assert min(available for _, available in counts) >= min(before, desired - below)

@@ -1,4 +1,4 @@
-"""How many replicas use asks for. The numbers are those of Kubernetes' page on horizontal pod autoscaling."""
+"""Replica calculation from metrics. The numbers are from the Kubernetes page on horizontal pod autoscaling."""
 
 from collections.abc import Callable
 from fractions import Fraction
@@ -23,15 +23,15 @@ def autoscaler(make: Make) -> Make:
 
     def build(*metrics: tuple[str, dict[str, Any]], **spec: Any) -> Any:
         sources = [{"type": "Resource", "resource": {"name": name, "target": target}} for name, target in metrics]
-        whole = {"minReplicas": 1, "maxReplicas": 10, "metrics": sources, **spec}
-        return make({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "spec": whole})
+        fields = {"minReplicas": 1, "maxReplicas": 10, "metrics": sources, **spec}
+        return make({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "spec": fields})
 
     return build
 
 
 @pytest.fixture
 def web(pod: Make, now: float) -> Make:
-    """``web("a", started=1000, **pod)``: a pod that requests 200m and 100Mi, and began so many seconds ago."""
+    """``web("a", started=1000, **pod)``: a pod that requests 200m and 100Mi, and started ``started`` seconds ago."""
 
     def build(name: str, started: int = 1000, **more: Any) -> Any:
         obj = pod(name, **more)
@@ -44,7 +44,7 @@ def web(pod: Make, now: float) -> Make:
 
 
 def using(now: float, **used: str) -> dict[str, PodMetrics]:
-    """Each pod's usage, of cpu and of memory alike."""
+    """Each pod's usage, with the same value for CPU and memory."""
     usage = {}
     for name, text in used.items():
         usage[name] = metrics = PodMetrics()
@@ -54,49 +54,55 @@ def using(now: float, **used: str) -> dict[str, PodMetrics]:
     return usage
 
 
-def asked(scaler: Any, pods: list[Any], usage: dict[str, PodMetrics], now: float) -> Proposal:
+def proposal_for(scaler: Any, pods: list[Any], usage: dict[str, PodMetrics], now: float) -> Proposal:
     return propose(scaler.spec, scaler.spec.metrics[0], len(pods), pods, usage, now)
 
 
 @pytest.mark.parametrize(
     ("used", "replicas"), [("200m", 4), ("50m", 1), ("105m", 2), ("110m", 2), ("111m", 3), ("90m", 2)]
 )
-def test_replicas_follow_use_beyond_a_tolerance(
+def test_replicas_follow_usage_beyond_a_tolerance(
     autoscaler: Make, web: Make, now: float, used: str, replicas: int
 ) -> None:
     pods, usage = [web("a"), web("b")], using(now, a=used, b=used)
-    proposal = asked(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now)
+    proposal = proposal_for(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now)
     assert proposal.replicas == replicas
     assert proposal.measured.resource.current.averageValue.string == used
     amount = {"type": "AverageValue", "averageValue": "100m"}
-    assert asked(autoscaler(("cpu", amount)), pods, usage, now).replicas == replicas
+    assert proposal_for(autoscaler(("cpu", amount)), pods, usage, now).replicas == replicas
 
 
-def test_the_tolerance_is_each_directions_own(autoscaler: Make, web: Make, now: float) -> None:
+def test_each_direction_has_its_own_tolerance(autoscaler: Make, web: Make, now: float) -> None:
     eager = autoscaler(("cpu", HALF_REQUESTED), behavior={"scaleUp": {"tolerance": "0"}})
-    assert asked(eager, [web("a"), web("b")], using(now, a="101m", b="101m"), now).replicas == 3
+    assert proposal_for(eager, [web("a"), web("b")], using(now, a="101m", b="101m"), now).replicas == 3
 
 
 def test_pods_without_metrics_count_against_a_change(autoscaler: Make, web: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED))
-    busy, silent = [web("a"), web("b")], [web("c"), web("d")]
-    assert asked(scaler, [*busy, *silent], using(now, a="300m", b="300m"), now).replicas == 6  # as if idle: 1.5 * 4
-    assert asked(scaler, [*busy, *silent], using(now, a="150m", b="150m"), now).replicas == 4  # would turn round
-    assert asked(scaler, [*busy, *silent], using(now, a="10m", b="10m"), now).replicas == 4  # as if at its request
+    busy, unmeasured = [web("a"), web("b")], [web("c"), web("d")]
+    assert (
+        proposal_for(scaler, [*busy, *unmeasured], using(now, a="300m", b="300m"), now).replicas == 6
+    )  # as if idle: 1.5 * 4
+    assert (
+        proposal_for(scaler, [*busy, *unmeasured], using(now, a="150m", b="150m"), now).replicas == 4
+    )  # would reverse the direction
+    assert (
+        proposal_for(scaler, [*busy, *unmeasured], using(now, a="10m", b="10m"), now).replicas == 4
+    )  # as if at its request
 
 
-def test_processor_time_of_pods_that_start_does_not_count(autoscaler: Make, web: Make, now: float) -> None:
+def test_cpu_usage_of_starting_pods_is_ignored(autoscaler: Make, web: Make, now: float) -> None:
     usage = using(now, a="150m", b="900m")
     for starting in (
         web("b", phase="Pending"),
         web("b", started=60, ready=False),
         web("b", started=60, ready_for=2),  # measured while it was not ready yet
-        web("b", started=1000, ready=False, ready_for=990),  # never was
+        web("b", started=1000, ready=False, ready_for=990),  # never became ready
     ):
         pods = [web("a"), starting]
-        assert asked(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now).replicas == 2
+        assert proposal_for(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now).replicas == 2
     pods = [web("a"), web("b", started=60, ready_for=30)]
-    assert asked(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now).replicas == 11
+    assert proposal_for(autoscaler(("cpu", HALF_REQUESTED)), pods, usage, now).replicas == 11
 
 
 def test_memory_counts_from_the_start(autoscaler: Make, web: Make, now: float) -> None:
@@ -106,29 +112,31 @@ def test_memory_counts_from_the_start(autoscaler: Make, web: Make, now: float) -
     assert (proposal.replicas, proposal.measured.resource.current.averageUtilization) == (4, 100)
 
 
-def test_a_metric_that_tells_nothing_says_why(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
+def test_an_unavailable_metric_reports_the_reason(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED))
     with pytest.raises(MetricUnavailable, match="no ready pod has reported its cpu usage"):
-        asked(scaler, [web("a")], {}, now)
+        proposal_for(scaler, [web("a")], {}, now)
     with pytest.raises(MetricUnavailable, match="missing request for cpu in container c of Pod a"):
-        asked(scaler, [pod("a")], using(now, a="1"), now)
+        proposal_for(scaler, [pod("a")], using(now, a="1"), now)
     length = {"metric": {"name": "length"}, "target": {"type": "AverageValue", "averageValue": "10"}}
     waiting = autoscaler(metrics=[{"type": "Pods", "pods": length}])
     with pytest.raises(MetricUnavailable, match="no ready pod has reported its length usage") as caught:
-        asked(waiting, [web("a")], using(now, a="1"), now)
+        proposal_for(waiting, [web("a")], using(now, a="1"), now)
     assert caught.value.reason == "FailedGetPodsMetric"
     other = {"name": "cpu", "container": "other", "target": HALF_REQUESTED}
     with pytest.raises(MetricUnavailable, match="Pod a has no container other") as caught:
-        asked(autoscaler(metrics=[{"type": "ContainerResource", "containerResource": other}]), [web("a")], {}, now)
+        proposal_for(
+            autoscaler(metrics=[{"type": "ContainerResource", "containerResource": other}]), [web("a")], {}, now
+        )
     assert caught.value.reason == "FailedGetContainerResourceMetric"
 
 
-def test_one_container_can_count_alone(autoscaler: Make, web: Make, now: float) -> None:
+def test_a_container_resource_metric_counts_only_that_container(autoscaler: Make, web: Make, now: float) -> None:
     source = {"name": "cpu", "container": "c", "target": HALF_REQUESTED}
     scaler = autoscaler(metrics=[{"type": "ContainerResource", "containerResource": source}])
     usage = using(now, a="200m")
     usage["a"].containers.add(name="proxy").usage["cpu"].string = "2"
-    proposal = asked(scaler, [web("a")], usage, now)
+    proposal = proposal_for(scaler, [web("a")], usage, now)
     assert (proposal.replicas, proposal.metric) == (2, "cpu container resource utilization (percentage of request)")
     assert proposal.measured.containerResource.current.averageUtilization == 100
 
@@ -140,7 +148,7 @@ AVERAGE, TOTAL = {"type": "AverageValue", "averageValue": "10"}, {"type": "Value
     ("type_", "target", "amounts", "replicas", "shown"),
     [
         ("Pods", AVERAGE, {"a": 30, "b": 10}, 4, "20"),
-        ("Pods", AVERAGE, {"a": 40}, 4, "40"),  # the silent pod counts as idle
+        ("Pods", AVERAGE, {"a": 40}, 4, "40"),  # the pod without a value counts as idle
         ("Pods", AVERAGE, {"a": 10, "b": 11}, 2, "10500m"),
         ("Object", TOTAL, {"web": 20}, 2, "20"),  # twice the target, with one ready pod
         ("Object", AVERAGE, {"web": 45}, 5, "22500m"),
@@ -149,7 +157,7 @@ AVERAGE, TOTAL = {"type": "AverageValue", "averageValue": "10"}, {"type": "Value
         ("External", AVERAGE, {"": 0}, 0, "0"),
     ],
 )
-def test_replicas_follow_what_other_programs_measure(
+def test_replicas_follow_custom_and_external_metrics(
     autoscaler: Make, web: Make, now: float, type_: str, target: Any, amounts: Any, replicas: int, shown: str
 ) -> None:
     source = {"metric": {"name": "length"}, "target": target}
@@ -170,23 +178,23 @@ def test_each_metric_gets_its_own_values(autoscaler: Make, web: Make, now: float
     values = {0: MetricUnavailable("FailedGetExternalMetric", "no such queue"), 1: {"": Fraction(30)}}
     decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], {}, History(), now, values)
     assert (decision.replicas, decision.reason) == (3, "external metric orders above target")
-    assert [str(trouble) for trouble in decision.troubles] == ["no such queue"]
+    assert [str(error) for error in decision.troubles] == ["no such queue"]
 
 
 def conditions(status: Any) -> dict[str, str]:
     return {condition.type: condition.reason for condition in status.conditions}
 
 
-def test_the_metric_that_asks_for_most_decides(autoscaler: Make, web: Make, now: float) -> None:
+def test_the_metric_with_the_highest_proposal_wins(autoscaler: Make, web: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED), ("memory", HALF_REQUESTED))
     usage = using(now, a="150m")
     usage["a"].containers[0].usage["memory"].string = "140Mi"
-    past = History()
-    decision = decide(scaler, Scale(spec={"replicas": 1}, status={"replicas": 1}), [web("a")], usage, past, now)
+    history = History()
+    decision = decide(scaler, Scale(spec={"replicas": 1}, status={"replicas": 1}), [web("a")], usage, history, now)
     assert (
         decision.replicas == 3 and decision.reason == "memory resource utilization (percentage of request) above target"
     )
-    assert past.proposals == [(now, 3)]
+    assert history.proposals == [(now, 3)]
     assert conditions(decision.status) == {
         "AbleToScale": "ReadyForNewScale",
         "ScalingActive": "ValidMetricFound",
@@ -194,11 +202,11 @@ def test_the_metric_that_asks_for_most_decides(autoscaler: Make, web: Make, now:
     }
 
 
-def test_a_metric_without_an_answer_forbids_only_to_shrink(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
+def test_an_unavailable_metric_blocks_only_scale_down(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED), ("memory", HALF_REQUESTED))
     pods, scale = [web("a"), web("b")], Scale(spec={"replicas": 2})
-    for one in pods:
-        del one.spec.containers[0].resources.requests["memory"]
+    for item in pods:
+        del item.spec.containers[0].resources.requests["memory"]
     assert decide(scaler, scale, pods, using(now, a="200m", b="200m"), History(), now).replicas == 4
     decision = decide(scaler, scale, pods, using(now, a="10m", b="10m"), History(), now)
     assert (decision.replicas, len(decision.troubles)) == (2, 1)
@@ -214,6 +222,6 @@ def test_bounds_hold_without_any_metric(autoscaler: Make, now: float, replicas: 
 
 def test_utilization_refers_to_the_pod_level_request(autoscaler: Make, web: Make, now: float) -> None:
     pods, scaler = [web("a")], autoscaler(("cpu", HALF_REQUESTED))
-    assert asked(scaler, pods, using(now, a="600m"), now).replicas == 6
+    assert proposal_for(scaler, pods, using(now, a="600m"), now).replicas == 6
     pods[0].spec.resources.requests["cpu"].string = "400m"
-    assert asked(scaler, pods, using(now, a="600m"), now).replicas == 3
+    assert proposal_for(scaler, pods, using(now, a="600m"), now).replicas == 3

@@ -1,4 +1,4 @@
-"""CronJobs: which jobs are due, which go, and what the status says."""
+"""CronJobs: which jobs are due, which are deleted, and the resulting status."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -12,7 +12,7 @@ from control.controllers.jobs.cronjob_plan import DUE_AT, MANUAL, new_job, recon
 
 
 def at(text: str) -> int:
-    """Seconds since 1970 of a time of 2 January 2026."""
+    """The Unix time of a time of day on 2 January 2026."""
     return int(datetime.fromisoformat(f"2026-01-02T{text}").replace(tzinfo=UTC).timestamp())
 
 
@@ -39,7 +39,7 @@ def job(owner: Any, due: str, end: str = "") -> Any:
     return obj
 
 
-def test_a_job_is_made_when_it_is_due_and_named_after_the_minute() -> None:
+def test_a_job_is_created_when_due_and_named_after_the_minute() -> None:
     owner = cron_job()
     early = reconcile(owner, [], at("08:09:59"))
     assert (early.create, early.look_again_s) == (None, 1)
@@ -50,27 +50,27 @@ def test_a_job_is_made_when_it_is_due_and_named_after_the_minute() -> None:
     assert actions.status.lastScheduleTime.seconds == at("08:10:00") and actions.look_again_s == 600
 
 
-def test_only_the_last_of_several_missed_starts_is_made_up_for() -> None:
+def test_only_the_latest_missed_schedule_is_run() -> None:
     actions = reconcile(cron_job(last="08:10:00"), [], at("09:05:00"))
     assert actions.create.metadata.name == f"tick-{at('09:00:00') // 60}" and not actions.news
 
 
-def test_more_than_a_hundred_missed_starts_are_worth_a_warning() -> None:
+def test_more_than_a_hundred_missed_schedules_cause_a_warning() -> None:
     actions = reconcile(cron_job(schedule="* * * * *"), [], at("10:00:00"))
-    assert actions.create is not None and [news.reason for news in actions.news] == ["TooManyMissedTimes"]
+    assert actions.create is not None and [event.reason for event in actions.news] == ["TooManyMissedTimes"]
     within = reconcile(cron_job(schedule="* * * * *", startingDeadlineSeconds=600), [], at("10:00:00"))
     assert within.create is not None and not within.news
 
 
-def test_a_start_past_its_deadline_is_not_made() -> None:
+def test_a_run_past_its_starting_deadline_is_skipped() -> None:
     owner = cron_job(startingDeadlineSeconds=30)
     assert reconcile(owner, [], at("08:10:30")).create is not None
     late = reconcile(owner, [], at("08:10:31"))
-    assert late.create is None and [news.reason for news in late.news] == ["MissSchedule"]
+    assert late.create is None and [event.reason for event in late.news] == ["MissSchedule"]
 
 
 @pytest.mark.parametrize(("policy", "created", "deleted"), [("Allow", 1, 0), ("Forbid", 0, 0), ("Replace", 1, 1)])
-def test_a_job_that_still_runs_stays_holds_up_or_goes(policy: str, created: int, deleted: int) -> None:
+def test_the_concurrency_policy_applies_to_a_running_job(policy: str, created: int, deleted: int) -> None:
     owner = cron_job(last="08:10:00", concurrencyPolicy=policy)
     actions = reconcile(owner, [job(owner, "08:10:00")], at("08:20:00"))
     assert (actions.create is not None, len(actions.delete)) == (created, deleted)
@@ -85,7 +85,7 @@ def test_a_stale_status_does_not_repeat_the_current_run(policy: str) -> None:
     assert actions.status.lastScheduleTime.seconds == at("08:20:00")
 
 
-def test_a_job_made_by_hand_holds_nothing_up() -> None:
+def test_a_manually_created_job_does_not_block_the_schedule() -> None:
     owner = cron_job(last="08:10:00", concurrencyPolicy="Forbid")
     manual = job(owner, "08:15:00")
     manual.metadata.annotations[MANUAL] = "manual"
@@ -93,7 +93,7 @@ def test_a_job_made_by_hand_holds_nothing_up() -> None:
     assert actions.create is not None and not actions.status.active
 
 
-def test_a_suspended_one_makes_no_jobs_but_tidies_up() -> None:
+def test_a_suspended_cron_job_creates_no_jobs_but_prunes_history() -> None:
     owner = cron_job(suspend=True, failedJobsHistoryLimit=0)
     actions = reconcile(owner, [job(owner, "08:10:00", "Failed")], at("08:20:00"))
     assert (actions.create, actions.look_again_s, len(actions.delete)) == (None, None, 1)
@@ -105,9 +105,9 @@ def test_history_keeps_the_newest() -> None:
     failed = [job(owner, f"07:{minute}:00", "Failed") for minute in (10, 20)]
     owner.status.active.add(uid="uid-08:50:00")
     actions = reconcile(owner, [*done, *failed], at("08:51:00"))
-    assert [one.metadata.uid for one in actions.delete] == ["uid-08:10:00", "uid-08:20:00", "uid-07:10:00"]
+    assert [item.metadata.uid for item in actions.delete] == ["uid-08:10:00", "uid-08:20:00", "uid-07:10:00"]
     assert actions.status.lastSuccessfulTime.seconds == at("08:50:05") and not actions.status.active
-    assert [news.reason for news in actions.news] == ["SawCompletedJob"]
+    assert [event.reason for event in actions.news] == ["SawCompletedJob"]
 
 
 def test_an_active_job_that_is_gone_is_reported_unless_the_controller_deleted_it() -> None:

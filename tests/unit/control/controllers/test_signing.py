@@ -1,4 +1,4 @@
-"""Certificates of nodes: who gets which."""
+"""Approval and signing of node certificates."""
 
 import datetime
 from pathlib import Path
@@ -42,7 +42,7 @@ def node(name: str, address: str) -> core.Node:
 NODES = [node("a", "192.0.2.1"), node("b", "192.0.2.2")]
 
 
-def test_a_token_makes_new_nodes_only() -> None:
+def test_a_bootstrap_token_can_only_register_new_nodes() -> None:
     assert denial_reason(spec(NODE, *JOINING), request("system:node:c"), NODES) == ""
     assert "may not become" in (denial_reason(spec(NODE, *JOINING), request("system:node:a"), NODES) or "")
     assert denial_reason(spec(NODE, "system:node:a", "system:nodes"), request("system:node:a"), NODES) == ""
@@ -55,7 +55,7 @@ def test_a_deleted_node_cannot_renew_its_certificate() -> None:
     assert "may not become" in (denial_reason(spec(NODE, "system:node:c"), request("system:node:c"), NODES) or "")
 
 
-def test_nobody_gets_rights_beside_those_of_a_node() -> None:
+def test_requests_for_more_than_node_permissions_are_not_approved() -> None:
     assert "organization" in (
         denial_reason(spec(NODE, *JOINING), request("system:node:c", "system:masters"), NODES) or ""
     )
@@ -76,14 +76,14 @@ def test_nobody_gets_rights_beside_those_of_a_node() -> None:
         (("c", "10.96.0.1"), "10.96.0.1 belongs to a service"),
     ],
 )
-def test_a_node_answers_at_its_own_addresses(hosts: tuple[str, ...], why: str) -> None:
-    asked = request("system:node:c", hosts=hosts)
-    assert denial_reason(spec(SERVING, "system:node:c", "system:nodes"), asked, NODES, ["10.96.0.1"]) == why
-    assert "may not serve" in (denial_reason(spec(SERVING, *JOINING), asked, NODES) or "")
+def test_a_serving_certificate_covers_only_the_nodes_own_addresses(hosts: tuple[str, ...], why: str) -> None:
+    csr = request("system:node:c", hosts=hosts)
+    assert denial_reason(spec(SERVING, "system:node:c", "system:nodes"), csr, NODES, ["10.96.0.1"]) == why
+    assert "may not serve" in (denial_reason(spec(SERVING, *JOINING), csr, NODES) or "")
 
 
 @pytest.mark.parametrize("name", ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "hook.shop.svc"])
-def test_a_node_that_is_called_like_a_service_cannot_answer_for_it(name: str) -> None:
+def test_a_node_named_like_a_service_gets_no_certificate_for_it(name: str) -> None:
     user = f"system:node:{name}"
     assert denial_reason(spec(SERVING, user), request(user, hosts=(name,)), NODES) == f"{name} belongs to a service"
 
@@ -96,16 +96,16 @@ def test_a_node_that_is_called_like_a_service_cannot_answer_for_it(name: str) ->
         ("kubernetes.io/kube-apiserver-client", NODES, ExtendedKeyUsageOID.CLIENT_AUTH, {"c"}),
     ],
 )
-def test_no_signed_certificate_passes_for_that_of_the_local_api_server(
+def test_no_signed_certificate_can_impersonate_the_local_api_server(
     tmp_path: Path, signer: str, nodes: list[core.Node], use: x509.ObjectIdentifier, hosts: set[str]
 ) -> None:
     create_self_signed(tmp_path, "ca")
     pem = request("system:node:c", hosts=("c", "localhost", "127.0.0.1")).public_bytes(serialization.Encoding.PEM)
-    asked = CertificateSigningRequest(
+    csr = CertificateSigningRequest(
         spec={"signerName": signer, "request": pem, "usages": ["client auth", "server auth"]},
         status={"conditions": [{"type": "Approved"}]},
     )
-    decision = decide(asked, nodes, Authority.read(tmp_path / "ca.crt", tmp_path / "ca.key"))
+    decision = decide(csr, nodes, Authority.read(tmp_path / "ca.crt", tmp_path / "ca.key"))
     assert decision is not None
     signed = x509.load_pem_x509_certificate(decision.certificate).extensions
     assert list(signed.get_extension_for_class(x509.ExtendedKeyUsage).value) == [use]
@@ -113,10 +113,10 @@ def test_no_signed_certificate_passes_for_that_of_the_local_api_server(
 
 
 @pytest.mark.parametrize("key", [KEY, rsa.generate_private_key(65537, 2048)], ids=["elliptic", "rsa"])
-def test_a_certificate_has_what_was_asked_and_no_more(
+def test_a_certificate_contains_only_what_was_requested(
     tmp_path: Path, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 ) -> None:
-    """The CA may be that of another program: kubeadm makes RSA keys, and names them in its own way."""
+    """The CA may come from another tool: kubeadm generates RSA keys with its own key identifiers."""
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "ca")])
     now = datetime.datetime.now(datetime.UTC)
     ca = (
@@ -128,10 +128,10 @@ def test_a_certificate_has_what_was_asked_and_no_more(
     pem = (serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     (tmp_path / "ca.key").write_bytes(key.private_bytes(*pem))
     authority = Authority.read(tmp_path / "ca.crt", tmp_path / "ca.key")
-    asked = request("system:node:c", hosts=("c",))
-    certificate = x509.load_pem_x509_certificate(authority.sign(asked, ["server auth"], datetime.timedelta(days=365)))
+    csr = request("system:node:c", hosts=("c",))
+    certificate = x509.load_pem_x509_certificate(authority.sign(csr, ["server auth"], datetime.timedelta(days=365)))
     certificate.verify_directly_issued_by(ca)
-    assert certificate.subject == asked.subject and certificate.not_valid_after_utc <= ca.not_valid_after_utc
+    assert certificate.subject == csr.subject and certificate.not_valid_after_utc <= ca.not_valid_after_utc
     assert list(certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value) == [
         ExtendedKeyUsageOID.SERVER_AUTH
     ]

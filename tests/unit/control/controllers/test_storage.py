@@ -1,4 +1,4 @@
-"""From a claim to a volume: what fits, where a pod may run, and the whole way on a real apiserver."""
+"""Persistent volume claims: matching, node constraints, and the full lifecycle on a real apiserver."""
 
 import asyncio
 import contextlib
@@ -24,7 +24,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import StorageClass
 
 Until = Callable[..., Any]
-BY_HAND = StorageClass(provisioner=claims.NO_PROVISIONER, volumeBindingMode="WaitForFirstConsumer")
+MANUAL = StorageClass(provisioner=claims.NO_PROVISIONER, volumeBindingMode="WaitForFirstConsumer")
 ON_NODES = StorageClass(provisioner=claims.NODE_DISK, volumeBindingMode="WaitForFirstConsumer")
 
 
@@ -70,13 +70,13 @@ def test_the_smallest_volume_that_fits_is_chosen() -> None:
     [
         (claim(), None, "Pending", "FailedBinding"),
         (claim(storageClassName="gone"), None, "Pending", "ProvisioningFailed"),
-        (claim(storageClassName="hand"), BY_HAND, "Pending", "WaitForFirstConsumer"),
+        (claim(storageClassName="hand"), MANUAL, "Pending", "WaitForFirstConsumer"),
         (claim(storageClassName="now"), StorageClass(provisioner=claims.NODE_DISK), "Pending", "ProvisioningFailed"),
         (claim(storageClassName="far"), StorageClass(provisioner="far.io"), "Pending", "ExternalProvisioning"),
         (claim(volumeName="gone"), None, "Pending", "FailedBinding"),
     ],
 )
-def test_a_claim_says_what_it_waits_for(wish: Any, storage_class: Any, phase: str, reason: str) -> None:
+def test_a_pending_claim_reports_the_reason(wish: Any, storage_class: Any, phase: str, reason: str) -> None:
     actions = plan(wish, [], storage_class, everywhere)
     assert (actions.volume, actions.phase, actions.reason) == (None, phase, reason)
 
@@ -88,23 +88,26 @@ def test_a_claim_whose_volume_is_gone_is_lost() -> None:
 
 
 def test_claims_restrict_the_nodes_of_a_pod() -> None:
-    here, there = volume("here", on="a", storageClassName="hand"), volume("there", on="b")
+    on_a, on_b = volume("here", on="a", storageClassName="hand"), volume("there", on="b")
     bound = claim("bound", volumeName="there")
     bound.metadata.annotations[claims.BOUND] = "yes"
     known = {"bound": bound, "free": claim("free", storageClassName="hand"), "new": claim("new", storageClassName="n")}
-    classes = {"hand": BY_HAND, "n": ON_NODES, "": None}
+    classes = {"hand": MANUAL, "n": ON_NODES, "": None}
 
     def refusals(*names: str, node_of: Callable[[Any], str] = lambda claim: "") -> list[str]:
-        volumes = {"here": here, "there": there}
+        volumes = {"here": on_a, "there": on_b}
         storage = storage_of(names, known.get, volumes, classes.get, node_of)
         return [storage.refusal({"host": node}, node) for node in ("a", "b")]
 
-    conflict, nothing = "node(s) had volume node affinity conflict", "node(s) didn't find available persistent volumes"
+    conflict, unavailable = (
+        "node(s) had volume node affinity conflict",
+        "node(s) didn't find available persistent volumes",
+    )
     assert refusals("bound") == [conflict, ""]
-    assert refusals("free") == ["", f"{nothing} to bind"]
+    assert refusals("free") == ["", f"{unavailable} to bind"]
     assert refusals("new") == ["", ""]
-    assert refusals("new", node_of=lambda claim: "b") == [conflict, ""]  # another pod took it there
-    assert refusals("bound", "free") == [conflict, f"{nothing} to bind"]
+    assert refusals("new", node_of=lambda claim: "b") == [conflict, ""]  # another pod already selected that node
+    assert refusals("bound", "free") == [conflict, f"{unavailable} to bind"]
     assert refusals("no") == ['persistentvolumeclaim "no" not found'] * 2
     known["now"] = claim("now")
     assert refusals("now") == ["pod has unbound immediate PersistentVolumeClaims"] * 2
@@ -115,7 +118,7 @@ def test_claims_restrict_the_nodes_of_a_pod() -> None:
 
 @pytest.fixture
 async def cluster(client: Client, tmp_path: Path) -> AsyncIterator[Path]:
-    """Scheduler, storage controllers, and the provisioner of one of two nodes; where that keeps its volumes."""
+    """Run the scheduler, the storage controllers and the provisioner of one of two nodes. Yields its volume root."""
     for name, tainted in (("n1", False), ("n2", True)):
         node = core.Node()
         node.metadata.name, node.metadata.labels["kubernetes.io/hostname"] = name, name
@@ -125,9 +128,9 @@ async def cluster(client: Client, tmp_path: Path) -> AsyncIterator[Path]:
         await client.create(node)
         await client.update_status(node)
     env = Environment(client)
-    every = [env, Scheduler(client), ClaimController(env), VolumeController(env), EphemeralVolumeController(env)]
-    every.append(Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path / "claims"))
-    tasks = [asyncio.create_task(one.run()) for one in every]
+    components = [env, Scheduler(client), ClaimController(env), VolumeController(env), EphemeralVolumeController(env)]
+    components.append(Provisioner(client, EventRecorder(client, "kubelet"), "n1", tmp_path / "claims"))
+    tasks = [asyncio.create_task(component.run()) for component in components]
     yield tmp_path / "claims"
     for task in tasks:
         task.cancel()
@@ -172,12 +175,14 @@ async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(
         await client.get(core.PersistentVolumeClaim, "data", "default")
 
 
-async def test_a_volume_made_by_hand_is_kept_when_its_claim_goes(client: Client, cluster: Path, until: Until) -> None:
+async def test_a_static_volume_is_retained_when_its_claim_is_deleted(
+    client: Client, cluster: Path, until: Until
+) -> None:
     await client.create(volume("disk", "5Gi", storageClassName="manual"))
     await client.create(claim(uid="", storageClassName="manual"))
 
-    async def phase(wanted: str) -> bool:
-        return (await client.get(core.PersistentVolume, "disk")).status.phase == wanted
+    async def phase(expected: str) -> bool:
+        return (await client.get(core.PersistentVolume, "disk")).status.phase == expected
 
     await until(lambda: phase("Bound"))
     await client.delete(core.PersistentVolumeClaim, "data", "default")

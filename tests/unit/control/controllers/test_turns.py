@@ -1,4 +1,4 @@
-"""One controller that misbehaves on one object keeps neither the others from the loop nor itself from other objects."""
+"""A controller that misbehaves on one object starves neither other controllers nor its own other keys."""
 
 import asyncio
 import subprocess
@@ -15,12 +15,12 @@ from control.controllers.controller import Controller, Environment
 from protos.k8s import core_v1_pb2 as core
 
 
-def turn_in_a_circle(controller: Controller) -> None:
+def requeue_forever(controller: Controller) -> None:
     controller.queue.add("odd")
     controller.queue.add("odd too")
 
 
-def compute_for_ever(controller: Controller) -> None:
+def spin_forever(controller: Controller) -> None:
     while True:
         pass
 
@@ -29,8 +29,8 @@ def fail(controller: Controller) -> None:
     raise RuntimeError("nobody thought of this")
 
 
-class Odd(Controller):
-    """Does ``what`` on all keys but "good"."""
+class Misbehaving(Controller):
+    """Calls ``what`` for every key except "good"."""
 
     name = "odd"
 
@@ -46,15 +46,17 @@ class Odd(Controller):
             self.what(self)
 
 
-@pytest.mark.parametrize("what", [turn_in_a_circle, compute_for_ever, fail])
-async def test_others_get_their_turn(what: Callable[[Controller], None], monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("what", [requeue_forever, spin_forever, fail])
+async def test_a_misbehaving_sync_does_not_starve_other_keys_or_controllers(
+    what: Callable[[Controller], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
-    async with Client("127.0.0.1:1") as nobody, asyncio.timeout(20):
-        env = Environment(nobody)
-        odd, fine = Odd(env, what), Odd(env, what)
+    async with Client("127.0.0.1:1") as unused_client, asyncio.timeout(20):
+        env = Environment(unused_client)
+        odd, fine = Misbehaving(env, what), Misbehaving(env, what)
         for key in ("odd", "odd too", "good"):
             odd.queue.add(key)
-        running = [asyncio.create_task(each.run()) for each in (odd, fine)]
+        running = [asyncio.create_task(controller.run()) for controller in (odd, fine)]
         await odd.reached.wait()
         for _ in range(20):
             fine.reached.clear()
@@ -66,9 +68,9 @@ async def test_others_get_their_turn(what: Callable[[Controller], None], monkeyp
         await asyncio.gather(*running, return_exceptions=True)
 
 
-async def test_a_handler_that_fails_or_does_not_end_keeps_nobody_from_hearing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failing_or_endless_handler_does_not_block_other_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
-    heard: list[str] = []
+    received: list[str] = []
 
     def endless(old: core.Pod | None, new: core.Pod | None) -> None:
         while True:
@@ -77,12 +79,12 @@ async def test_a_handler_that_fails_or_does_not_end_keeps_nobody_from_hearing(mo
     def broken(old: core.Pod | None, new: core.Pod | None) -> None:
         raise KeyError("x")
 
-    async with Client("127.0.0.1:1") as nobody:
-        informer = SharedInformer(nobody, core.Pod)
-        for handler in (endless, broken, lambda old, new: heard.append(new.metadata.name)):
+    async with Client("127.0.0.1:1") as unused_client:
+        informer = SharedInformer(unused_client, core.Pod)
+        for handler in (endless, broken, lambda old, new: received.append(new.metadata.name)):
             informer.add_handler(handler)
         informer._put(core.Pod(metadata={"name": "p", "resourceVersion": "1"}))
-    assert heard == ["p"]
+    assert received == ["p"]
 
 
 async def test_steps_pass_on_what_is_awaited_raised_and_returned() -> None:
@@ -107,7 +109,7 @@ async def _sleep() -> None:
     await watchdog.Steps(asyncio.sleep(30))
 
 
-def test_a_turn_within_a_turn_leaves_the_outer_one_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_nested_turn_keeps_the_limit_of_the_outer_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
     with pytest.raises(watchdog.HeldLoop), watchdog.Turn():
         with watchdog.Turn():
@@ -116,10 +118,10 @@ def test_a_turn_within_a_turn_leaves_the_outer_one_limited(monkeypatch: pytest.M
             pass
 
 
-async def test_a_key_that_always_comes_back_takes_a_small_share() -> None:
-    queue, visits, began = WorkQueue(), 0, time.monotonic()
+async def test_a_key_that_is_always_requeued_is_rate_limited() -> None:
+    queue, visits, start = WorkQueue(), 0, time.monotonic()
     queue.add("a")
-    while time.monotonic() - began < 0.5:
+    while time.monotonic() - start < 0.5:
         async with asyncio.timeout(1):
             key = await queue.get()
         visits += 1
@@ -128,7 +130,7 @@ async def test_a_key_that_always_comes_back_takes_a_small_share() -> None:
     assert CREDIT_S / VISIT_S <= visits <= (CREDIT_S + 1) / VISIT_S
 
 
-def test_pace_charges_work_and_forgets() -> None:
+def test_the_rate_limiter_charges_work_and_forgets_old_keys() -> None:
     pace = KeyRateLimiter()
     pace.charge_work("slow", 2.0, now=100.0)
     assert pace.wait_s("slow", 100.0) == 2.0 * 5 - CREDIT_S and pace.wait_s("slow", 106.0) == 0

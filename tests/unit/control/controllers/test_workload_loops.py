@@ -1,4 +1,4 @@
-"""The loops of workloads on a real apiserver and etcd: which pods they make, replace and scale."""
+"""Workload controllers on a real apiserver and etcd: creating, replacing and scaling pods."""
 
 import contextlib
 from collections.abc import Callable
@@ -39,7 +39,7 @@ async def test_replication_from_creation_to_cascade(
     await until(lambda: no_pods(client))
 
 
-async def test_an_autoscaler_scales_and_says_what_it_sees(
+async def test_an_autoscaler_scales_and_reports_its_conditions(
     client: Client, controllers: Environment, rc: Any, make: Callable[[Any], Any], until: Until
 ) -> None:
     target = {"apiVersion": "v1", "kind": "ReplicationController", "name": "web"}
@@ -61,7 +61,9 @@ async def test_an_autoscaler_scales_and_says_what_it_sees(
     assert meta.condition_is(current.status.conditions, "AbleToScale")
 
 
-async def test_a_budget_lets_pods_go_singly(client: Client, controllers: Environment, rc: Any, until: Until) -> None:
+async def test_a_budget_allows_one_eviction_at_a_time(
+    client: Client, controllers: Environment, rc: Any, until: Until
+) -> None:
     budget = policy.PodDisruptionBudget()
     budget.metadata.name, budget.metadata.namespace = "web", "default"
     budget.spec.selector.matchLabels["app"] = "web"
@@ -86,7 +88,7 @@ async def test_a_budget_lets_pods_go_singly(client: Client, controllers: Environ
     await until(lambda: allowed(1))
 
 
-async def test_a_pod_that_came_and_went_unseen_is_made_again(
+async def test_a_pod_whose_creation_was_never_observed_is_recreated(
     client: Client, controllers: Environment, rc: Any, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (expectations, pod_owner):
@@ -127,11 +129,11 @@ async def test_replica_set_and_orphaning(client: Client, controllers: Environmen
     created = await until(lambda: exactly(client, 2))
     await client.delete(apps.ReplicaSet, "rs", "default", propagation="Orphan")
 
-    async def set_free() -> bool:
+    async def orphaned() -> bool:
         listed = await pods(client)
         return len(listed) == 2 and not any(pod.metadata.ownerReferences for pod in listed)
 
-    await until(set_free)
+    await until(orphaned)
     assert {p.metadata.name for p in await pods(client)} == {p.metadata.name for p in created}
 
 
@@ -164,10 +166,10 @@ async def test_deployment_rolls_from_one_image_to_the_next(
     await until(lambda: no_pods(client))
 
 
-async def test_a_deployment_takes_over_what_the_one_before_left(
+async def test_a_recreated_deployment_adopts_orphaned_replica_sets(
     client: Client, controllers: Environment, make: Any, until: Until
 ) -> None:
-    """``delete --cascade=orphan``, and then the same deployment again: its pods go on."""
+    """After ``delete --cascade=orphan``, recreating the deployment keeps its pods running."""
     template = {"metadata": {"labels": {"app": "d"}}, "spec": {"containers": [{"name": "c", "image": "app:1"}]}}
     spec = {"replicas": 2, "selector": {"matchLabels": {"app": "d"}}, "template": template}
     manifest = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d", "namespace": "default"}}
@@ -175,16 +177,16 @@ async def test_a_deployment_takes_over_what_the_one_before_left(
     async def gone() -> bool:
         return not (await client.list(apps.Deployment, "default")).items
 
-    async def taken_over() -> list[apps.ReplicaSet] | None:
+    async def adopted() -> list[apps.ReplicaSet] | None:
         sets = (await client.list(apps.ReplicaSet, "default")).items
-        return sets if all(meta.is_controlled_by(rs, again) for rs in sets) else None
+        return sets if all(meta.is_controlled_by(rs, recreated) for rs in sets) else None
 
     await client.create(make({**manifest, "spec": spec}))
     before = await until(lambda: exactly(client, 2))
     await client.delete(apps.Deployment, "d", "default", propagation="Orphan")
     await until(gone)
-    again = await client.create(make({**manifest, "spec": spec}))
-    assert len(await until(taken_over)) == 1
+    recreated = await client.create(make({**manifest, "spec": spec}))
+    assert len(await until(adopted)) == 1
     assert {p.metadata.uid for p in await pods(client)} == {p.metadata.uid for p in before}
 
 
@@ -209,11 +211,11 @@ async def play_kubelet(client: Client) -> dict[str, str]:
     return {pod.metadata.name: pod.spec.containers[0].image for pod in listed}
 
 
-async def test_a_stateful_set_rolls_out_and_its_successor_takes_over_what_it_leaves(
+async def test_a_stateful_set_rolls_out_and_its_successor_adopts_its_orphans(
     client: Client, controllers: Environment, make: Any, until: Until
 ) -> None:
-    wish = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    claims = [{"metadata": {"name": "data"}, "spec": wish}]
+    claim_spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claims = [{"metadata": {"name": "data"}, "spec": claim_spec}]
     owner = workload(make, "StatefulSet", replicas=2, volumeClaimTemplates=claims)
     await client.create(owner)
 
@@ -228,7 +230,7 @@ async def test_a_stateful_set_rolls_out_and_its_successor_takes_over_what_it_lea
     patch = {"spec": {"template": {"spec": {"containers": containers}}}}
     await client.patch(apps.StatefulSet, "s", patch, namespace="default")
     await until(lambda: rolled("app:2"))
-    left = {pod.metadata.uid for pod in await pods(client)}
+    uids = {pod.metadata.uid for pod in await pods(client)}
     await client.delete(apps.StatefulSet, "s", "default", propagation="Orphan")
 
     async def gone() -> bool:
@@ -238,7 +240,7 @@ async def test_a_stateful_set_rolls_out_and_its_successor_takes_over_what_it_lea
     owner.spec.template.spec.containers[0].image = "app:2"
     await client.create(owner)
     await until(lambda: rolled("app:2"))
-    assert {pod.metadata.uid for pod in await pods(client)} == left
+    assert {pod.metadata.uid for pod in await pods(client)} == uids
     revisions = (await client.list(apps.ControllerRevision, "default")).items
     assert sorted(revision.revision for revision in revisions) == [1, 2]
     names = [claim.metadata.name for claim in (await client.list(core.PersistentVolumeClaim, "default")).items]

@@ -1,4 +1,4 @@
-"""Pods and runtime states in few words."""
+"""Concise builders for pods and runtime states."""
 
 from collections.abc import Callable
 from typing import Any
@@ -80,5 +80,5 @@ def state() -> Callable[..., PodRuntime]:
 
 @pytest.fixture
 def now() -> float:
-    """The present, seconds since the epoch."""
+    """The current time, in seconds since the epoch."""
     return NOW

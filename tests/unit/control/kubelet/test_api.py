@@ -1,4 +1,4 @@
-"""The kubelet's HTTP API: who may call it, and the forms of its answers."""
+"""The kubelet's HTTP API: authorization and response formats."""
 
 import ssl
 from collections.abc import AsyncIterator
@@ -42,7 +42,7 @@ from protos.knarr import stream_pb2 as stream
         ("/healthz", ["healthz", "proxy"]),
     ],
 )
-def test_each_path_needs_a_right_on_a_subresource_of_the_node(path: str, wanted: list[str]) -> None:
+def test_each_path_requires_permission_on_a_node_subresource(path: str, wanted: list[str]) -> None:
     assert subresources(path) == wanted
 
 
@@ -69,7 +69,9 @@ async def admin(store: Any, authority: Any, make_server: Any) -> AsyncIterator[C
     await server.stop()
 
 
-async def test_clients_need_a_certificate_or_a_token_and_a_right(admin: Any, authority: Any, free_port: int) -> None:
+async def test_clients_need_a_certificate_or_a_token_and_a_permission(
+    admin: Any, authority: Any, free_port: int
+) -> None:
     await admin.create(core.ServiceAccount(metadata={"name": "prometheus", "namespace": "default"}))
     rule = {"apiGroups": [""], "resources": ["nodes/metrics"], "verbs": ["get"]}
     await admin.create(rbac.ClusterRole(metadata={"name": "scraper"}, rules=[rule]))
@@ -113,17 +115,17 @@ async def test_clients_need_a_certificate_or_a_token_and_a_right(admin: Any, aut
             assert caught.value.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
 
 
-def test_the_part_of_a_log_survives_the_way_to_a_kubelet() -> None:
+def test_log_options_survive_the_round_trip_to_a_kubelet() -> None:
     target = stream.ContainerRef(namespace="n", pod="p", container="c")
-    wanted = stream.LogRequest(target=target, follow=True, tail_lines=0, since_time_ns=1_000_000_005, limit_bytes=7)
-    assert log_query(wanted)["sinceTime"] == "1970-01-01T00:00:01.000000005Z"
-    assert log_request(log_query(wanted), target) == wanted
+    request = stream.LogRequest(target=target, follow=True, tail_lines=0, since_time_ns=1_000_000_005, limit_bytes=7)
+    assert log_query(request)["sinceTime"] == "1970-01-01T00:00:01.000000005Z"
+    assert log_request(log_query(request), target) == request
     for query in ({"stream": "stdout"}, {"tailLines": "-1"}, {"sinceTime": "yesterday"}):
         with pytest.raises(ValueError, match=r"stdout|whole number|yesterday"):
             log_request(query, target)
 
 
-def test_only_the_version_tells_whose_a_kubelet_is() -> None:
+def test_a_knarr_kubelet_is_recognized_by_its_version() -> None:
     versions = {"": True, "v1.36.0-knarr": True, "v1.36.2": False, "v1.33.1+k3s1": False}
     for version, expected in versions.items():
         assert runs_knarr_kubelet(core.Node(status={"nodeInfo": {"kubeletVersion": version}})) is expected
@@ -134,17 +136,17 @@ def test_usage_is_summed_and_read_back() -> None:
     labels = {"io.kubernetes.pod.uid": "u", "io.kubernetes.pod.name": "p", "io.kubernetes.pod.namespace": "n"}
     stats = []
     for number, name in enumerate(("b", "a")):
-        each = cri.ContainerStats(attributes={"id": name, "labels": {**labels, "io.kubernetes.container.name": name}})
-        each.attributes.metadata.name = name
-        each.cpu.timestamp = each.memory.timestamp = 8 * 10**9
-        each.cpu.usage_core_nano_seconds.value = 10**9
-        each.memory.working_set_bytes.value = 10 + number
-        stats.append(each)
+        entry = cri.ContainerStats(attributes={"id": name, "labels": {**labels, "io.kubernetes.container.name": name}})
+        entry.attributes.metadata.name = name
+        entry.cpu.timestamp = entry.memory.timestamp = 8 * 10**9
+        entry.cpu.usage_core_nano_seconds.value = 10**9
+        entry.memory.working_set_bytes.value = 10 + number
+        stats.append(entry)
     measured = summary.Measurements(machine, stats, started={"a": 3.5})
     assert summary.samples_of(measured)["a"] == Sample(10**9, 8 * 10**9)
     built = summary.build(measured, {"a": 5, "b": 7, summary.NODE: 11})
     (pod,) = built["pods"]
-    assert [each["name"] for each in pod["containers"]] == ["a", "b"]
+    assert [container["name"] for container in pod["containers"]] == ["a", "b"]
     assert (pod["cpu"]["usageNanoCores"], pod["memory"]["workingSetBytes"]) == (12, 21)
     assert built["node"]["network"]["name"] == "eth0" and built["node"]["memory"]["workingSetBytes"] == 40
     usage = stats_of(built)
@@ -171,7 +173,7 @@ async def test_a_full_volume_has_zero_bytes_available(tmp_path: Path, pod: Any) 
     assert f"kubelet_volume_stats_used_bytes{labels} 65536\n" in page
 
 
-def test_no_link_leads_out_of_the_directory_of_logs(tmp_path: Path) -> None:
+def test_symlinks_cannot_escape_the_log_directory(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("secret")
     root = tmp_path / "log"
     (root / "a&b").mkdir(parents=True)

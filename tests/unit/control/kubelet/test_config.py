@@ -42,10 +42,10 @@ def service(name: str, ip: str = "10.96.0.7", namespace: str = "default", *ports
 
 def test_an_image_is_a_volume(pod: Any) -> None:
     mounts = [{"name": "tools", "mountPath": "/tools", "subPath": "bin"}, {"name": "data", "mountPath": "/data"}]
-    one = pod({"name": "main", "image": "i", "volumeMounts": mounts})
+    web = pod({"name": "main", "image": "i", "volumeMounts": mounts})
     tools = cri.ImageSpec(image="sha256:def", user_specified_image="tools:1")
-    given = inputs(images={"tools": tools}, volumes={"data": "/host/data"})
-    actual = container_config(one, one.spec.containers[0], 0, 0.0, NODE, given).mounts
+    prepared = inputs(images={"tools": tools}, volumes={"data": "/host/data"})
+    actual = container_config(web, web.spec.containers[0], 0, 0.0, NODE, prepared).mounts
     assert actual[0] == cri.Mount(container_path="/tools", image=tools, image_sub_path="bin", readonly=True)
     assert (actual[1].host_path, actual[1].readonly) == ("/host/data", False)
 
@@ -128,7 +128,7 @@ def test_resources_become_kernel_numbers(pod: Any) -> None:
     assert qos.cgroup_parent(web, systemd=True) == "kubepods-burstable-podu1.slice"
 
 
-def test_the_cgroups_of_pods_are_below_the_root_that_is_given(pod: Any) -> None:
+def test_pod_cgroups_are_below_the_configured_root(pod: Any) -> None:
     web = pod()
     assert qos.cgroup_parent(web, root="/knarr_1/a-b") == "/knarr_1/a-b/kubepods/besteffort/podu1"
     assert qos.cgroup_parent(web, True, "/knarr_1/a-b") == "knarr_1-a_b-kubepods-besteffort-podu1.slice"
@@ -136,7 +136,7 @@ def test_the_cgroups_of_pods_are_below_the_root_that_is_given(pod: Any) -> None:
     assert sandbox_config(web, 0, replace(NODE, cgroup_root="/x")).linux.cgroup_parent.startswith("/x/kubepods/")
 
 
-def test_out_of_memory_ends_a_whole_container_where_the_kernel_can(pod: Any) -> None:
+def test_an_oom_kills_the_whole_container_on_cgroup_v2(pod: Any) -> None:
     web = pod({"name": "main", "image": "i"})
     configs = [
         container_config(web, web.spec.containers[0], 0, 0.0, replace(NODE, unified_cgroups=unified), inputs())
@@ -145,7 +145,7 @@ def test_out_of_memory_ends_a_whole_container_where_the_kernel_can(pod: Any) -> 
     assert [dict(config.linux.resources.unified) for config in configs] == [{"memory.oom.group": "1"}, {}]
 
 
-def test_two_nodes_of_one_machine_have_no_cgroup_in_common() -> None:
+def test_two_nodes_on_one_host_share_no_cgroup() -> None:
     one, other = own_cgroup(Path("/var/lib/one/kubelet")), own_cgroup(Path("/var/lib/other/kubelet"))
     assert one != other and "-" not in one
     assert one == own_cgroup(Path("/var/lib/one/kubelet"))
@@ -169,7 +169,7 @@ def test_sandbox(pod: Any) -> None:
     assert host.hostname == ""
 
 
-def test_a_pods_author_gives_the_runtime_no_orders(pod: Any) -> None:
+def test_pod_annotations_cannot_control_the_runtime(pod: Any) -> None:
     web = pod()
     web.metadata.annotations.update({"dev.knarr/network": "none", "dev.knarr.example/a": "b", "c": "d"})
     annotations = dict(sandbox_config(web, 0, NODE).annotations)
@@ -202,7 +202,7 @@ def test_run_as_non_root_is_verified(pod: Any) -> None:
     container_config(web, web.spec.containers[0], 0, 0.0, NODE, inputs(image_user=1000))
 
 
-def test_container_remembers_what_the_kubelet_must_know(pod: Any) -> None:
+def test_kubelet_state_is_recorded_in_container_annotations(pod: Any) -> None:
     web = pod()
     config = container_config(web, web.spec.containers[0], 4, 80.0, NODE, inputs(message_path="/m"))
     assert config.metadata.attempt == 4
@@ -253,12 +253,12 @@ def test_dns_policies(pod: Any) -> None:
     assert list(dns_config(fewer, cluster).options) == ["ndots:2", "edns0"]
 
 
-def test_hostname_is_cut_to_what_the_kernel_takes() -> None:
+def test_hostname_is_truncated_to_the_kernel_limit() -> None:
     obj = from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a" * 62 + "-" + "b" * 20}})
     assert hostname_of(obj) == "a" * 62
 
 
-def test_a_pod_may_see_its_whole_name(pod: Any) -> None:
+def test_a_pod_may_use_its_fqdn_as_hostname(pod: Any) -> None:
     node = replace(NODE, dns=DNS(domain="example.org"))
     own = {"hostname": "db-0", "subdomain": "db"}
     assert sandbox_config(pod(**own), 0, node).hostname == "db-0"
@@ -268,11 +268,11 @@ def test_a_pod_may_see_its_whole_name(pod: Any) -> None:
         sandbox_config(pod(hostname="a" * 60, subdomain="db", setHostnameAsFQDN=True), 0, node)
 
 
-def test_pods_of_the_nodes_network_ask_its_own_server(pod: Any) -> None:
+def test_host_network_pods_use_the_resolver_of_the_node(pod: Any) -> None:
     local = DNS(("127.0.0.53",), ("lan",), ("trust-ad",))
     dns = DNS(("192.0.2.53",), ("lan",), (), ("10.96.0.10",), shared=local)
     inside, outside = pod(dnsPolicy="Default"), pod(dnsPolicy="Default", hostNetwork=True)
-    assert [list(dns_config(each, dns).servers) for each in (inside, outside)] == [["192.0.2.53"], ["127.0.0.53"]]
+    assert [list(dns_config(item, dns).servers) for item in (inside, outside)] == [["192.0.2.53"], ["127.0.0.53"]]
     assert list(dns_config(outside, dns).options) == ["trust-ad"]
     assert list(dns_config(pod(hostNetwork=True), dns).servers) == ["127.0.0.53"]  # ClusterFirst is for pod networks
 

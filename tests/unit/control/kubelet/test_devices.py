@@ -33,7 +33,7 @@ def test_a_container_gets_the_devices_that_it_names(wanted: list[dict[str, str]]
     assert cdi_ids(core.Container(resources={"claims": wanted}), CLAIMS) == ids
 
 
-def test_a_plugins_devices_pass_from_init_containers_to_later_ones_but_not_from_sidecars(pod: Any) -> None:
+def test_plugin_devices_are_reused_from_init_containers_but_not_from_sidecars(pod: Any) -> None:
     web = pod("main", init=("first", {"name": "sidecar", "image": "i", "restartPolicy": "Always"}))
     own = {"first": {"ids": ["a", "b"]}, "sidecar": {"ids": ["a"]}}
     assert available(web, "main", ["a", "b", "c", "d"], own, [{"main": {"ids": ["c"]}}]) == (["b"], ["d"])
@@ -47,7 +47,7 @@ def test_a_plugins_devices_pass_from_init_containers_to_later_ones_but_not_from_
         ({"endpoint": "../x"}, "in the directory of"),
     ],
 )
-def test_a_plugin_that_cannot_work_gets_the_reason(change: dict[str, str], says: str) -> None:
+def test_an_invalid_plugin_registration_is_rejected_with_the_reason(change: dict[str, str], says: str) -> None:
     good = {"version": "v1beta1", "resource_name": "example.test/gpu", "endpoint": "gpu.sock"}
     assert not registration_error(RegisterRequest(**good)) and says in registration_error(
         RegisterRequest(**good | change)

@@ -27,7 +27,7 @@ from protos.k8s import core_v1_pb2 as core
 MACHINE = Machine(2, 8 << 30, 100 << 30, "host", "mid", "bid", "6.18", "Debian", "amd64")
 
 
-def test_streak_changes_only_after_enough_answers() -> None:
+def test_a_probe_result_changes_only_after_reaching_its_threshold() -> None:
     streak = Streak(True)
     results = []
     for ok in (False, False, True, False, False, False, True, True):
@@ -73,7 +73,7 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
             assert prober.results["main-0"].ready
             changed.clear()
             healthy = False
-            prober.sync(pod(spec, deleting=30), running, "127.0.0.1", tasks)  # services may still lead to it
+            prober.sync(pod(spec, deleting=30), running, "127.0.0.1", tasks)  # services may still route to it
             await changed.wait()
             await asyncio.sleep(1.5)
             assert not prober.results["main-0"].ready and not prober.results["main-0"].failed
@@ -83,7 +83,7 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
     await runner.cleanup()
 
 
-async def test_a_grpc_probe_asks_the_pod_and_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_grpc_probe_bypasses_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     port = free_port()
     monkeypatch.setenv("grpc_proxy", f"http://127.0.0.1:{free_port()}")
     for name in ("no_grpc_proxy", "no_proxy"):
@@ -100,7 +100,7 @@ async def test_a_grpc_probe_asks_the_pod_and_no_proxy(monkeypatch: pytest.Monkey
         ("httpGet", {"httpHeaders": [{"name": "X-Team", "value": "a\nb"}]}),
     ],
 )
-async def test_a_host_or_header_that_cannot_be_fails_the_probe_and_the_hook_not_the_kubelet(
+async def test_an_invalid_host_or_header_fails_the_probe_and_the_hook_not_the_kubelet(
     pod: Any, container: Any, kind: str, odd: dict[str, Any]
 ) -> None:
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
@@ -140,10 +140,10 @@ def test_pull_secrets() -> None:
 
 
 @pytest.mark.parametrize("auths", [None, {"r": 5}, {"r": {"auth": 5}}, {"r": {"username": 5}}, {"r": {"auth": "a"}}])
-def test_a_pull_secret_that_is_not_of_the_form_gives_no_credentials(auths: Any) -> None:
-    odd = core.Secret(data={".dockerconfigjson": json.dumps({"auths": auths}).encode()})
+def test_a_malformed_pull_secret_yields_no_credentials(auths: Any) -> None:
+    malformed = core.Secret(data={".dockerconfigjson": json.dumps({"auths": auths}).encode()})
     good = core.Secret(data={".dockercfg": b'{"r": {"username": "u"}}'})
-    assert [auth.username for auth in credentials("r/web", [odd, good])] == ["u"]
+    assert [auth.username for auth in credentials("r/web", [malformed, good])] == ["u"]
 
 
 def test_exits() -> None:
@@ -195,8 +195,8 @@ def test_runtime_health() -> None:
     assert health.problem == "NetworkReady=false reason:NetworkPluginNotReady message:no bridge"
 
 
-def test_liveness_answer_survives_unknown_fields() -> None:
-    """A manifest with every probe kind decodes into what the prober reads."""
+def test_a_grpc_liveness_probe_is_decoded() -> None:
+    """A manifest with a gRPC probe decodes into the fields that the prober reads."""
     probe = {"grpc": {"port": 1}, "timeoutSeconds": 2}
     obj = from_json(
         {

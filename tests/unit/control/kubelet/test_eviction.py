@@ -9,42 +9,42 @@ from control.kubelet.decisions.plan import Eviction, View, plan_pod
 from control.kubelet.decisions.podstatus import pod_status
 
 Make = Callable[..., Any]
-OUT = View(eviction=Eviction("too little memory", 3, is_disruption=True))
+EVICTING = View(eviction=Eviction("too little memory", 3, is_disruption=True))
 
 
-def test_it_stops_then_fails_then_leaves_nothing(
+def test_an_evicted_pod_is_stopped_then_failed_then_cleaned_up(
     pod: Make, container: Make, sandbox: Make, state: Make, now: float
 ) -> None:
-    one = pod()
-    one.status.phase = "Running"
+    web = pod()
+    web.status.phase = "Running"
     running = state(sandbox(), container("main", "running"))
-    (stop,) = plan_pod(one, running, OUT, now).actions
+    (stop,) = plan_pod(web, running, EVICTING, now).actions
     assert isinstance(stop, StopContainer)
     assert stop.grace_s == 3
-    status = pod_status(one, running, OUT, now)
+    status = pod_status(web, running, EVICTING, now)
     assert (status.phase, status.reason) == ("Running", "")
     assert meta.find_condition(status.conditions, "DisruptionTarget").reason == "TerminationByKubelet"
-    ended = state(sandbox(), container("main", "exited", code=137))
-    status = pod_status(one, ended, OUT, now)
+    exited = state(sandbox(), container("main", "exited", code=137))
+    status = pod_status(web, exited, EVICTING, now)
     assert (status.phase, status.reason, status.message) == ("Failed", "Evicted", "too little memory")
     assert status.containerStatuses[0].state.terminated.exitCode == 137
-    assert plan_pod(one, ended, OUT, now).actions == (RemoveSandbox("s0"),)
-    one.status.CopyFrom(status)
-    assert plan_pod(one, ended, View(), now).actions == (RemoveSandbox("s0"),)  # also by the next kubelet
-    left = pod_status(one, state(), View(), now)
-    assert (left.phase, left.reason, left.containerStatuses) == ("Failed", "Evicted", status.containerStatuses)
+    assert plan_pod(web, exited, EVICTING, now).actions == (RemoveSandbox("s0"),)
+    web.status.CopyFrom(status)
+    assert plan_pod(web, exited, View(), now).actions == (RemoveSandbox("s0"),)  # also after a kubelet restart
+    final = pod_status(web, state(), View(), now)
+    assert (final.phase, final.reason, final.containerStatuses) == ("Failed", "Evicted", status.containerStatuses)
 
 
-def test_a_pod_that_never_ran_waits_for_nothing(pod: Make, state: Make, now: float) -> None:
-    one = pod()
-    status = pod_status(one, state(), OUT, now)
+def test_a_pod_that_never_ran_fails_immediately(pod: Make, state: Make, now: float) -> None:
+    web = pod()
+    status = pod_status(web, state(), EVICTING, now)
     assert (status.phase, len(status.containerStatuses)) == ("Failed", 0)
-    one.status.CopyFrom(status)
-    assert not pod_status(one, state(), View(), now).containerStatuses
-    assert not plan_pod(one, state(), OUT, now).actions
+    web.status.CopyFrom(status)
+    assert not pod_status(web, state(), View(), now).containerStatuses
+    assert not plan_pod(web, state(), EVICTING, now).actions
 
 
-def test_a_pod_that_is_over_keeps_its_logs_until_the_disk_is_short(
+def test_a_finished_pod_keeps_its_logs_until_disk_pressure(
     pod: Make, container: Make, sandbox: Make, state: Make, now: float
 ) -> None:
     done = pod(restartPolicy="Never")
@@ -54,7 +54,7 @@ def test_a_pod_that_is_over_keeps_its_logs_until_the_disk_is_short(
     assert plan_pod(done, runtime, View(discard=True), now).actions == (RemoveSandbox("s0"),)
 
 
-def test_ended_instances_are_kept_in_number_and_for_a_time(
+def test_exited_containers_are_retained_by_count_and_age(
     pod: Make, container: Make, sandbox: Make, state: Make, now: float
 ) -> None:
     dead = [container("main", "exited", attempt=number, ago=100 - number) for number in range(3)]

@@ -1,4 +1,4 @@
-"""Volumes on disk, and logs read back."""
+"""Volumes on disk, and reading container logs."""
 
 import asyncio
 import os
@@ -34,7 +34,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
 
-def test_volume_changes_at_once_and_drops_what_is_gone(tmp_path: Path) -> None:
+def test_a_volume_is_updated_atomically_and_stale_files_are_removed(tmp_path: Path) -> None:
     write_files(tmp_path / "v", [File("a", b"1", 0o644), File("d/b", b"2", 0o600)])
     assert (tmp_path / "v/a").read_text() == "1"
     assert (tmp_path / "v/d/b").stat().st_mode & 0o777 == 0o600
@@ -77,7 +77,7 @@ def test_kinds_of_volume(tmp_path: Path, pod: Any) -> None:
 
 @pytest.mark.root
 def test_secrets_can_be_read_by_the_pods_group(tmp_path: Path, pod: Any) -> None:
-    """Source: securityContext.fsGroup; without it, who does not run as root has no use for a mode of 0400."""
+    """See securityContext.fsGroup; without it, a non-root user cannot read a file with mode 0400."""
     web = pod(volumes=[{"name": "v", "secret": {"secretName": "s", "defaultMode": 0o400}}])
     web.spec.securityContext.fsGroup = 2000
     path = Volumes(tmp_path).mount(web, Sources({}, {"s": core.Secret(data={"p": b"x"})}))["v"]
@@ -110,7 +110,7 @@ def test_a_token_is_private_if_all_containers_can_still_read_it(
 @pytest.mark.parametrize(
     ("mode", "changes"), [("ReadWriteOnce", True), ("ReadWriteOncePod", True), ("ReadWriteMany", False)]
 )
-def test_the_pods_group_gets_a_drivers_volume_that_only_one_node_uses(mode: str, changes: bool) -> None:
+def test_fs_group_applies_to_csi_volumes_with_single_node_access(mode: str, changes: bool) -> None:
     assert applies_fs_group(CSIDriver(), VolumeSpec("v", "driver", "handle", fs_type="ext4", modes=[mode])) is changes
 
 
@@ -124,15 +124,15 @@ def test_containers_that_start_at_the_same_time_share_a_volume(tmp_path: Path, p
         assert {(Path(path) / "e").read_text() for path in paths} == {"e"}
 
 
-def test_a_directory_tree_deeper_than_any_stack_goes_with_its_pod(tmp_path: Path, pod: Any) -> None:
+def test_a_very_deep_directory_tree_is_removed_with_its_pod(tmp_path: Path, pod: Any) -> None:
     volumes = Volumes(tmp_path / "pods")
-    here = os.open(volumes.mount(pod(volumes=[{"name": "v", "emptyDir": {}}]), Sources())["v"], os.O_RDONLY)
+    parent_fd = os.open(volumes.mount(pod(volumes=[{"name": "v", "emptyDir": {}}]), Sources())["v"], os.O_RDONLY)
     for _ in range(3000):
-        os.mkdir("d", dir_fd=here)
-        below = os.open("d", os.O_RDONLY, dir_fd=here)
-        os.close(here)
-        here = below
-    os.close(here)
+        os.mkdir("d", dir_fd=parent_fd)
+        child_fd = os.open("d", os.O_RDONLY, dir_fd=parent_fd)
+        os.close(parent_fd)
+        parent_fd = child_fd
+    os.close(parent_fd)
     volumes.remove("u1")
     assert not (tmp_path / "pods/u1").exists()
 
@@ -171,7 +171,7 @@ def test_an_empty_dir_in_memory_is_a_tmpfs_of_its_size(tmp_path: Path, pod: Any)
     assert not _mounted(paths["all"]) and not (tmp_path / "u1").exists()
 
 
-def test_volumes_that_cannot_be_made_say_why(tmp_path: Path, pod: Any) -> None:
+def test_volumes_that_cannot_be_set_up_report_the_reason(tmp_path: Path, pod: Any) -> None:
     for volume, message in (
         ({"configMap": {"name": "no"}}, 'configmap "no" not found'),
         ({"hostPath": {"path": "/nowhere/at/all", "type": "Directory"}}, "type check failed"),
@@ -185,7 +185,7 @@ def test_volumes_that_cannot_be_made_say_why(tmp_path: Path, pod: Any) -> None:
             Volumes(tmp_path).mount(pod(volumes=[{"name": "v", **volume}]), Sources())
 
 
-def test_a_cgroup_that_the_runtime_removes_meanwhile_is_no_trouble(
+def test_a_cgroup_that_the_runtime_removes_concurrently_is_tolerated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "kubepods/podu1/container").mkdir(parents=True)
@@ -240,7 +240,7 @@ def test_partial_lines_are_joined_and_stamped_once() -> None:
     assert text == b"2026-01-31T12:00:00.000000001Z one line\n2026-01-31T12:00:01.000000001Z two\n"
 
 
-def test_limit_cuts_and_ends() -> None:
+def test_the_byte_limit_truncates_and_ends_the_output() -> None:
     assembler = Assembler(Query(limit_bytes=8))
     assert assembler.text(line("hello").rstrip(b"\n")) + assembler.text(line("world").rstrip(b"\n")) == b"hello\nwo"
     assert assembler.done
@@ -260,14 +260,14 @@ async def test_tail_and_since(tmp_path: Path) -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 200), st.booleans()), max_size=60), st.integers(0, 70))
-def test_tail_is_the_last_lines_of_the_whole(pieces: list[tuple[int, bool]], lines: int) -> None:
-    """Against the naive way: assemble everything, then cut."""
+def test_tail_matches_the_last_lines_of_the_full_log(pieces: list[tuple[int, bool]], lines: int) -> None:
+    """Compare with the naive implementation: assemble everything, then slice."""
     from knarr import crilog
 
-    whole = b"".join(line("x" * size, "F" if full else "P") for size, full in pieces)
+    content = b"".join(line("x" * size, "F" if full else "P") for size, full in pieces)
     old, crilog.BLOCK = crilog.BLOCK, 64
     try:
-        offset = tail_offset(lambda at, length: whole[at : at + length], len(whole), lines)
+        offset = tail_offset(lambda at, length: content[at : at + length], len(content), lines)
     finally:
         crilog.BLOCK = old
 
@@ -275,34 +275,34 @@ def test_tail_is_the_last_lines_of_the_whole(pieces: list[tuple[int, bool]], lin
         assembler = Assembler(Query())
         return b"".join(assembler.text(piece) for piece in data.split(b"\n")).decode()
 
-    *complete, unfinished = text(whole).split("\n")
-    wanted = "".join(f"{one}\n" for one in complete[-lines:]) + unfinished if lines else ""
-    assert text(whole[offset:]) == wanted
+    *complete, unfinished = text(content).split("\n")
+    expected = "".join(f"{row}\n" for row in complete[-lines:]) + unfinished if lines else ""
+    assert text(content[offset:]) == expected
 
 
-async def test_follow_through_rotation_until_the_container_ends(tmp_path: Path) -> None:
+async def test_follow_through_rotation_until_the_container_exits(tmp_path: Path) -> None:
     log = tmp_path / "0.log"
     log.write_bytes(line("first"))
     running = True
-    heard: asyncio.Queue[bytes] = asyncio.Queue()
+    chunks: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def follow() -> None:
         async for chunk in read_log(log, Query(follow=True), lambda: running):
-            heard.put_nowait(chunk)
+            chunks.put_nowait(chunk)
 
     reader = asyncio.create_task(follow())
     async with asyncio.timeout(60):
-        assert await heard.get() == b"first\n"
+        assert await chunks.get() == b"first\n"
         with log.open("ab") as file:
             file.write(line("second"))
         log.rename(tmp_path / "0.log.1")
         log.write_bytes(line("third"))
-        assert await heard.get() + await heard.get() == b"second\nthird\n"
+        assert await chunks.get() + await chunks.get() == b"second\nthird\n"
         running = False
         await reader
 
 
-def test_host_paths_below_the_standard_directory_lead_to_the_kubelets(tmp_path: Path) -> None:
+def test_host_paths_below_the_standard_directory_map_to_the_kubelet_root(tmp_path: Path) -> None:
     driver = core.Pod(metadata={"name": "driver", "uid": "u1"})
     container = driver.spec.containers.add()
     for name, target in (("pods", "/var/lib/kubelet/pods"), ("plugins", "/csi")):

@@ -1,4 +1,4 @@
-"""A runtime that restarts must not empty every service: its node stays ready for a while, or is soon ready again."""
+"""A runtime restart must not empty every service: the node stays ready for a grace period and recovers quickly."""
 
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from protos.k8s.coordination_v1_pb2 import Lease
 
 
 class FakeRuntime:
-    """Answers while it is up."""
+    """A runtime that responds while ``up`` is true."""
 
     def __init__(self) -> None:
         self.up = True
@@ -47,12 +47,12 @@ def clock() -> list[float]:
 
 @pytest.fixture
 def reporter(clock: list[float]) -> NodeReporter:
-    nobody: Any = None
+    unused: Any = None
     runtime: Any = FakeRuntime()
-    return NodeReporter(nobody, runtime, Identity("n", "192.0.2.1"), nobody, now=lambda: clock[0])
+    return NodeReporter(unused, runtime, Identity("n", "192.0.2.1"), unused, now=lambda: clock[0])
 
 
-async def test_a_short_silence_of_the_runtime_leaves_the_node_ready(reporter: NodeReporter, clock: list[float]) -> None:
+async def test_a_short_runtime_outage_leaves_the_node_ready(reporter: NodeReporter, clock: list[float]) -> None:
     assert (await reporter._health()).problem == ""
     reporter.runtime.up = False  # type: ignore[attr-defined]
     clock[0] += RUNTIME_GRACE_S - 1
@@ -63,7 +63,7 @@ async def test_a_short_silence_of_the_runtime_leaves_the_node_ready(reporter: No
     assert (await reporter._health()).problem == ""
 
 
-async def test_a_runtime_that_never_answered_makes_no_node_ready(reporter: NodeReporter) -> None:
+async def test_a_node_is_not_ready_if_its_runtime_never_responded(reporter: NodeReporter) -> None:
     reporter.runtime.up = False  # type: ignore[attr-defined]
     assert "container runtime is down" in (await reporter._health()).problem
 
@@ -86,7 +86,7 @@ class OneNode:
         return node
 
 
-async def test_a_node_that_was_called_silent_says_at_its_next_heartbeat_that_it_is_ready(tmp_path: Path) -> None:
+async def test_a_node_marked_unknown_reports_ready_at_its_next_heartbeat(tmp_path: Path) -> None:
     api, runtime = OneNode(), FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
@@ -96,7 +96,7 @@ async def test_a_node_that_was_called_silent_says_at_its_next_heartbeat_that_it_
     assert meta.condition_is(api.node.status.conditions, "Ready")
 
 
-async def test_the_runtime_receives_the_range_that_the_node_was_given(tmp_path: Path) -> None:
+async def test_the_runtime_receives_the_pod_cidr_of_the_node(tmp_path: Path) -> None:
     api, runtime = OneNode(), FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
@@ -107,7 +107,7 @@ async def test_the_runtime_receives_the_range_that_the_node_was_given(tmp_path: 
     assert runtime.cidrs == ["10.1.2.0/24"]
 
 
-async def test_a_node_is_not_ready_while_its_runtime_refuses_its_range(tmp_path: Path) -> None:
+async def test_a_node_is_not_ready_while_its_runtime_rejects_the_pod_cidr(tmp_path: Path) -> None:
     api, runtime = OneNode(), FakeRuntime()
     reporter: Any = NodeReporter(api, runtime, Identity("n", "192.0.2.1"), read_machine(tmp_path))  # type: ignore[arg-type]
     await reporter._report()
@@ -126,7 +126,7 @@ async def test_a_node_is_not_ready_while_its_runtime_refuses_its_range(tmp_path:
         assert (ready.message if ready.status == "False" else "") == message
 
 
-async def test_a_node_tells_the_range_that_its_runtime_has(tmp_path: Path) -> None:
+async def test_a_node_reports_the_pod_cidr_of_its_runtime(tmp_path: Path) -> None:
     api, runtime = OneNode(), FakeRuntime()
     identity = Identity("n", "10.1.3.1", pod_cidr="10.1.3.0/24", machine_ip="192.0.2.1")
     reporter: Any = NodeReporter(api, runtime, identity, read_machine(tmp_path))  # type: ignore[arg-type]
@@ -136,10 +136,10 @@ async def test_a_node_tells_the_range_that_its_runtime_has(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("refusal", [errors.Conflict, errors.Forbidden])
-async def test_a_status_that_was_written_over_a_new_taint_is_written_again(
+async def test_a_status_update_that_races_with_a_new_taint_is_retried(
     tmp_path: Path, refusal: type[errors.ApiError]
 ) -> None:
-    """Kubernetes' apiserver forbids a node to change its taints before it sees that the write is stale."""
+    """The upstream apiserver forbids a node to change its taints before it notices that the write is stale."""
     api, runtime = OneNode(), FakeRuntime()
     write = api.update_status
 
@@ -155,7 +155,7 @@ async def test_a_status_that_was_written_over_a_new_taint_is_written_again(
     assert meta.condition_is(api.node.status.conditions, "Ready") and len(api.node.spec.taints) == 1
 
 
-async def test_a_lease_ends_with_its_node(tmp_path: Path) -> None:
+async def test_a_lease_is_owned_by_its_node(tmp_path: Path) -> None:
     class Leases:
         async def create(self, lease: Lease) -> Lease:
             return lease

@@ -12,7 +12,7 @@ from protos.k8s import core_v1_pb2 as core
 
 
 class Node:
-    """A runtime whose pulls fail as long as ``refusal`` says why."""
+    """A runtime whose pulls fail with ``refusal`` while it is set."""
 
     def __init__(self, refusal: str = "") -> None:
         self.refusal, self.here = refusal, False
@@ -39,7 +39,7 @@ async def pull_events(images: Images, policy: str = "", backoffs: Backoffs | Non
     return events
 
 
-async def test_a_pull_is_reported_when_it_begins_and_with_its_time_when_it_ends() -> None:
+async def test_a_pull_is_reported_at_its_start_and_with_its_duration_at_its_end() -> None:
     node = Node()
     images = Images(cast(Runtime, node), lambda: node.now)
     assert await pull_events(images) == [
@@ -54,7 +54,7 @@ async def test_a_pull_is_reported_when_it_begins_and_with_its_time_when_it_ends(
 
 
 @pytest.mark.parametrize("policy", ["", "Always"])
-async def test_a_failed_pull_is_reported_once_and_tried_again_later(policy: str) -> None:
+async def test_a_failed_pull_is_reported_once_and_retried_later(policy: str) -> None:
     node = Node("no such image")
     images = Images(cast(Runtime, node), lambda: node.now)
     failed: Backoffs = {}
@@ -64,7 +64,7 @@ async def test_a_failed_pull_is_reported_once_and_tried_again_later(policy: str)
         ("Warning", "Failed", "Error: ErrImagePull"),
         ("", "ErrImagePull", "no such image"),
     ]
-    assert await pull_events(images, policy, failed) == [("", "ErrImagePull", "no such image")]  # it is too early
+    assert await pull_events(images, policy, failed) == [("", "ErrImagePull", "no such image")]  # still in backoff
     assert len(await pull_events(images, policy)) == 4, "another pod tries at once"
     node.now += 10
     assert len(await pull_events(images, policy, failed)) == 4
@@ -76,14 +76,14 @@ async def test_an_image_that_may_not_be_pulled_is_reported() -> None:
 
 
 async def test_an_image_that_another_node_has_is_copied_from_there() -> None:
-    node, asked = Node("no such registry"), []
+    node, fetched = Node("no such registry"), []
 
     async def fetch(name: str) -> str:
-        asked.append(name)
+        fetched.append(name)
         node.here = name == "web:v1"
         return "b" if node.here else ""
 
     images = Images(cast(Runtime, node), fetch=fetch)
     assert await pull_events(images) == [("Normal", "Pulled", 'Container image "web:v1" copied from node b')]
     assert (await pull_events(images, "Always"))[0][1] == "Pulling"  # the registry may have a newer one
-    assert asked == ["web:v1"]
+    assert fetched == ["web:v1"]

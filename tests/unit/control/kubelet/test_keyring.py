@@ -1,4 +1,4 @@
-"""Which logins of pull secrets an image gets, and in which order."""
+"""Which pull secret credentials apply to an image, and in which order."""
 
 import json
 
@@ -9,7 +9,7 @@ from protos.k8s import core_v1_pb2 as core
 
 
 def users(image: str, *servers: str) -> list[str]:
-    """The servers of one pull secret whose logins are tried for an image, in order."""
+    """The servers of one pull secret whose credentials are tried for an image, in order."""
     auths = {server: {"username": server, "password": "x"} for server in servers}
     secret = core.Secret(data={".dockerconfigjson": json.dumps({"auths": auths}).encode()})
     return [auth.username for auth in credentials(image, [secret])]
@@ -39,7 +39,7 @@ def users(image: str, *servers: str) -> list[str]:
         ("*.registry.test:8443/team", "a.registry.test:8443/team/x"),
     ],
 )
-def test_a_login_is_found_however_its_server_is_written(server: str, image: str) -> None:
+def test_credentials_match_any_spelling_of_their_server(server: str, image: str) -> None:
     assert users(image, server) == [server]
 
 
@@ -56,11 +56,11 @@ def test_a_login_is_found_however_its_server_is_written(server: str, image: str)
         ("est", "host.test/a"),
     ],
 )
-def test_a_login_goes_nowhere_else(server: str, image: str) -> None:
+def test_credentials_do_not_match_other_servers(server: str, image: str) -> None:
     assert users(image, server) == []
 
 
-def test_all_that_match_are_tried_the_most_particular_first() -> None:
+def test_all_matches_are_tried_most_specific_first() -> None:
     servers = ("*.io", "quay.io", "gcr.io", "quay.io/team", "quay.io/team/app")
     assert users("quay.io/team/app:v1", *servers) == ["quay.io/team/app", "quay.io/team", "quay.io", "*.io"]
 

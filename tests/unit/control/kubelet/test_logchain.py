@@ -1,4 +1,4 @@
-"""A log is one text, however often it was rotated."""
+"""A log reads as one stream, regardless of how often it was rotated."""
 
 import asyncio
 from collections.abc import Callable
@@ -44,7 +44,7 @@ async def read(path: Path, query: Query) -> str:
     return b"".join([chunk async for chunk in read_log(path, query, lambda: False)]).decode()
 
 
-async def test_all_that_is_kept_is_read_in_order(log: Path) -> None:
+async def test_all_retained_files_are_read_in_order(log: Path) -> None:
     assert sorted(path.name for path in log.parent.glob("*.gz")) == [
         "0.log.20260131-120010.gz",
         "0.log.20260131-120020.gz",
@@ -53,7 +53,7 @@ async def test_all_that_is_kept_is_read_in_order(log: Path) -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, 9, 10, 11, 20, 25, 30, 39, 40, 99])
-async def test_the_last_lines_come_from_as_many_files_as_it_takes(log: Path, count: int) -> None:
+async def test_the_tail_spans_as_many_files_as_needed(log: Path, count: int) -> None:
     assert await read(log, Query(tail_lines=count)) == text(max(40 - count, 0), 39)
 
 
@@ -71,7 +71,7 @@ async def test_a_reader_gets_every_line_during_a_rotation(log: Path) -> None:
 
 
 class FakeRuntime:
-    """Opens the log anew as a runtime does; ``refuses`` once."""
+    """Reopens the log as a runtime does, or fails while ``refuses`` is set."""
 
     def __init__(self, path: Path) -> None:
         self.path, self.refuses = path, False
@@ -84,22 +84,22 @@ class FakeRuntime:
 
 
 async def test_a_slow_reader_misses_no_file(tmp_path: Path) -> None:
-    """Three rotations happen while he has not taken the first line."""
-    log, heard = tmp_path / "0.log", [""]
+    """Three rotations happen before the reader has consumed the first chunk."""
+    log, received = tmp_path / "0.log", [""]
     log.write_bytes(lines(0, 9))
 
     async with asyncio.timeout(30):
-        async for chunk in read_log(log, Query(follow=True), lambda: "n39" not in heard[0]):
-            heard[0] += chunk.decode()
+        async for chunk in read_log(log, Query(follow=True), lambda: "n39" not in received[0]):
+            received[0] += chunk.decode()
             if not log.with_name("0.log.20260131-120100").exists():
                 for number, name in ((1, "120020"), (2, "120030"), (3, "120100")):
                     log.rename(log.with_name(f"0.log.20260131-{name}"))
                     log.write_bytes(lines(10 * number, 10 * number + 9))
                 compress(log.with_name("0.log.20260131-120030"))
-    assert heard == [text(0, 39)]
+    assert received == [text(0, 39)]
 
 
-async def test_rotation_keeps_as_many_files_as_are_wanted(tmp_path: Path) -> None:
+async def test_rotation_keeps_the_configured_number_of_files(tmp_path: Path) -> None:
     log = tmp_path / "0.log"
     clock = iter(range(1_767_225_600, 1_767_225_700))
     policy, runtime = LogPolicy(bytes_max=100, files_max=3), FakeRuntime(log)
@@ -111,12 +111,12 @@ async def test_rotation_keeps_as_many_files_as_are_wanted(tmp_path: Path) -> Non
     names = ["0.log", "0.log.20260101-000003.gz", "0.log.20260101-000004"]
     assert sorted(path.name for path in tmp_path.iterdir()) == names
     assert await read(log, Query()) == text(30, 49)
-    log.unlink()  # as a kubelet leaves it that is killed between the two steps
+    log.unlink()  # as if the kubelet was killed between the two steps
     await rotator.look()
     assert log.exists()
 
 
-async def test_a_runtime_that_refuses_costs_no_line(tmp_path: Path) -> None:
+async def test_no_line_is_lost_if_the_runtime_fails_to_reopen_the_log(tmp_path: Path) -> None:
     log = tmp_path / "0.log"
     log.write_bytes(lines(0, 9))
     runtime = FakeRuntime(log)
@@ -128,7 +128,7 @@ async def test_a_runtime_that_refuses_costs_no_line(tmp_path: Path) -> None:
 
 @pytest.fixture
 def pod_log(tmp_path: Path) -> Callable[[str], Path]:
-    """Makes the log of a pod by its uid, and the link to it."""
+    """Create the log of the pod with a given UID, and the link to it."""
 
     def make(uid: str) -> Path:
         path = tmp_path / f"pods/default_web_{uid}/main/0.log"
@@ -144,7 +144,9 @@ def names(directory: Path) -> list[str]:
     return sorted(path.name for path in directory.iterdir())
 
 
-def test_links_are_where_collectors_look_and_go_with_their_pod(tmp_path: Path, pod_log: Callable[[str], Path]) -> None:
+def test_links_are_created_for_log_collectors_and_removed_with_their_pod(
+    tmp_path: Path, pod_log: Callable[[str], Path]
+) -> None:
     first, second, links = pod_log("u1"), pod_log("u2"), tmp_path / "containers"
     assert names(links) == ["web_default_main-c-u1.log", "web_default_main-c-u2.log"]
     assert (links / "web_default_main-c-u1.log").read_bytes() == first.read_bytes()

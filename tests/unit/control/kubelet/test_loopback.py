@@ -1,4 +1,4 @@
-"""Hooks for localhost go to the node's host network, and end when their caller does."""
+"""Hooks for localhost use the node's host network, and are aborted when their caller is cancelled."""
 
 import asyncio
 import os
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="cr
 def server(tmp_path: Path) -> Iterator[socket.socket]:
     """A socket that listens on 127.0.0.1 in the namespace ``tmp_path/netns``."""
     netns.ensure(tmp_path / "netns")
-    with netns.opened(tmp_path / "netns") as there, netns.entered(there):
+    with netns.opened(tmp_path / "netns") as namespace, netns.entered(namespace):
         loopback_up()
         listener = socket.create_server(("127.0.0.1", 0))
     with listener:

@@ -1,4 +1,4 @@
-"""The start of a kubelet."""
+"""Kubelet startup."""
 
 import argparse
 from pathlib import Path
@@ -10,25 +10,25 @@ from knarr.linux import resolver
 
 
 def test_pods_directories_are_for_root_only(tmp_path: Path) -> None:
-    (tmp_path / "pods").mkdir(mode=0o755)  # by an earlier version
+    (tmp_path / "pods").mkdir(mode=0o755)  # created by an earlier version
     prepare(tmp_path)
     assert (tmp_path / "pods").stat().st_mode & 0o777 == 0o700
     assert (tmp_path / "plugins").is_dir() and (tmp_path / "plugins_registry").is_dir()
 
 
-def test_the_resolver_is_read_anew_for_each_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    mine, behind = tmp_path / "resolv.conf", tmp_path / "behind"
-    monkeypatch.setattr(resolver, "UPSTREAM_FILES", (behind,))
+def test_resolv_conf_is_reread_for_each_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    resolv_conf, upstream = tmp_path / "resolv.conf", tmp_path / "behind"
+    monkeypatch.setattr(resolver, "UPSTREAM_FILES", (upstream,))
     parser = argparse.ArgumentParser()
     add_arguments(parser)
-    args = parser.parse_args(["--node-name=n", f"--resolv-conf={mine}", "--cluster-dns=10.96.0.10"])
+    args = parser.parse_args(["--node-name=n", f"--resolv-conf={resolv_conf}", "--cluster-dns=10.96.0.10"])
     assert read_dns(args).missing
-    mine.write_text("nameserver 127.0.0.53\n")
-    behind.write_text("nameserver 192.0.2.1\n")
+    resolv_conf.write_text("nameserver 127.0.0.53\n")
+    upstream.write_text("nameserver 192.0.2.1\n")
     dns = read_dns(args)
     assert (dns.servers, dns.cluster, dns.missing) == (("192.0.2.1",), ("10.96.0.10",), "")
     assert dns.shared is not None and dns.shared.servers == ("127.0.0.53",)
     args.host_netns = tmp_path / "netns"
     assert read_dns(args).shared is None, "127.0.0.53 is not in that namespace"
-    behind.write_text("nameserver 192.0.2.2\n")  # another network
+    upstream.write_text("nameserver 192.0.2.2\n")  # another network
     assert read_dns(args).servers == ("192.0.2.2",)

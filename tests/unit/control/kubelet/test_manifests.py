@@ -1,4 +1,4 @@
-"""Static pods: what the kubelet makes of a manifest, and which manifests it refuses."""
+"""Static pods: how the kubelet converts a manifest, and which manifests it rejects."""
 
 from pathlib import Path
 
@@ -27,7 +27,7 @@ def test_a_manifest_becomes_a_pod_of_this_node() -> None:
     assert is_static(pod) and not is_mirror(pod) and is_critical(pod)
     same = static_pod(POD, "/m/web.yaml", "n1")
     others = [static_pod(POD + "#", "/m/web.yaml", "n1"), static_pod(POD, "/m/b", "n1"), static_pod(POD, "/m/b", "n2")]
-    assert same == pod and len({each.metadata.uid for each in (pod, *others)}) == 4
+    assert same == pod and len({item.metadata.uid for item in (pod, *others)}) == 4
 
 
 def test_the_mirror_belongs_to_the_node() -> None:
@@ -50,12 +50,12 @@ def test_the_mirror_belongs_to_the_node() -> None:
         (POD + "  volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]\n", "persistentvolumeclaim data"),
     ],
 )
-def test_a_manifest_that_is_no_static_pod_is_refused_with_the_reason(text: str, why: str) -> None:
+def test_an_invalid_static_pod_manifest_is_rejected_with_the_reason(text: str, why: str) -> None:
     with pytest.raises((BadManifest, DecodeError), match=why):
         static_pod(text, "/m/web.yaml", "n1")
 
 
-def test_editors_files_are_left_out(tmp_path: Path) -> None:
+def test_hidden_files_and_directories_are_ignored(tmp_path: Path) -> None:
     for name in ("b.yaml", "a.json", ".b.yaml.swp"):
         (tmp_path / name).touch()
     (tmp_path / "old").mkdir()

@@ -1,4 +1,4 @@
-"""NFS volumes. Few kernels of test machines have NFS, so ``mount`` here notes its arguments and binds a directory."""
+"""NFS volumes. Few test hosts support NFS, so a fake ``mount`` records its arguments and bind-mounts a directory."""
 
 import os
 import shutil
@@ -13,7 +13,7 @@ from control.kubelet.storage.volumes import Volumes
 from protos.k8s import core_v1_pb2 as core
 
 
-def test_a_claims_volume_brings_its_options(pod: Any) -> None:
+def test_a_persistent_volume_supplies_its_mount_options(pod: Any) -> None:
     volume = core.PersistentVolume(spec={"mountOptions": ["nfsvers=4.1", "hard"]})
     volume.spec.persistentVolumeSource.nfs.CopyFrom(core.NFSVolumeSource(server="2001:db8::1", path="/data"))
     claim = {"name": "v", "persistentVolumeClaim": {"claimName": "c", "readOnly": True}}
@@ -32,13 +32,13 @@ async def test_a_share_is_mounted_once_and_its_files_outlive_the_pod(
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     web = pod(volumes=[{"name": "v", "nfs": {"server": "files.test", "path": "/export"}}])
     volumes = Volumes(tmp_path / "the pods")
-    place = volumes.pod_dir("u1") / "volumes"
+    directory = volumes.pod_dir("u1") / "volumes"
     try:
-        assert await nfs.mount(web, {}, place) == await nfs.mount(web, {}, place) == {"v": f"{place}/v"}
-        (place / "v/file").write_text("kept")
+        assert await nfs.mount(web, {}, directory) == await nfs.mount(web, {}, directory) == {"v": f"{directory}/v"}
+        (directory / "v/file").write_text("kept")
     finally:
         volumes.remove("u1")
-    assert (tmp_path / "calls").read_text() == f"-t nfs -o defaults files.test:/export {place}/v\n"
+    assert (tmp_path / "calls").read_text() == f"-t nfs -o defaults files.test:/export {directory}/v\n"
     assert (tmp_path / "share/file").read_text() == "kept" and not volumes.uids()
 
 

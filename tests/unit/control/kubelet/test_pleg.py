@@ -1,4 +1,4 @@
-"""Which events of the runtime make the kubelet look at a pod."""
+"""Which runtime events make the kubelet sync a pod."""
 
 import asyncio
 
@@ -20,10 +20,10 @@ class Runtime:
         await asyncio.Event().wait()
 
 
-async def test_a_sandbox_that_no_kubelet_has_made_is_ignored():
-    looks = asyncio.Queue()
-    listening = asyncio.create_task(Listener(Runtime(), looks.put_nowait, lambda is_up: None).run())
+async def test_a_sandbox_that_no_kubelet_created_is_ignored():
+    synced = asyncio.Queue()
+    listening = asyncio.create_task(Listener(Runtime(), synced.put_nowait, lambda is_up: None).run())
     try:
-        assert await looks.get() == "pod"
+        assert await synced.get() == "pod"
     finally:
         listening.cancel()

@@ -75,15 +75,15 @@ def test_a_resize_changes_the_pod_first_and_then_its_containers(
 
     assert step(view) == step(View()) == ((), "1", False)
     web.spec.resources.limits["cpu"].string = "2"
-    of_pod, of_container = Limits(512, 200_000, 2 * GI), Limits(2048, 200_000, 2 * GI)
-    assert step(view) == step(View()) == ((ResizePod("s0", of_pod),), "1", True)
-    view = View(pod_limits=of_pod)
-    assert step(view) == ((ResizeContainer("main-0", "main", of_container),), "1", True)
-    assert step(replace(view, resized={"main-0": of_container})) == ((), "2", False)
+    pod_limits, container_limits = Limits(512, 200_000, 2 * GI), Limits(2048, 200_000, 2 * GI)
+    assert step(view) == step(View()) == ((ResizePod("s0", pod_limits),), "1", True)
+    view = View(pod_limits=pod_limits)
+    assert step(view) == ((ResizeContainer("main-0", "main", container_limits),), "1", True)
+    assert step(replace(view, resized={"main-0": container_limits})) == ((), "2", False)
     assert step(View()) == ((), "2", False), "after a restart of the kubelet"
 
 
-def test_an_inherited_limit_restarts_a_container_once_if_its_policy_says_so(
+def test_an_inherited_limit_restarts_a_container_once_if_its_policy_requires_it(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
     policy = [{"resourceName": "memory", "restartPolicy": "RestartContainer"}]
@@ -97,7 +97,7 @@ def test_an_inherited_limit_restarts_a_container_once_if_its_policy_says_so(
     assert [type(action) for action in plan_pod(web, after, View(), now).actions] == [ResizePod]
 
 
-def test_a_refused_resize_keeps_what_the_pod_has(
+def test_a_rejected_resize_keeps_the_current_resources(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
     web = pod(resources=SHARED)

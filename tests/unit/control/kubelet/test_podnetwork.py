@@ -1,4 +1,4 @@
-"""The kubelet's setup of, and its respect for, a runtime that was there before."""
+"""The kubelet configures a preexisting runtime without disturbing its network or its other pods."""
 
 import json
 from pathlib import Path
@@ -14,7 +14,7 @@ from protos.cri import runtime_pb2 as cri
 
 
 class Containerd:
-    """Has a network as soon as there is a configuration."""
+    """Reports a ready network as soon as a CNI configuration exists."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -22,9 +22,9 @@ class Containerd:
     async def call(self, name: str, request: Any, timeout_s: float) -> cri.StatusResponse:
         assert name == "Status" and request.verbose
         is_ready = any(self.directory.iterdir())
-        answer = cri.StatusResponse(info={"config": json.dumps({"cni": {"confDir": str(self.directory)}})})
-        answer.status.conditions.add(type="NetworkReady", status=is_ready)
-        return answer
+        response = cri.StatusResponse(info={"config": json.dumps({"cni": {"confDir": str(self.directory)}})})
+        response.status.conditions.add(type="NetworkReady", status=is_ready)
+        return response
 
 
 async def test_a_runtime_without_a_network_gets_one_with_the_addresses_of_the_node(tmp_path: Path) -> None:
@@ -35,18 +35,21 @@ async def test_a_runtime_without_a_network_gets_one_with_the_addresses_of_the_no
         assert pod_cidr in (tmp_path / "cni" / NETWORK).read_text()
 
 
-async def test_the_network_that_somebody_has_configured_stays(tmp_path: Path) -> None:
+async def test_an_existing_network_configuration_is_preserved(tmp_path: Path) -> None:
     (tmp_path / "10-theirs.conf").write_text("{}")
     await PodNetwork(Containerd(tmp_path), tmp_path).provide("10.244.1.0/24")  # type: ignore[arg-type]
-    assert [each.name for each in tmp_path.iterdir()] == ["10-theirs.conf"]
+    assert [path.name for path in tmp_path.iterdir()] == ["10-theirs.conf"]
 
 
 def test_host_ports_need_iptables() -> None:
-    types = [[each["type"] for each in configuration("10.244.1.0/24", "", has)["plugins"]] for has in (True, False)]
+    types = [
+        [plugin["type"] for plugin in configuration("10.244.1.0/24", "", has_iptables)["plugins"]]
+        for has_iptables in (True, False)
+    ]
     assert types == [["ptp", "portmap", "firewall"], ["ptp"]]
 
 
-async def test_pods_of_others_do_not_appear(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pods_of_other_owners_are_not_listed(monkeypatch: pytest.MonkeyPatch) -> None:
     sandboxes = [
         cri.PodSandbox(id=uid, metadata={"uid": uid}, annotations=annotations)
         for uid, annotations in (("ours", {OWNER: "/a"}), ("theirs", {}), ("another", {OWNER: "/b"}))

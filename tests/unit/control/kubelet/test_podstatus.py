@@ -1,4 +1,4 @@
-"""A pod's status, against the Kubernetes API's words."""
+"""Pod status, with the reasons and messages of the Kubernetes API."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ from control.kubelet.decisions.plan import Failure, ProbeState, View
 from control.kubelet.decisions.podstatus import pod_status
 from protos.k8s import core_v1_pb2 as core
 
-NOTHING = View()
+EMPTY_VIEW = View()
 
 
 def condition(status: core.PodStatus, type_: str) -> core.PodCondition:
@@ -14,7 +14,7 @@ def condition(status: core.PodStatus, type_: str) -> core.PodCondition:
 
 
 def test_pod_without_anything_is_pending_and_creating(pod: Any, state: Any, now: float) -> None:
-    status = pod_status(pod(), state(), NOTHING, now, "192.0.2.1")
+    status = pod_status(pod(), state(), EMPTY_VIEW, now, "192.0.2.1")
     assert status.phase == "Pending"
     assert status.containerStatuses[0].state.waiting.reason == "ContainerCreating"
     assert condition(status, "PodReadyToStartContainers").status == "False"
@@ -22,14 +22,14 @@ def test_pod_without_anything_is_pending_and_creating(pod: Any, state: Any, now:
     assert status.hostIP == "192.0.2.1"
 
 
-def test_the_claim_statuses_that_a_controller_wrote_stay(pod: Any, state: Any, now: float) -> None:
+def test_claim_statuses_written_by_a_controller_are_preserved(pod: Any, state: Any, now: float) -> None:
     web = pod()
     web.status.resourceClaimStatuses.add(name="gpu", resourceClaimName="web-gpu-1")
-    assert pod_status(web, state(), NOTHING, now).resourceClaimStatuses == web.status.resourceClaimStatuses
+    assert pod_status(web, state(), EMPTY_VIEW, now).resourceClaimStatuses == web.status.resourceClaimStatuses
 
 
 def test_running_pod_is_ready(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
-    status = pod_status(pod(), state(sandbox(), container("main", "running")), NOTHING, now, runtime_name="knarr")
+    status = pod_status(pod(), state(sandbox(), container("main", "running")), EMPTY_VIEW, now, runtime_name="knarr")
     assert (status.phase, status.podIP, status.qosClass) == ("Running", "10.0.0.5", "BestEffort")
     main = status.containerStatuses[0]
     assert main.ready and main.started and main.containerID == "knarr://main-0"
@@ -50,7 +50,7 @@ def test_crash_loop_shows_back_off_last_state_and_restart_count(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
     crashed = container("main", "exited", attempt=2, code=3, ago=1, backoff_s=20.0)
-    main = pod_status(pod(), state(sandbox(), crashed), NOTHING, now).containerStatuses[0]
+    main = pod_status(pod(), state(sandbox(), crashed), EMPTY_VIEW, now).containerStatuses[0]
     assert main.state.waiting.reason == "CrashLoopBackOff"
     assert main.state.waiting.message == ("back-off 20s restarting failed container=main pod=web_default(u1)")
     assert (main.lastState.terminated.exitCode, main.lastState.terminated.reason) == (3, "Error")
@@ -61,15 +61,15 @@ def test_ephemeral_container_has_a_status_and_changes_nothing_else(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
     web = pod(ephemeralContainers=[{"name": "debugger", "image": "busybox"}])
-    ended = container("debugger", "exited", code=1)
-    status = pod_status(web, state(sandbox(), container("main", "running"), ended), NOTHING, now)
+    exited = container("debugger", "exited", code=1)
+    status = pod_status(web, state(sandbox(), container("main", "running"), exited), EMPTY_VIEW, now)
     assert status.ephemeralContainerStatuses[0].state.terminated.exitCode == 1
     assert (status.phase, condition(status, "Ready").status) == ("Running", "True")
 
 
 def test_pod_in_crash_loop_is_running(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
     crashed = container("main", "exited", attempt=2, code=3, backoff_s=20.0)
-    assert pod_status(pod(), state(sandbox(), crashed), NOTHING, now).phase == "Running"
+    assert pod_status(pod(), state(sandbox(), crashed), EMPTY_VIEW, now).phase == "Running"
 
 
 def test_final_phases(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
@@ -80,8 +80,8 @@ def test_final_phases(pod: Any, state: Any, sandbox: Any, container: Any, now: f
         ("OnFailure", 1, "Running"),
         ("Always", 0, "Running"),
     ):
-        ended = state(sandbox(), container("main", "exited", code=code, backoff_s=10.0))
-        assert pod_status(pod(restartPolicy=policy), ended, NOTHING, now).phase == phase, (policy, code)
+        exited = state(sandbox(), container("main", "exited", code=code, backoff_s=10.0))
+        assert pod_status(pod(restartPolicy=policy), exited, EMPTY_VIEW, now).phase == phase, (policy, code)
 
 
 def test_final_phase_stays_when_the_runtime_forgets(pod: Any, state: Any, now: float) -> None:
@@ -89,7 +89,7 @@ def test_final_phase_stays_when_the_runtime_forgets(pod: Any, state: Any, now: f
     web.status.phase = "Succeeded"
     main = web.status.containerStatuses.add(name="main", containerID="knarr://gone")
     main.state.terminated.reason = "Completed"
-    status = pod_status(web, state(), NOTHING, now)
+    status = pod_status(web, state(), EMPTY_VIEW, now)
     assert status.phase == "Succeeded"
     assert status.containerStatuses[0].state.terminated.reason == "Completed"
     assert condition(status, "Ready").reason == "PodCompleted"
@@ -99,12 +99,12 @@ def test_container_that_vanished_while_reported_running_is_unknown(pod: Any, sta
     web = pod(deleting=30)
     main = web.status.containerStatuses.add(name="main", containerID="knarr://gone", ready=True)
     main.state.running.startedAt.seconds = 5
-    status = pod_status(web, state(), NOTHING, now)
-    ended = status.containerStatuses[0].state.terminated
-    assert (ended.reason, ended.exitCode, ended.startedAt.seconds) == ("ContainerStatusUnknown", 137, 5)
+    status = pod_status(web, state(), EMPTY_VIEW, now)
+    terminated = status.containerStatuses[0].state.terminated
+    assert (terminated.reason, terminated.exitCode, terminated.startedAt.seconds) == ("ContainerStatusUnknown", 137, 5)
 
 
-def test_container_that_vanished_and_cannot_start_again_shows_why(pod: Any, state: Any, now: float) -> None:
+def test_container_that_vanished_and_cannot_restart_reports_the_reason(pod: Any, state: Any, now: float) -> None:
     web = pod()
     web.status.containerStatuses.add(name="main", containerID="knarr://gone").state.running.startedAt.seconds = 5
     view = View(failures={"main": Failure("ErrImageNeverPull", "not present", now, now + 10)})
@@ -118,14 +118,14 @@ def test_container_that_vanished_and_cannot_start_again_shows_why(pod: Any, stat
 
 def test_failed_pull_shows_as_itself_then_as_back_off(pod: Any, state: Any, sandbox: Any, now: float) -> None:
     view = View(failures={"main": Failure("ErrImagePull", "not found", now, now + 10)})
-    shown = [pod_status(pod(), state(sandbox()), view, at).containerStatuses[0].state.waiting for at in (now, now + 2)]
-    assert [waiting.reason for waiting in shown] == ["ErrImagePull", "ImagePullBackOff"]
-    assert shown[1].message == 'Back-off pulling image "main:1": ErrImagePull: not found'
+    states = [pod_status(pod(), state(sandbox()), view, at).containerStatuses[0].state.waiting for at in (now, now + 2)]
+    assert [waiting.reason for waiting in states] == ["ErrImagePull", "ImagePullBackOff"]
+    assert states[1].message == 'Back-off pulling image "main:1": ErrImagePull: not found'
 
 
 def test_init_progress(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
     web = pod("main", init=("one", "two"))
-    status = pod_status(web, state(sandbox(), container("one", "exited")), NOTHING, now)
+    status = pod_status(web, state(sandbox(), container("one", "exited")), EMPTY_VIEW, now)
     initialised = condition(status, "Initialized")
     assert (initialised.status, initialised.message) == ("False", "containers with incomplete status: [two]")
     assert status.phase == "Pending"
@@ -133,7 +133,7 @@ def test_init_progress(pod: Any, state: Any, sandbox: Any, container: Any, now: 
     failed = pod_status(
         pod("main", init=("one",), restartPolicy="Never"),
         state(sandbox(), container("one", "exited", code=2)),
-        NOTHING,
+        EMPTY_VIEW,
         now,
     )
     assert failed.phase == "Failed"
@@ -143,10 +143,10 @@ def test_transition_times_move_only_when_the_status_does(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
     web = pod()
-    web.status.CopyFrom(pod_status(web, state(sandbox(), container("main", "running")), NOTHING, now))
-    later = pod_status(web, state(sandbox(), container("main", "running")), NOTHING, now + 50)
+    web.status.CopyFrom(pod_status(web, state(sandbox(), container("main", "running")), EMPTY_VIEW, now))
+    later = pod_status(web, state(sandbox(), container("main", "running")), EMPTY_VIEW, now + 50)
     assert later == web.status
-    down = pod_status(web, state(sandbox(), container("main", "exited")), NOTHING, now + 50)
+    down = pod_status(web, state(sandbox(), container("main", "exited")), EMPTY_VIEW, now + 50)
     assert condition(down, "Ready").lastTransitionTime.seconds == int(now + 50)
     assert condition(down, "Initialized").lastTransitionTime.seconds == int(now)
 
@@ -156,9 +156,9 @@ def test_conditions_of_others_and_readiness_gates(
 ) -> None:
     web = pod(readinessGates=[{"conditionType": "example.com/ready"}])
     running = state(sandbox(), container("main", "running"))
-    assert condition(pod_status(web, running, NOTHING, now), "Ready").reason == "ReadinessGatesNotReady"
+    assert condition(pod_status(web, running, EMPTY_VIEW, now), "Ready").reason == "ReadinessGatesNotReady"
     web.status.conditions.add(type="example.com/ready", status="True")
-    status = pod_status(web, running, NOTHING, now)
+    status = pod_status(web, running, EMPTY_VIEW, now)
     assert condition(status, "Ready").status == "True"
     assert condition(status, "example.com/ready").status == "True"
 
@@ -166,10 +166,10 @@ def test_conditions_of_others_and_readiness_gates(
 def test_deadline(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
     web = pod(activeDeadlineSeconds=1)
     web.status.startTime.seconds = int(now) - 5
-    status = pod_status(web, state(sandbox(), container("main", "running")), NOTHING, now)
+    status = pod_status(web, state(sandbox(), container("main", "running")), EMPTY_VIEW, now)
     assert (status.phase, status.reason) == ("Failed", "DeadlineExceeded")
 
 
 def test_host_network_pod_has_the_node_address(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
-    status = pod_status(pod(hostNetwork=True), state(sandbox()), NOTHING, now, "192.0.2.1")
+    status = pod_status(pod(hostNetwork=True), state(sandbox()), EMPTY_VIEW, now, "192.0.2.1")
     assert status.podIP == "192.0.2.1"

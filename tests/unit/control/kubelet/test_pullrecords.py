@@ -15,7 +15,7 @@ def records(tmp_path):
     return PullRecords(tmp_path / "records")
 
 
-def test_a_preloaded_image_is_for_every_pod(records):
+def test_any_pod_may_use_a_preloaded_image(records):
     assert records.allows(NAME, IMAGE, [])
 
 
@@ -27,7 +27,7 @@ def test_a_private_image_needs_its_credentials_under_every_name(records, tmp_pat
     assert all(b"right" not in path.read_bytes() for path in (tmp_path / "records").iterdir())
 
 
-def test_a_tag_that_a_user_of_the_runtime_gave_needs_no_credentials(records):
+def test_a_locally_added_tag_needs_no_credentials(records):
     records.add(NAME, ID, OWNER)
     assert records.allows("mine:dev", IMAGE, [])
 

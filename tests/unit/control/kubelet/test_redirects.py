@@ -1,4 +1,4 @@
-"""An HTTP probe's handling of redirects: followed on the same host, else a warning."""
+"""HTTP probes follow redirects on the same host, and warn about others."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -13,7 +13,7 @@ from control.kubelet.probing.probes import Prober
 
 @pytest.fixture
 async def port() -> AsyncIterator[int]:
-    """A server: ``/CODE?to=LOCATION`` answers that, ``/named`` only the host ``shop.test``."""
+    """A server: ``/CODE?to=LOCATION`` returns that status and location; ``/named`` succeeds only for ``shop.test``."""
 
     async def handle(request: web.Request) -> web.Response:
         if request.path == "/named":
@@ -53,17 +53,17 @@ async def test_redirects(
         "httpHeaders": [{"name": "Host", "value": "shop.test"}],
     }
     spec = {"name": "main", "readinessProbe": {"httpGet": get, "failureThreshold": 1, "timeoutSeconds": 30}}
-    asked = asyncio.Event()
+    probed = asyncio.Event()
     failures: list[str] = []
     warnings: list[str] = []
 
-    def heard(messages: list[str]) -> Any:
-        return lambda spec, kind, message: (messages.append(message), asked.set())
+    def record_in(messages: list[str]) -> Any:
+        return lambda spec, kind, message: (messages.append(message), probed.set())
 
     async with Http() as client, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
-        prober = Prober(None, client, asked.set, heard(failures), heard(warnings))  # type: ignore[arg-type]
+        prober = Prober(None, client, probed.set, record_in(failures), record_in(warnings))  # type: ignore[arg-type]
         prober.sync(pod(spec), {"main": container("main", "running")}, "127.0.0.1", tasks)
-        await asked.wait()
+        await probed.wait()
         await asyncio.sleep(0)
         assert prober.results["main-0"].ready is ready
         prober.stop()
@@ -71,20 +71,20 @@ async def test_redirects(
     assert warnings == ([warning] if warning else [])
 
 
-async def test_a_probe_sent_round_and_round_fails(pod: Any, container: Any) -> None:
-    async def again(request: web.Request) -> web.Response:
+async def test_a_probe_fails_on_a_redirect_loop(pod: Any, container: Any) -> None:
+    async def redirect(request: web.Request) -> web.Response:
         raise web.HTTPFound("/")
 
     app = web.Application()
-    app.router.add_get("/", again)
+    app.router.add_get("/", redirect)
     runner = web.AppRunner(app)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     probe = {"httpGet": {"port": runner.addresses[0][1]}, "failureThreshold": 1, "timeoutSeconds": 30}
     failed: asyncio.Future[str] = asyncio.get_running_loop().create_future()
     async with Http() as client, asyncio.timeout(60), asyncio.TaskGroup() as tasks:
-        tell = lambda spec, kind, message: failed.set_result(message)  # noqa: E731
-        prober = Prober(None, client, lambda: None, tell)  # type: ignore[arg-type]
+        on_failure = lambda spec, kind, message: failed.set_result(message)  # noqa: E731
+        prober = Prober(None, client, lambda: None, on_failure)  # type: ignore[arg-type]
         prober.sync(
             pod({"name": "main", "livenessProbe": probe}), {"main": container("main", "running")}, "127.0.0.1", tasks
         )

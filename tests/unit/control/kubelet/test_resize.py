@@ -1,4 +1,4 @@
-"""New resources for containers that run: what is done, and what the status says meanwhile."""
+"""In-place resize of running containers: the actions, and the status while it is in progress."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -35,14 +35,14 @@ def runs(pod: Any, container: Any, sandbox: Any, state: Any) -> Any:
     return make
 
 
-def asked(web: core.Pod, **amounts: str) -> None:
+def resize(web: core.Pod, **amounts: str) -> None:
     """Change the spec, as ``pods/resize`` does."""
     for part in ("requests", "limits"):
         for name, text in amounts.items():
             getattr(web.spec.containers[0].resources, part)[name].string = text
 
 
-def test_a_running_container_gets_what_its_spec_says_now(pod: Any, runs: Any, now: float) -> None:
+def test_a_running_container_is_resized_to_match_its_spec(pod: Any, runs: Any, now: float) -> None:
     web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
     assert not plan_pod(web, before, View(), now).actions
     web.status.CopyFrom(pod_status(web, before, View(), now))
@@ -51,7 +51,7 @@ def test_a_running_container_gets_what_its_spec_says_now(pod: Any, runs: Any, no
     assert reported.allocatedResources["cpu"].string == "1"
     assert not meta.find_condition(web.status.conditions, "PodResizeInProgress")
 
-    asked(web, cpu="2")
+    resize(web, cpu="2")
     (action,) = plan_pod(web, before, View(), now).actions
     assert action == ResizeContainer("main-0", "main", qos.limits_of(web.spec.containers[0]))
     web.status.CopyFrom(pod_status(web, before, View(resize_error="no"), now))
@@ -68,12 +68,12 @@ def test_a_running_container_gets_what_its_spec_says_now(pod: Any, runs: Any, no
     assert not meta.find_condition(web.status.conditions, "PodResizeInProgress")
 
 
-def test_a_resize_policy_asks_for_a_restart(pod: Any, runs: Any, now: float) -> None:
+def test_a_resize_policy_can_require_a_restart(pod: Any, runs: Any, now: float) -> None:
     policy = [{"resourceName": "memory", "restartPolicy": "RestartContainer"}]
     web = pod(sized("1", "1Gi", resizePolicy=policy))
-    asked(web, cpu="2")
+    resize(web, cpu="2")
     assert isinstance(plan_pod(web, runs("1", "1Gi"), View(), now).actions[0], ResizeContainer)
-    asked(web, memory="2Gi")
+    resize(web, memory="2Gi")
     assert isinstance(plan_pod(web, runs("1", "1Gi"), View(), now).actions[0], StopContainer)
 
 
@@ -83,11 +83,11 @@ def test_a_resize_beyond_the_nodes_free_resources_waits(
     web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
     web.status.CopyFrom(pod_status(web, before, View(), now))
     assert not requests_more(web)
-    asked(web, cpu="3")
+    resize(web, cpu="3")
     assert requests_more(web)
-    offer, other = {"cpu": "4", "memory": "8Gi"}, pod(sized("2", "1Gi"))
-    assert resize_refusal(web, [], offer) is None
-    deferred = resize_refusal(web, [other], offer)
+    allocatable, other = {"cpu": "4", "memory": "8Gi"}, pod(sized("2", "1Gi"))
+    assert resize_refusal(web, [], allocatable) is None
+    deferred = resize_refusal(web, [other], allocatable)
     assert deferred is not None and deferred.reason == "Deferred"
     infeasible = resize_refusal(web, [], {"cpu": "2"})
     assert infeasible is not None and infeasible.reason == "Infeasible"
@@ -110,9 +110,9 @@ async def test_the_runtime_gets_the_new_limits_unless_the_memory_is_in_use() -> 
 
     async def call(name: str, request: Any) -> Any:
         calls.append(request)
-        answer = cri.ContainerStatsResponse()
-        answer.stats.memory.working_set_bytes.value = 100 << 20
-        return answer
+        response = cri.ContainerStatsResponse()
+        response.stats.memory.working_set_bytes.value = 100 << 20
+        return response
 
     services: Any = SimpleNamespace(runtime=SimpleNamespace(call=call))
     executor = Executor(PodState(services, "u1"))

@@ -14,16 +14,16 @@ from protos.k8s import core_v1_pb2 as core
 
 
 def spec(name: str, policy: str, *rules: tuple[str, str, int]) -> dict[str, Any]:
-    listed = [{"action": action, "exitCodes": {"operator": op, "values": [code]}} for action, op, code in rules]
-    return {"name": name, "image": f"{name}:1", "restartPolicy": policy, "restartPolicyRules": listed}
+    entries = [{"action": action, "exitCodes": {"operator": op, "values": [code]}} for action, op, code in rules]
+    return {"name": name, "image": f"{name}:1", "restartPolicy": policy, "restartPolicyRules": entries}
 
 
 ON_42, UNLESS_0 = ("Restart", "In", 42), ("Restart", "NotIn", 0)
 ALL_UNLESS_0 = ("RestartAllContainers", "NotIn", 0)
-NOTHING = View()
+EMPTY_VIEW = View()
 
 
-def step(web: core.Pod, runtime: Any, now: float, view: View = NOTHING) -> list[str]:
+def step(web: core.Pod, runtime: Any, now: float, view: View = EMPTY_VIEW) -> list[str]:
     """Report the status, and return the planned starts and stops."""
     old = meta.copy_of(web)
     web.status.CopyFrom(pod_status(web, runtime, view, now))
@@ -49,7 +49,7 @@ def step(web: core.Pod, runtime: Any, now: float, view: View = NOTHING) -> list[
         ("OnFailure", ("Never",), 1, "Failed"),
     ],
 )
-def test_rules_come_before_the_containers_policy_and_that_before_the_pods(
+def test_rules_override_the_container_policy_which_overrides_the_pod_policy(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float, pod_policy: str, own: Any, code: int, phase: str
 ) -> None:
     web = pod(spec("main", *own), restartPolicy=pod_policy)
@@ -89,30 +89,30 @@ def test_a_rule_restarts_all_containers_once_and_in_order(
     mains = spec("a", "Never", ALL_UNLESS_0, ON_42), spec("b", "Never", ALL_UNLESS_0)
     debugger = [{"name": "debugger", "image": "debugger:1"}]
     web = pod(*mains, init=("init", spec("side", "Always")), restartPolicy="Never", ephemeralContainers=debugger)
-    things = [
+    objects = [
         sandbox(),
         container("debugger", "running"),
         container("init", "exited"),
         container("a", "exited", code=42),
     ]
-    running = state(*things, container("side", "running"), container("b", "running"))
+    running = state(*objects, container("side", "running"), container("b", "running"))
     assert step(web, running, now) == ["stop b in 0", "stop side in 0"]
     assert meta.condition_is(web.status.conditions, "AllContainersRestarting")
 
-    things += [container("side", "exited", code=137), container("b", "exited", code=137)]
-    assert step(web, state(*things), now) == ["start init#1 cycle 1"]
+    objects += [container("side", "exited", code=137), container("b", "exited", code=137)]
+    assert step(web, state(*objects), now) == ["start init#1 cycle 1"]
     assert web.status.phase == "Running" and meta.condition_is(web.status.conditions, "Initialized")
     reported = (*web.status.initContainerStatuses, *web.status.containerStatuses)
     assert {status.state.waiting.reason for status in reported} == {"RestartingAllContainers"}
 
-    assert step(web, state(*things, container("init", "running", 1, cycle=1)), now) == []
+    assert step(web, state(*objects, container("init", "running", 1, cycle=1)), now) == []
     assert not meta.condition_is(web.status.conditions, "AllContainersRestarting")
-    things.append(container("init", "exited", 1, cycle=1))
-    assert step(web, state(*things), now) == ["start side#1 cycle 1"]
-    things.append(container("side", "running", 1, cycle=1))
-    assert step(web, state(*things), now) == ["start a#1 cycle 1", "start b#1 cycle 1"]
-    things += [container(name, "running", 1, cycle=1) for name in "ab"]
-    assert step(web, state(*things), now) == []
+    objects.append(container("init", "exited", 1, cycle=1))
+    assert step(web, state(*objects), now) == ["start side#1 cycle 1"]
+    objects.append(container("side", "running", 1, cycle=1))
+    assert step(web, state(*objects), now) == ["start a#1 cycle 1", "start b#1 cycle 1"]
+    objects += [container(name, "running", 1, cycle=1) for name in "ab"]
+    assert step(web, state(*objects), now) == []
     assert [(c.restartCount, c.lastState.terminated.exitCode) for c in web.status.containerStatuses] == [
         (1, 42),
         (1, 137),
@@ -123,9 +123,9 @@ def test_a_start_that_was_in_progress_during_the_restart_is_repeated(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
     web = pod(spec("a", "Never", ALL_UNLESS_0), "late", restartPolicy="Never")
-    things = sandbox(), container("a", "running", 1, cycle=1)
-    assert step(web, state(*things, container("late", "running")), now) == ["stop late in 0"]
-    assert step(web, state(*things, container("late", "exited", code=137)), now) == ["start late#1 cycle 1"]
+    objects = sandbox(), container("a", "running", 1, cycle=1)
+    assert step(web, state(*objects, container("late", "running")), now) == ["stop late in 0"]
+    assert step(web, state(*objects, container("late", "exited", code=137)), now) == ["start late#1 cycle 1"]
 
 
 def test_restarts_of_all_containers_do_not_spin(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:

@@ -38,7 +38,7 @@ def write(directory: Path, age: datetime.timedelta) -> NodeCertificate:
     return own
 
 
-def test_a_certificate_is_renewed_after_four_fifths_of_its_life(tmp_path: Path) -> None:
+def test_a_certificate_is_renewed_after_four_fifths_of_its_lifetime(tmp_path: Path) -> None:
     assert write(tmp_path, datetime.timedelta(0)).renew_at() == pytest.approx(time.time() + 8 * 3600, abs=5)
     assert write(tmp_path, datetime.timedelta(hours=9)).renew_at() < time.time()
 

@@ -1,4 +1,4 @@
-"""The kubelet remembers its calls to the runtime by pod, and passes the pod's uid on as trace id."""
+"""The kubelet records its runtime calls per pod, and propagates the pod's UID as the trace ID."""
 
 import pytest
 
@@ -8,7 +8,7 @@ from protos.cri import runtime_pb2 as cri
 UID = "feea23af-dfd2-4f92-be2c-29e10d17692d"
 
 
-def test_calls_for_a_pod_are_remembered() -> None:
+def test_calls_for_a_pod_are_recorded() -> None:
     spans, token = Spans(), pod_uid.set(UID)
     with spans.measured("PullImage", cri.PullImageRequest(image=cri.ImageSpec(image="a:1"))) as metadata:
         assert metadata == (("traceparent", f"00-{UID.replace('-', '')}-{1:016x}-01"),)
@@ -26,7 +26,7 @@ def test_calls_for_a_pod_are_remembered() -> None:
     assert len(spans.of(UID)) == 2
 
 
-def test_old_calls_make_room() -> None:
+def test_the_oldest_calls_are_dropped() -> None:
     spans, token = Spans(), pod_uid.set("static")  # no trace id
     for _ in range(CALLS_MAX + 1):
         with spans.measured("RemoveContainer", cri.RemoveContainerRequest()) as metadata:

@@ -1,4 +1,4 @@
-"""The mirrors of static pods in the API."""
+"""Mirror pods of static pods."""
 
 import asyncio
 from typing import Any
@@ -11,8 +11,8 @@ from control.kubelet.staticpods import Mirror
 from protos.k8s import core_v1_pb2 as core
 
 
-class EndsMeanwhile:
-    """The API, but the pod ends while its status is being written."""
+class RacingClient:
+    """A client wrapper that finishes the pod while its status is being written."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -28,12 +28,12 @@ class EndsMeanwhile:
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_a_mirror_goes_although_its_pod_ends_during_a_write(client: Client) -> None:
+async def test_a_mirror_pod_is_deleted_even_if_its_pod_finishes_during_a_write(client: Client) -> None:
     await client.create(core.Node(metadata={"name": "n"}))
     pod = core.Pod(metadata={"name": "steady-n", "namespace": "default", "uid": "u", "annotations": {MIRROR: "u"}})
     pod.spec.nodeName = "n"
     pod.spec.containers.add(name="main", image="i")
-    api: Any = EndsMeanwhile(client)
+    api: Any = RacingClient(client)
     api.mirror = mirror = Mirror(api, pod)
     pod.status.phase, mirror.is_reported = "Running", True
     async with asyncio.timeout(60):

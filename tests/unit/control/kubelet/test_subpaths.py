@@ -1,4 +1,4 @@
-"""Sub-paths of volumes on a real filesystem: made, held, and never a way out."""
+"""Volume subpaths on a real filesystem: they are created and bind-mounted, and cannot escape the volume."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,7 +23,7 @@ def volume(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def held(tmp_path: Path) -> Iterator[Path]:
-    """Where targets go."""
+    """The directory for bind mount targets."""
     yield tmp_path / "held"
     release_subpaths(tmp_path / "held")
     assert not (tmp_path / "held").exists()
@@ -33,7 +33,7 @@ def mounted(path: Path) -> bool:
     return f" {path} " in Path("/proc/self/mountinfo").read_text()
 
 
-def test_missing_directories_are_made_like_the_volume(volume: Path, held: Path) -> None:
+def test_missing_directories_are_created_with_the_mode_of_the_volume(volume: Path, held: Path) -> None:
     bind_subpath(str(volume), "a/./b", held / "main/0")
     assert (volume / "a/b").stat().st_mode & 0o7777 == 0o2777
     (held / "main/0/file").write_text("x")
@@ -66,7 +66,7 @@ def test_a_bound_sub_path_does_not_follow_a_later_swap(volume: Path, held: Path)
     assert not list((held / "main/0").iterdir())
 
 
-def test_the_next_container_gets_it_anew_and_nothing_is_removed_through_a_mount(volume: Path, held: Path) -> None:
+def test_rebinding_replaces_the_mount_and_release_deletes_nothing_through_it(volume: Path, held: Path) -> None:
     (volume / "sub").mkdir()
     (volume / "sub/kept").write_text("kept")
     for _ in range(3):
@@ -77,7 +77,7 @@ def test_the_next_container_gets_it_anew_and_nothing_is_removed_through_a_mount(
     assert not mounted(held / "main/0") and not held.exists()
 
 
-def test_a_read_only_volume_serves_what_it_has(held: Path) -> None:
+def test_only_existing_paths_of_a_read_only_volume_can_be_bound(held: Path) -> None:
     bind_subpath("/sys", "kernel", held / "main/0")
     with pytest.raises(OSError, match="absent"):
         bind_subpath("/sys", "absent", held / "main/1")

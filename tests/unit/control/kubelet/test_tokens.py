@@ -1,4 +1,4 @@
-"""A pod's tokens are kept, and renewed before they expire; storage drivers get their own."""
+"""A pod's tokens are cached and renewed before they expire; CSI drivers get their own."""
 
 import json
 from pathlib import Path
@@ -18,7 +18,7 @@ from protos.k8s.storage_v1_pb2 import CSIDriver
 
 
 class Api:
-    """Numbers its tokens."""
+    """Issues numbered tokens."""
 
     def __init__(self) -> None:
         self.issued, self.expires_at = 0, 0
@@ -27,10 +27,10 @@ class Api:
         if account == "nobody":
             raise errors.NotFound('serviceaccounts "nobody" not found')
         self.issued += 1
-        answer: TokenRequest = meta.copy_of(request)
-        answer.status.token = f"{account}-{self.issued}"
-        answer.status.expirationTimestamp.seconds = self.expires_at
-        return answer
+        response: TokenRequest = meta.copy_of(request)
+        response.status.token = f"{account}-{self.issued}"
+        response.status.expirationTimestamp.seconds = self.expires_at
+        return response
 
 
 def with_token(pod: Any, **spec: Any) -> Any:
@@ -38,7 +38,7 @@ def with_token(pod: Any, **spec: Any) -> Any:
     return pod(volumes=[{"name": "v", "projected": {"sources": [token]}}], **spec)
 
 
-async def test_a_token_is_renewed_when_most_of_its_life_has_passed(tmp_path: Path, pod: Any) -> None:
+async def test_a_token_is_renewed_when_most_of_its_lifetime_has_passed(tmp_path: Path, pod: Any) -> None:
     web, services = with_token(pod, serviceAccountName="robot"), SimpleNamespace(client=Api())
     tokens = Tokens(services)  # type: ignore[arg-type]
     for at, expected in ((0.0, "robot-1"), (799.0, "robot-1"), (801.0, "robot-2"), (1.0, "robot-3")):  # set back
@@ -56,7 +56,7 @@ async def test_a_token_is_requested_again_until_the_clock_of_the_api_server_has_
         assert api.issued == requests
 
 
-async def test_a_pod_whose_account_is_gone_says_so(pod: Any) -> None:
+async def test_a_missing_service_account_is_reported(pod: Any) -> None:
     services = SimpleNamespace(client=Api(), now=lambda: 0.0)
     with pytest.raises(ConfigError, match='for service account "nobody": serviceaccounts "nobody" not found'):
         await Tokens(services).of(with_token(pod, serviceAccountName="nobody"))  # type: ignore[arg-type]

@@ -1,4 +1,4 @@
-"""The kubelet reads listening sockets from the kernel's tables, and tells only the API server about traffic."""
+"""The kubelet reads listening sockets from the kernel's tables, and reports traffic only to the API server."""
 
 import os
 import socket
@@ -23,14 +23,14 @@ def test_sockets_that_listen_are_found_and_connections_are_not() -> None:
         datagrams.bind(("127.0.0.2", 0))
         mapped.bind(("::ffff:127.0.0.3", 0))
         mapped.listen()
-        listening = {(each.protocol, each.address, each.port) for each in sockets(os.getpid())}
+        listening = {(entry.protocol, entry.address, entry.port) for entry in sockets(os.getpid())}
         assert ("TCP", *server.getsockname()) in listening
         assert ("UDP", *datagrams.getsockname()) in listening
         assert ("TCP", "127.0.0.3", mapped.getsockname()[1]) in listening
         assert ("TCP", *client.getsockname()) not in listening
 
 
-async def test_a_client_without_the_api_servers_certificate_learns_nothing() -> None:
+async def test_a_client_without_the_api_servers_certificate_is_denied() -> None:
     without_pods: Any = SimpleNamespace(services=SimpleNamespace(runtime=None))
     server = grpc.aio.server()
     node_pb2_grpc.add_NodeServicer_to_server(NodeService(without_pods, without_pods, secure=True), server)

@@ -1,4 +1,4 @@
-"""The ranges of ids of pods with ``hostUsers: false``."""
+"""User namespace ID ranges for pods with ``hostUsers: false``."""
 
 from pathlib import Path
 
@@ -14,15 +14,15 @@ def test_the_last_free_range_is_found_from_any_start() -> None:
 
 
 def test_a_recorded_range_is_kept_and_given_to_no_other_pod(tmp_path: Path) -> None:
-    favourite = free_range("new", ())
+    preferred = free_range("new", ())
     (tmp_path / "old").mkdir()
-    (tmp_path / "old" / RECORD).write_text(str(favourite))
+    (tmp_path / "old" / RECORD).write_text(str(preferred))
     for uid in ("old", "new"):
         allocate(tmp_path / uid)
     old, new = namespace_of(tmp_path / "old"), namespace_of(tmp_path / "new")
-    assert old is not None and new is not None and old.uids[0].host_id == favourite != new.uids[0].host_id
+    assert old is not None and new is not None and old.uids[0].host_id == preferred != new.uids[0].host_id
 
 
-def test_a_record_that_a_crash_cut_short_maps_no_ids_of_the_node(tmp_path: Path) -> None:
+def test_a_truncated_record_maps_no_host_ids(tmp_path: Path) -> None:
     (tmp_path / RECORD).write_text("655")
     assert namespace_of(tmp_path) is None

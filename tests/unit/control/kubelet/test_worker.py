@@ -1,4 +1,4 @@
-"""The clean-up by a pod's worker."""
+"""Cleanup and retries in the pod worker."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +13,7 @@ from control.kubelet.storage.volumes import Volumes
 from control.kubelet.worker import PodWorker
 
 
-def test_a_pods_directory_goes_last_since_the_next_kubelet_finds_the_rest_by_it(tmp_path: Path) -> None:
+def test_the_pod_directory_is_removed_last_so_that_a_restarted_kubelet_can_resume_cleanup(tmp_path: Path) -> None:
     class Watched(Volumes):
         def remove(self, uid: str) -> None:
             assert not log.exists()
@@ -29,7 +29,7 @@ def test_a_pods_directory_goes_last_since_the_next_kubelet_finds_the_rest_by_it(
     assert volumes.uids() == set()
 
 
-async def test_a_removed_containers_log_goes_even_if_the_pod_is_observed_meanwhile(
+async def test_the_log_of_a_removed_container_is_deleted_despite_a_concurrent_sync(
     tmp_path: Path, container: Callable[..., Any], state: Callable[..., Any]
 ) -> None:
     log = tmp_path / "pods/default_web_u1/main/0.log"
@@ -38,7 +38,7 @@ async def test_a_removed_containers_log_goes_even_if_the_pod_is_observed_meanwhi
 
     async def call(name: str, request: Any) -> None:
         assert (name, request.container_id) == ("RemoveContainer", "main-0")
-        subject.runtime = state()  # the worker saw at once that the container is gone
+        subject.runtime = state()  # the worker has already observed the removal
 
     runtime = SimpleNamespace(call=call, forget=lambda ids: None)
     services: Any = SimpleNamespace(runtime=runtime, node=Node("node", log_root=str(tmp_path / "pods")))
@@ -48,7 +48,7 @@ async def test_a_removed_containers_log_goes_even_if_the_pod_is_observed_meanwhi
     assert not log.exists()
 
 
-def test_a_start_that_keeps_failing_is_tried_again_within_15_seconds(pod: Any) -> None:
+def test_a_start_that_keeps_failing_is_retried_within_15_seconds(pod: Any) -> None:
     worker = PodWorker(SimpleNamespace(runtime=None, http=None, now=lambda: 0.0), "u1")  # type: ignore[arg-type]
     start, now = StartContainer("main", 0, "s0"), 0.0
     for _ in range(20):
@@ -58,7 +58,7 @@ def test_a_start_that_keeps_failing_is_tried_again_within_15_seconds(pod: Any) -
         now += 14
 
 
-def test_a_corrected_image_does_not_wait_for_the_pause_of_the_wrong_one(pod: Any) -> None:
+def test_changing_the_image_resets_the_pull_backoff(pod: Any) -> None:
     worker = PodWorker(SimpleNamespace(runtime=None, http=None, now=lambda: 0.0), "u1")  # type: ignore[arg-type]
     worker.update(pod("a", "b"))
     for name in "ab":

@@ -1,4 +1,4 @@
-"""Nodes and pods in few words."""
+"""Concise builders for nodes and pods."""
 
 from collections.abc import Callable
 from typing import Any

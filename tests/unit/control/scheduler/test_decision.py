@@ -1,4 +1,4 @@
-"""Which node, and in which words not."""
+"""Node selection, and the messages for unschedulable pods."""
 
 from typing import Any
 
@@ -35,10 +35,10 @@ def test_number_of_pods_is_a_resource(node: Any, pod: Any, place: Any) -> None:
     assert decision.message == "0/1 nodes are available: 1 Too many pods."
 
 
-def test_finished_pods_take_no_room(node: Any, pod: Any, place: Any) -> None:
-    over = pod("other", cpu="4", on="a")
-    over.status.phase = "Succeeded"
-    assert place(pod(cpu="4"), [node("a")], (over,)).node == "a"
+def test_finished_pods_consume_no_resources(node: Any, pod: Any, place: Any) -> None:
+    finished = pod("other", cpu="4", on="a")
+    finished.status.phase = "Succeeded"
+    assert place(pod(cpu="4"), [node("a")], (finished,)).node == "a"
 
 
 def test_node_selector_and_required_affinity(node: Any, pod: Any, place: Any) -> None:
@@ -121,7 +121,7 @@ STEPS = st.lists(st.tuples(st.integers(0, 5), st.sampled_from(["n1", "n2", ""]),
 @given(STEPS)
 def test_node_sums_equal_the_sums_over_its_pods(steps: list[tuple[int, str, int]]) -> None:
     """The cache's invariant under any sequence of assuming, moving and removing."""
-    cache, where = Cache(), {}
+    cache, records = Cache(), {}
     from protos.k8s import core_v1_pb2 as core
 
     for name in ("n1", "n2"):
@@ -131,12 +131,12 @@ def test_node_sums_equal_the_sums_over_its_pods(steps: list[tuple[int, str, int]
         if node:
             record = PodRecord(key, node, {"cpu": cpu}, (cpu, 0), ((("0.0.0.0"), "TCP", number),), f"g{cpu}")
             cache.assume(record)
-            where[key] = record
+            records[key] = record
         else:
             cache.remove_pod(key)
-            where.pop(key, None)
+            records.pop(key, None)
     for info in cache.nodes():
-        here = [record for record in where.values() if record.node == info.name]
-        assert info.requested.get("cpu", 0) == sum(record.requests["cpu"] for record in here)
-        assert set(info.ports) == {port for record in here for port in record.ports}
-        assert sum(info.groups.values()) == len(here) == len(info.pods)
+        on_node = [record for record in records.values() if record.node == info.name]
+        assert info.requested.get("cpu", 0) == sum(record.requests["cpu"] for record in on_node)
+        assert set(info.ports) == {port for record in on_node for port in record.ports}
+        assert sum(info.groups.values()) == len(on_node) == len(info.pods)

@@ -53,7 +53,7 @@ def chosen() -> Callable[..., list[str]]:
     def choose(slices: list[Any], *claims: resource.ResourceClaim, taken: tuple[str, ...] = ()) -> list[str]:
         used = {(GPU, "n1", name) for name in taken}
         choices = allocate(claims, gpus, inventory_of(slices), "n1", {}, used)
-        return [f"{each.request}:{each.offered.key[2]}" for each in choices]
+        return [f"{choice.request}:{choice.offered.key[2]}" for choice in choices]
 
     return choose
 
@@ -79,7 +79,7 @@ def test_selectors_and_counts(chosen: Any) -> None:
     assert chosen(pool, claim(request("no", 'has(device.attributes["other"].x) || true'))) == ["no:a0"]
 
 
-def test_the_search_takes_choices_back(chosen: Any) -> None:
+def test_the_search_backtracks(chosen: Any) -> None:
     """The first request must not get the only device that fits the second."""
     pool = [slice_(gpu("b1", "80Gi"), gpu("a0"))]
     large = f'device.capacity["{GPU}"].memory.isGreaterThan(quantity("50Gi"))'
@@ -94,8 +94,8 @@ def test_constraints(chosen: Any) -> None:
     assert chosen(pool, claim(request(count=3), **other)) == ["one:a0", "one:a1", "one:a3"]
 
 
-def test_the_first_alternative_that_can_be_had(chosen: Any) -> None:
-    def wanted(*names: str) -> dict[str, Any]:
+def test_the_first_available_alternative_is_chosen(chosen: Any) -> None:
+    def first_available(*names: str) -> dict[str, Any]:
         cel = 'device.attributes["gpu.test"].model == "{}"'
         alternatives = [
             {"name": name, "deviceClassName": "gpu", "selectors": [{"cel": {"expression": cel.format(name)}}]}
@@ -103,7 +103,7 @@ def test_the_first_alternative_that_can_be_had(chosen: Any) -> None:
         ]
         return {"name": "any", "firstAvailable": alternatives}
 
-    assert chosen([slice_(gpu("a0"), gpu("b1"))], claim(wanted("x", "b", "a"))) == ["any/b:b1"]
+    assert chosen([slice_(gpu("a0"), gpu("b1"))], claim(first_available("x", "b", "a"))) == ["any/b:b1"]
 
 
 def test_admin_access_taints_and_counters(chosen: Any) -> None:
@@ -129,7 +129,7 @@ def test_only_devices_of_complete_and_reachable_pools_are_allocated(chosen: Any)
     old, new = slice_(gpu("old")), slice_(gpu("new"), generation=2)
     assert chosen([old, new], claim(request())) == ["one:new"]
     with pytest.raises(CannotAllocate):
-        chosen([slice_(gpu("a"), count=2)], claim(request()))  # its driver still writes the other slice
+        chosen([slice_(gpu("a"), count=2)], claim(request()))  # the driver has not published the other slice yet
     with pytest.raises(CannotAllocate, match="incomplete"):
         chosen([slice_(gpu("a"), count=2)], claim(request(allocationMode="All")))
     assert chosen([slice_(gpu("far"), node="n2"), slice_(gpu("net"), node="")], claim(request())) == ["one:net"]
@@ -137,17 +137,19 @@ def test_only_devices_of_complete_and_reachable_pools_are_allocated(chosen: Any)
 
 def test_an_allocation_describes_its_devices_and_ties_the_claim_to_their_node() -> None:
     settings = [{"requests": ["one"], "opaque": {"driver": GPU, "parameters": {"fast": True}}}]
-    wanted = PodClaims(
+    pod_claims = PodClaims(
         wanted=[claim(request(), config=settings)], inventory=inventory_of([slice_(gpu("a"))]), classes=gpus
     )
-    assert wanted.refusal({}, "n2") == "cannot allocate all claims"
-    assert wanted.refusal({}, "n1") == ""
-    (allocation,) = wanted.results("n1").values()
-    assert [(each.request, each.pool, each.device) for each in allocation.devices.results] == [("one", "n1", "a")]
-    assert [each.source for each in allocation.devices.config] == ["FromClaim"]
-    had = claim(request())
-    had.status.allocation.CopyFrom(allocation)
-    assert [PodClaims(allocated=[had]).refusal({}, node) for node in ("n1", "n2")] == [
+    assert pod_claims.refusal({}, "n2") == "cannot allocate all claims"
+    assert pod_claims.refusal({}, "n1") == ""
+    (allocation,) = pod_claims.results("n1").values()
+    assert [(result.request, result.pool, result.device) for result in allocation.devices.results] == [
+        ("one", "n1", "a")
+    ]
+    assert [config.source for config in allocation.devices.config] == ["FromClaim"]
+    allocated = claim(request())
+    allocated.status.allocation.CopyFrom(allocation)
+    assert [PodClaims(allocated=[allocated]).refusal({}, node) for node in ("n1", "n2")] == [
         "",
         "resourceclaim not available on the node",
     ]

@@ -1,4 +1,4 @@
-"""Which images go, and how far the collection goes."""
+"""Image garbage collection: which images are removed, and how much space is freed."""
 
 from control.kubelet.config.settings import ImagePolicy
 from control.kubelet.decisions.eviction.pressure import Level
@@ -15,7 +15,7 @@ from control.kubelet.housekeeping.image_gc_policy import (
 POLICY = ImagePolicy()
 
 
-def test_the_longest_unused_goes_first_and_used_young_and_pinned_ones_stay() -> None:
+def test_least_recently_used_images_go_first_and_used_new_and_pinned_ones_are_kept() -> None:
     images = [StoredImage(name) for name in ("recent", "old", "never", "used", "young")] + [
         StoredImage("mine", pinned=True)
     ]
@@ -28,7 +28,7 @@ def test_the_longest_unused_goes_first_and_used_young_and_pinned_ones_stay() -> 
     assert set(update_records(records, images[:1], (), 1010)) == {"recent"}
 
 
-def test_a_collection_begins_at_the_high_mark_and_ends_at_the_low_one() -> None:
+def test_collection_starts_at_the_high_threshold_and_stops_at_the_low_one() -> None:
     assert target_free_bytes(POLICY, Level(16, 100)) == 0
     assert target_free_bytes(POLICY, Level(15, 100)) == 20
     assert target_free_bytes(ImagePolicy(high_percent=100), Level(0, 100)) == 0

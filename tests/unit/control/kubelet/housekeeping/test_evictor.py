@@ -1,4 +1,4 @@
-"""The handling of pods and images that change while the kubelet relieves a shortage."""
+"""Pods and images that change while the kubelet relieves node pressure."""
 
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -29,9 +29,9 @@ def workers(pod: Make) -> dict[str, PodWorker]:
     by_uid = {}
     for uid in ("ends", "stays"):
         worker = by_uid[uid] = PodWorker(services, uid)
-        one = pod({"name": "main", "image": "i", "resources": {"limits": {"ephemeral-storage": "1Mi"}}})
-        one.metadata.uid = uid
-        worker.subject.pod = one
+        limited = pod({"name": "main", "image": "i", "resources": {"limits": {"ephemeral-storage": "1Mi"}}})
+        limited.metadata.uid = uid
+        worker.subject.pod = limited
     return by_uid
 
 
@@ -52,8 +52,8 @@ def evictor(workers: dict[str, PodWorker], while_measuring: Callable[[], None]) 
     return Evictor(workers, gauge, meter, none, policy, lambda *_: None, lambda _: None)
 
 
-async def test_a_pod_that_ends_while_it_is_measured_is_not_evicted(workers: dict[str, PodWorker]) -> None:
-    """It would lose its logs, and the shortage would last."""
+async def test_a_pod_that_finishes_while_it_is_measured_is_not_evicted(workers: dict[str, PodWorker]) -> None:
+    """It would lose its logs without relieving the pressure."""
 
     def succeed() -> None:
         workers["ends"].subject.pod.status.phase = "Succeeded"  # type: ignore[union-attr]
@@ -61,7 +61,7 @@ async def test_a_pod_that_ends_while_it_is_measured_is_not_evicted(workers: dict
     assert await evictor(workers, succeed).look() is workers["stays"]
 
 
-async def test_a_pod_above_its_limit_that_ends_while_it_is_measured_is_not_evicted(
+async def test_a_pod_above_its_limit_that_finishes_while_it_is_measured_is_not_evicted(
     workers: dict[str, PodWorker],
 ) -> None:
     def succeed() -> None:
@@ -71,7 +71,7 @@ async def test_a_pod_above_its_limit_that_ends_while_it_is_measured_is_not_evict
     assert [uid for uid, worker in workers.items() if worker._eviction is not None] == ["stays"]
 
 
-async def test_an_image_that_cannot_be_removed_holds_up_no_other() -> None:
+async def test_an_image_that_cannot_be_removed_does_not_block_the_others() -> None:
     removed = []
 
     async def call(name: str, request: Any) -> Any:

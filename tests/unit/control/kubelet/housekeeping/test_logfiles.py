@@ -1,4 +1,4 @@
-"""Rotated files: which there are, and what a rotation does with them."""
+"""Listing rotated log files and planning a rotation."""
 
 from control.kubelet.logs.rotation_plan import plan_rotation, rotated_files
 
@@ -16,7 +16,7 @@ def test_the_last_rotated_file_stays_plain_and_older_ones_are_compressed() -> No
     )
 
 
-def test_the_oldest_go_and_so_does_what_a_crash_left() -> None:
+def test_the_oldest_files_and_crash_leftovers_are_removed() -> None:
     days = [f"0.log.2025120{day}-000000.gz" for day in range(1, 5)]
     crash = ["0.log.20251209-000000.tmp", "0.log.20251204-000000"]
     actions = plan_rotation("0.log", ["0.log", *days, *crash], 3, NOW)
@@ -29,6 +29,6 @@ def test_two_rotations_in_one_second_wait() -> None:
     assert plan_rotation("0.log", ["0.log", "0.log.20260101-000000.gz"], 5, NOW) is None
 
 
-def test_rotated_files_are_sorted_and_each_is_there_once() -> None:
+def test_rotated_files_are_sorted_and_deduplicated() -> None:
     files = ["0.log.20260102-000000", "0.log.20260101-000000", "0.log.20260101-000000.gz", "0.log.20260103-000000.tmp"]
     assert rotated_files("0.log", files) == ["0.log.20260101-000000.gz", "0.log.20260102-000000"]

@@ -1,4 +1,4 @@
-"""The order of eviction, and Kubernetes' own words for it."""
+"""The eviction order, and eviction messages that match those of Kubernetes."""
 
 from typing import Any
 
@@ -49,7 +49,7 @@ def test_order_for_memory() -> None:
         "over-request": memory(130),
     }  # fmt: skip
     ranked = rank(pods, usage, threshold("memory.available", "1Gi"))
-    assert [each.metadata.name for each in ranked] == ["greedy", "over-request", "small", "important", "modest"]
+    assert [item.metadata.name for item in ranked] == ["greedy", "over-request", "small", "important", "modest"]
 
 
 def test_order_for_disks_counts_what_is_on_that_disk() -> None:
@@ -87,7 +87,7 @@ def test_messages() -> None:
     )
 
 
-def test_memory_is_no_local_storage() -> None:
+def test_a_memory_backed_volume_is_not_local_storage() -> None:
     usage = PodUsage({"main": ContainerUsage()}, {"scratch": Space(2 * MI)})
     excesses = {
         medium: exceeded_limit(
@@ -118,12 +118,12 @@ def test_limits_of_local_storage() -> None:
 
 
 def test_a_node_under_pressure_refuses_pods_without_a_toleration() -> None:
-    asking, modest = pod("a", requests={"cpu": "1"}), pod("b")
+    burstable, best_effort = pod("a", requests={"cpu": "1"}), pod("b")
     only_memory, disk = frozenset({"MemoryPressure"}), frozenset({"DiskPressure"})
-    assert pressure_rejection(modest, only_memory) == "The node had condition: [MemoryPressure]. "
-    assert not pressure_rejection(asking, only_memory)
-    assert pressure_rejection(asking, disk) == "The node had condition: [DiskPressure]. "
+    assert pressure_rejection(best_effort, only_memory) == "The node had condition: [MemoryPressure]. "
+    assert not pressure_rejection(burstable, only_memory)
+    assert pressure_rejection(burstable, disk) == "The node had condition: [DiskPressure]. "
     assert not pressure_rejection(pod("c", 2_000_000_000), disk | only_memory)
-    modest.spec.tolerations.add(key="node.kubernetes.io/memory-pressure", operator="Exists")
-    assert not pressure_rejection(modest, only_memory)
-    assert not pressure_rejection(modest, frozenset())
+    best_effort.spec.tolerations.add(key="node.kubernetes.io/memory-pressure", operator="Exists")
+    assert not pressure_rejection(best_effort, only_memory)
+    assert not pressure_rejection(best_effort, frozenset())

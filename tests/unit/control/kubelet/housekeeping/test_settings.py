@@ -1,4 +1,4 @@
-"""Settings of housekeeping: Kubernetes' names, defaults and forms."""
+"""Housekeeping settings use the names, defaults and formats of Kubernetes."""
 
 import argparse
 from pathlib import Path
@@ -13,18 +13,18 @@ from control.kubelet.housekeeping.image_gc_policy import target_free_bytes
 HEAD = "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\n"
 
 
-def read(*words: str) -> object:
+def read(*argv: str) -> object:
     parser = argparse.ArgumentParser()
     parser.add_argument("--root-dir", type=Path, default=Path("/none"))
     add_housekeeping_flags(parser)
-    return read_settings(parser.parse_args(words))
+    return read_settings(parser.parse_args(argv))
 
 
 def test_defaults_are_kubernetes() -> None:
     settings = settings_of({}, {})
     assert (settings.logs.bytes_max, settings.logs.files_max, settings.logs.every_s) == (10 << 20, 5, 10)
     assert (settings.images.high_percent, settings.images.low_percent, settings.images.age_min_s) == (85, 80, 120)
-    amounts = {each.signal: each.amount.of(1000 << 20) for each in settings.eviction.thresholds}
+    amounts = {threshold.signal: threshold.amount.of(1000 << 20) for threshold in settings.eviction.thresholds}
     assert amounts == {
         "memory.available": 100 << 20,
         "nodefs.available": 100 << 20,
@@ -32,7 +32,7 @@ def test_defaults_are_kubernetes() -> None:
         "imagefs.available": 150 << 20,
         "imagefs.inodesFree": 50 << 20,
     }
-    assert all(each.is_hard for each in settings.eviction.thresholds)
+    assert all(threshold.is_hard for threshold in settings.eviction.thresholds)
     assert settings.eviction.transition_s == 300
 
 
@@ -41,7 +41,9 @@ def test_a_flag_wins_over_the_file(tmp_path: Path) -> None:
     file.write_text(HEAD + "containerLogMaxSize: 1Mi\ncontainerLogMaxFiles: 3\nevictionHard: {memory.available: 5%}\n")
     settings = read(f"--config={file}", "--container-log-max-size=20Ki", "--image-gc-high-threshold=100")
     assert (settings.logs.bytes_max, settings.logs.files_max) == (20 << 10, 3)
-    assert [(each.signal, each.amount.of(1000)) for each in settings.eviction.thresholds] == [("memory.available", 50)]
+    assert [(threshold.signal, threshold.amount.of(1000)) for threshold in settings.eviction.thresholds] == [
+        ("memory.available", 50)
+    ]
 
 
 def test_the_configuration_in_the_root_directory_is_read_unless_another_is_named(tmp_path: Path) -> None:
@@ -51,11 +53,11 @@ def test_the_configuration_in_the_root_directory_is_read_unless_another_is_named
     assert read(f"--root-dir={tmp_path}", f"--config={tmp_path}/other.yaml").logs.files_max == 5
 
 
-def test_on_a_shared_machine_a_large_disk_may_be_fuller() -> None:
+def test_on_a_shared_host_a_large_disk_may_be_fuller() -> None:
     settings = read("--shared-machine")
-    least = {each.signal: each.amount for each in settings.eviction.thresholds}
-    assert least["nodefs.available"].of(1000 << 30) == least["imagefs.available"].of(1000 << 30) == 1 << 30
-    assert least["nodefs.available"].of(5 << 30) == 1 << 29
+    minimums = {threshold.signal: threshold.amount for threshold in settings.eviction.thresholds}
+    assert minimums["nodefs.available"].of(1000 << 30) == minimums["imagefs.available"].of(1000 << 30) == 1 << 30
+    assert minimums["nodefs.available"].of(5 << 30) == 1 << 29
     nearly_full = Level(20 << 30, 1000 << 30)
     assert not target_free_bytes(settings.images, nearly_full)
     assert target_free_bytes(settings.images, Level(9 << 30, 1000 << 30)) == 20 << 30
@@ -78,10 +80,10 @@ def test_thresholds_as_flags() -> None:
 
 
 def test_merged_defaults_and_settings_without_effect() -> None:
-    given = parse_configuration(
+    fields = parse_configuration(
         HEAD + "evictionHard: {memory.available: 1Gi}\nmergeDefaultEvictionSettings: true\nstaticPodURL: x\n"
     )
-    settings = settings_of(given, {})
+    settings = settings_of(fields, {})
     assert len(settings.eviction.thresholds) == 5
     assert settings.unused == ("staticPodURL",)
 
