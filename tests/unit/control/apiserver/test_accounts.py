@@ -1,4 +1,4 @@
-"""Programs reach the HTTP API with a service account's token, as long as account and pod exist."""
+"""A service account token authenticates to the HTTP API for as long as its account and pod exist."""
 
 import asyncio
 import base64
@@ -60,16 +60,16 @@ def bound_to(pod: core.Pod) -> TokenRequest:
     return TokenRequest(spec={"boundObjectRef": reference})
 
 
-async def test_a_token_speaks_for_its_account(signing: Any, admin: Client, authority: Any) -> None:
+async def test_a_token_authenticates_as_its_service_account(signing: Any, admin: Client, authority: Any) -> None:
     await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
     owner = await admin.create(pod("web", "robot"))
     token = (await admin.create_token("default", "robot", bound_to(owner))).status.token
-    trusting = ssl.create_default_context(cafile=authority.ca)
+    context = ssl.create_default_context(cafile=authority.ca)
     async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
 
         async def status(token: str) -> int:
             headers = {"Authorization": f"Bearer {token}"}
-            async with http.get(PODS, headers=headers, ssl=trusting) as response:
+            async with http.get(PODS, headers=headers, ssl=context) as response:
                 return response.status
 
         assert await status(token) == 403
@@ -80,11 +80,11 @@ async def test_a_token_speaks_for_its_account(signing: Any, admin: Client, autho
                 roleRef={"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
             )
         )
-        await admin.list(rbac.RoleBinding)  # the caches are there
+        await admin.list(rbac.RoleBinding)  # wait for the caches to sync
         assert await status(token) == 200
         assert await status(token[:-4]) == await status("") == 401
-        for_others = TokenRequest(spec={"audiences": ["vault"]})
-        assert await status((await admin.create_token("default", "robot", for_others)).status.token) == 401
+        other_audience = TokenRequest(spec={"audiences": ["vault"]})
+        assert await status((await admin.create_token("default", "robot", other_audience)).status.token) == 401
         await admin.delete(core.Pod, "web", "default", grace_period_seconds=0)
         await admin.list(core.Pod)
         assert await status(token) == 401
@@ -107,47 +107,54 @@ async def test_only_the_default_token_of_a_pod_is_valid_for_a_year(admin: Client
     assert await lifetimes(expirationSeconds=3607, boundObjectRef=bound, audiences=["vault"]) == (3607, None, 3607)
 
 
-async def test_only_a_silent_worker_authenticates_with_an_expired_certificate(
+async def test_only_a_worker_without_heartbeats_authenticates_with_an_expired_certificate(
     signing: Any, admin: Client, authority: Any
 ) -> None:
     def token(user: str = "system:node:w", usage: Any = ExtendedKeyUsageOID.CLIENT_AUTH, **other: Any) -> str:
-        key, end = nodecertificates.generate_key(), datetime.now(UTC) - timedelta(days=9)
+        key, expiry = nodecertificates.generate_key(), datetime.now(UTC) - timedelta(days=9)
         certificate = (
             x509.CertificateBuilder().issuer_name(authority._certificate.subject)
             .subject_name(x509.Name.from_rfc4514_string(f"CN={user},O=system:nodes"))
             .public_key(key.public_key()).serial_number(1)
-            .not_valid_before(end - timedelta(days=365)).not_valid_after(end)
+            .not_valid_before(expiry - timedelta(days=365)).not_valid_after(expiry)
             .add_extension(x509.ExtendedKeyUsage([usage]), critical=False)
             .sign(other.get("ca", authority._key), hashes.SHA256())
         )  # fmt: skip
         return renewaltokens.create(certificate, other.get("key", key), other.get("now", time.time()))
 
     async def status(token: str) -> int:
-        await admin.list(core.Node)  # the caches have the last write
-        headers, trusting = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
-        async with http.get("/api/v1/nodes/w", headers=headers, ssl=trusting) as response:
+        await admin.list(core.Node)  # wait for the caches to sync
+        headers, context = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
+        async with http.get("/api/v1/nodes/w", headers=headers, ssl=context) as response:
             return response.status
 
     async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
         assert await status(token()) == 401, "the node does not exist"
         await admin.create(core.Node(metadata={"name": "w"}))
         assert await status(token()) == 200
-        stranger = nodecertificates.generate_key()
-        for refused in (
-            *(token(key=stranger), token(ca=stranger), token(now=time.time() - 3600), token(now=time.time() + 3600)),
+        unrelated_key = nodecertificates.generate_key()
+        for invalid in (
+            *(
+                token(key=unrelated_key),
+                token(ca=unrelated_key),
+                token(now=time.time() - 3600),
+                token(now=time.time() + 3600),
+            ),
             *(token(user="ann"), token(usage=ExtendedKeyUsageOID.SERVER_AUTH), f"{renewaltokens.PREFIX}00.x"),
         ):
-            assert await status(refused) == 401
-        beat = {"renewTime": {"seconds": int(time.time())}}
-        await admin.create(Lease(metadata={"name": "w", "namespace": "kube-node-lease"}, spec=beat))
+            assert await status(invalid) == 401
+        heartbeat = {"renewTime": {"seconds": int(time.time())}}
+        await admin.create(Lease(metadata={"name": "w", "namespace": "kube-node-lease"}, spec=heartbeat))
         assert await status(token()) == 503
-        listed = {revocations.KEY: json.dumps({"system:node:w": int(time.time())})}
-        await admin.create(core.ConfigMap(metadata={"name": revocations.NAME, "namespace": "kube-system"}, data=listed))
+        revoked = {revocations.KEY: json.dumps({"system:node:w": int(time.time())})}
+        await admin.create(
+            core.ConfigMap(metadata={"name": revocations.NAME, "namespace": "kube-system"}, data=revoked)
+        )
         assert await status(token()) == 401
 
 
-async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any) -> None:
-    """By a TokenReview, or with the documents that the issuer publishes."""
+async def test_third_parties_can_verify_tokens(signing: Any, admin: Client, authority: Any) -> None:
+    """With a TokenReview, or with the issuer's OIDC discovery documents."""
     account = await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
     node = await admin.create(core.Node(metadata={"name": "n1"}))
     owner = await admin.create(pod("web", "robot"))
@@ -160,7 +167,9 @@ async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any)
     result = await review(token)
     assert result.authenticated and result.user.username == "system:serviceaccount:default:robot"
     assert result.user.uid == account.metadata.uid and "system:serviceaccounts:default" in result.user.groups
-    extra = {name.removeprefix("authentication.kubernetes.io/"): each.items for name, each in result.user.extra.items()}
+    extra = {
+        name.removeprefix("authentication.kubernetes.io/"): value.items for name, value in result.user.extra.items()
+    }
     assert extra.pop("credential-id")[0].startswith("JTI=")
     assert extra == {
         "pod-name": ["web"],
@@ -170,40 +179,40 @@ async def test_others_verify_tokens(signing: Any, admin: Client, authority: Any)
     }
     for_vault = (await admin.create_token("default", "robot", TokenRequest(spec={"audiences": ["vault"]}))).status.token
     assert (await review(for_vault, "vault", "other")).audiences == ["vault"]
-    for refused in (await review(for_vault), await review(token[:-4])):
-        assert refused.error and not refused.authenticated and not refused.user.username
+    for rejected in (await review(for_vault), await review(token[:-4])):
+        assert rejected.error and not rejected.authenticated and not rejected.user.username
     with pytest.raises(errors.BadRequest, match="token is required"):
         await review("")
 
     async with aiohttp.ClientSession(f"https://{signing.rest_listen}") as http:
-        headers, trusting = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
-        async with http.get("/.well-known/openid-configuration", headers=headers, ssl=trusting) as response:
+        headers, context = {"Authorization": f"Bearer {token}"}, ssl.create_default_context(cafile=authority.ca)
+        async with http.get("/.well-known/openid-configuration", headers=headers, ssl=context) as response:
             document = await response.json()
-        async with http.get(urlsplit(document["jwks_uri"]).path, headers=headers, ssl=trusting) as response:
+        async with http.get(urlsplit(document["jwks_uri"]).path, headers=headers, ssl=context) as response:
             assert response.content_type == "application/jwk-set+json"
             (key,) = (await response.json(content_type=None))["keys"]
-    head = json.loads(base64.urlsafe_b64decode(token.partition(".")[0] + "=="))
-    assert head["kid"] == key["kid"]
+    header = json.loads(base64.urlsafe_b64decode(token.partition(".")[0] + "=="))
+    assert header["kid"] == key["kid"]
     x, y = (int.from_bytes(base64.urlsafe_b64decode(key[name] + "=")) for name in "xy")
     public = ec.EllipticCurvePublicNumbers(x, y, ec.SECP256R1()).public_key()
     claims = jwt.decode(token, jwt.Signer(key["alg"], public, None), time.time())
     assert claims is not None and claims["iss"] == document["issuer"]
 
 
-async def test_a_node_asks_only_for_tokens_of_its_own_pods(signing: Any, admin: Client, authority: Any) -> None:
+async def test_a_node_may_request_tokens_only_for_its_own_pods(signing: Any, admin: Client, authority: Any) -> None:
     await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
-    ours, theirs = [await admin.create(pod(name, "robot")) for name in ("ours", "theirs")]
+    local_pod, other_pod = [await admin.create(pod(name, "robot")) for name in ("ours", "theirs")]
     await admin.bind("default", "ours", "n1")
     await admin.bind("default", "theirs", "n2")
     async with Client(signing.address, authority.issue("system:node:n1", "system:nodes")) as kubelet:
-        issued = await kubelet.create_token("default", "robot", bound_to(ours))
+        issued = await kubelet.create_token("default", "robot", bound_to(local_pod))
         assert issued.status.token and issued.spec.expirationSeconds == 3600
-        for request in (bound_to(theirs), TokenRequest()):
+        for request in (bound_to(other_pod), TokenRequest()):
             with pytest.raises(errors.Forbidden, match="run on it"):
                 await kubelet.create_token("default", "robot", request)
 
 
-async def test_a_token_that_cannot_be_is_refused(signing: Any, admin: Client) -> None:
+async def test_an_invalid_token_request_is_rejected(signing: Any, admin: Client) -> None:
     await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
     other = await admin.create(pod("web", "default"))
     with pytest.raises(errors.Forbidden, match="another service account"):
@@ -214,7 +223,9 @@ async def test_a_token_that_cannot_be_is_refused(signing: Any, admin: Client) ->
         await admin.create_token("default", "nobody", TokenRequest())
 
 
-async def test_every_namespace_is_given_an_account_and_the_ca(signing: Any, admin: Client, authority: Any) -> None:
+async def test_every_namespace_gets_a_default_service_account_and_the_root_ca(
+    signing: Any, admin: Client, authority: Any
+) -> None:
     await admin.create(core.Namespace(metadata={"name": "blue"}))
     async with asyncio.timeout(10):
         async for event in admin.watch(core.ConfigMap, "blue"):
@@ -236,11 +247,11 @@ async def test_every_namespace_is_given_an_account_and_the_ca(signing: Any, admi
         ("[::1]:1,[2001:db8::1]:2", ("2001:db8::1", 2)),
     ],
 )
-def test_pods_are_led_to_an_address_that_they_can_reach(listen: str, expected: tuple[str, int] | None) -> None:
+def test_the_advertised_address_is_reachable_from_pods(listen: str, expected: tuple[str, int] | None) -> None:
     assert advertised_address(listen) == expected
 
 
-async def test_the_service_kubernetes_leads_to_the_http_api_while_there_is_one(store: Any) -> None:
+async def test_the_kubernetes_service_points_to_the_http_api_while_it_is_enabled(store: Any) -> None:
     for address, family in (("192.0.2.7", "IPv4"), ("2001:db8::1", "IPv6"), ("192.0.2.8", "IPv4")):
         listen = f"[{address}]:6443" if family == "IPv6" else f"{address}:6443"
         async with apiserver(Options((store.url,), "127.0.0.1:1", rest_listen=listen)) as registry:
@@ -305,8 +316,8 @@ async def test_aggregated_roles_show_the_rules_that_they_select(admin: Client) -
     view = await admin.get(rbac.ClusterRole, "view")
     labels = {"rbac.authorization.k8s.io/aggregate-to-view": "true"}
     rule = rbac.PolicyRule(verbs=["get"], apiGroups=["example.com"], resources=["widgets"])
-    selecting = {"clusterRoleSelectors": [{"matchLabels": labels}]}
-    await admin.create(rbac.ClusterRole(metadata={"name": "monitoring"}, aggregationRule=selecting))
+    aggregation = {"clusterRoleSelectors": [{"matchLabels": labels}]}
+    await admin.create(rbac.ClusterRole(metadata={"name": "monitoring"}, aggregationRule=aggregation))
     await admin.create(rbac.ClusterRole(metadata={"name": "widgets", "labels": labels}, rules=[rule, view.rules[0]]))
     await wait_for(admin, rbac.ClusterRole, "monitoring", lambda role: [*role.rules] == [rule, view.rules[0]])
     await wait_for(admin, rbac.ClusterRole, "view", lambda role: [*role.rules] == [*view.rules, rule])

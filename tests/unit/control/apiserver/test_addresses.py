@@ -1,4 +1,4 @@
-"""Cluster IPs and node ports: nobody's twice, the owner's kept, the full range told."""
+"""Allocation of cluster IPs and node ports: no duplicates, stable across updates, and an error if the range is full."""
 
 from typing import Any
 
@@ -19,7 +19,7 @@ def service(type_: str = "ClusterIP", ip: str = "", node_port: int = 0) -> Servi
 
 
 @given(st.integers(0, 2**32))
-def test_a_small_range_is_given_out_to_its_end_and_never_twice(start: int) -> None:
+def test_a_small_range_is_fully_allocated_without_duplicates(start: int) -> None:
     allocator = Allocator("10.0.0.0/28", lambda count: start % count)
     taken: set[Any] = set()
     for _ in range(13):
@@ -31,7 +31,7 @@ def test_a_small_range_is_given_out_to_its_end_and_never_twice(start: int) -> No
         allocator.allocate(service(), taken)
 
 
-def test_a_requested_address_is_given_or_the_refusal_is_explained() -> None:
+def test_a_requested_address_is_allocated_or_rejected_with_a_reason() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     taken = claims_of(service("NodePort", "10.0.0.7", 30007))
     for obj, field, message in (
@@ -48,7 +48,7 @@ def test_a_requested_address_is_given_or_the_refusal_is_explained() -> None:
     assert list(obj.spec.clusterIPs) == ["10.0.0.9"] and list(obj.spec.ipFamilies) == ["IPv4"]
 
 
-def test_an_update_keeps_what_the_service_has_and_drops_what_its_type_does_not() -> None:
+def test_an_update_keeps_allocations_that_the_new_type_needs_and_releases_the_rest() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     old = service("NodePort")
     allocator.allocate(old, set())
@@ -63,7 +63,7 @@ def test_an_update_keeps_what_the_service_has_and_drops_what_its_type_does_not()
     assert not external.spec.clusterIP
 
 
-def test_load_balancers_get_a_port_to_ask_for_local_pods() -> None:
+def test_a_load_balancer_with_local_traffic_policy_gets_a_health_check_node_port() -> None:
     allocator = Allocator("10.0.0.0/24", lambda count: 0)
     local = service("LoadBalancer")
     local.spec.externalTrafficPolicy = "Local"
@@ -71,22 +71,22 @@ def test_load_balancers_get_a_port_to_ask_for_local_pods() -> None:
     port = local.spec.healthCheckNodePort
     assert port and port != local.spec.ports[0].nodePort
     taken = claims_of(local)
-    wanted = service("LoadBalancer")
-    wanted.spec.externalTrafficPolicy, wanted.spec.healthCheckNodePort = "Local", port
+    conflicting = service("LoadBalancer")
+    conflicting.spec.externalTrafficPolicy, conflicting.spec.healthCheckNodePort = "Local", port
     with pytest.raises(NotAvailable, match="already allocated") as caught:
-        allocator.allocate(wanted, taken)
+        allocator.allocate(conflicting, taken)
     assert caught.value.cause.field == "spec.healthCheckNodePort"
-    kept = service("LoadBalancer")
-    kept.spec.externalTrafficPolicy = "Local"
-    allocator.allocate(kept, set(), local)
-    assert kept.spec.healthCheckNodePort == port
+    updated = service("LoadBalancer")
+    updated.spec.externalTrafficPolicy = "Local"
+    allocator.allocate(updated, set(), local)
+    assert updated.spec.healthCheckNodePort == port
     changed = service("LoadBalancer")
     changed.spec.externalTrafficPolicy, changed.spec.healthCheckNodePort = "Cluster", port
-    allocator.allocate(changed, set(), kept)
+    allocator.allocate(changed, set(), updated)
     assert not changed.spec.healthCheckNodePort
 
 
-def test_a_range_without_addresses_is_refused() -> None:
+def test_a_range_without_addresses_is_rejected() -> None:
     with pytest.raises(ValueError, match="use a larger one"):
         Allocator("10.0.0.1/32")
 
@@ -96,7 +96,7 @@ def test_a_new_service_gets_no_addresses_that_its_type_or_the_cluster_cannot_hav
     external = service("ExternalName")
     external.spec.clusterIP = "10.96.0.9"
     allocator.allocate(external, set())
-    assert [*external.spec.clusterIPs] == ["10.96.0.9"]  # for validation, which refuses it
+    assert [*external.spec.clusterIPs] == ["10.96.0.9"]  # left for validation to reject
     dual = service()
     dual.spec.ipFamilyPolicy = "RequireDualStack"
     with pytest.raises(NotAvailable, match="not configured for dual-stack"):
@@ -113,7 +113,7 @@ def test_a_new_service_gets_no_addresses_that_its_type_or_the_cluster_cannot_hav
         ({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.96.0.9", "fd00::1"]}, "clusterIPs[1]", "dual-stack"),
     ],
 )
-def test_a_family_without_a_range_is_refused(spec: dict[str, Any], field: str, text: str) -> None:
+def test_a_family_without_a_range_is_rejected(spec: dict[str, Any], field: str, text: str) -> None:
     with pytest.raises(NotAvailable, match=text) as caught:
         Allocator("10.96.0.0/24").allocate(Service(spec={"selector": {"a": "b"}, **spec}), set())
     assert caught.value.cause.field == f"spec.{field}"

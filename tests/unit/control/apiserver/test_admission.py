@@ -1,4 +1,4 @@
-"""The admission of a pod, which depends on the other objects of its cluster and namespace."""
+"""Pod admission, which depends on other objects in the cluster and the namespace."""
 
 import asyncio
 import re
@@ -51,7 +51,7 @@ async def test_a_pod_has_the_priority_of_its_class(client: Client) -> None:
         await client.update(changed)
 
 
-async def test_the_class_of_a_pod_follows_from_what_a_limit_range_gives_it(client: Client) -> None:
+async def test_the_qos_class_reflects_limit_range_defaults(client: Client) -> None:
     assert (await client.create(pod("before"))).status.qosClass == "BestEffort"
     spec = {"limits": [{"type": "Container", "defaultRequest": {"cpu": "100m"}}]}
     metadata = {"name": "usual", "namespace": "default"}
@@ -62,25 +62,25 @@ async def test_the_class_of_a_pod_follows_from_what_a_limit_range_gives_it(clien
     assert (await client.update_status(created)).status.phase == "Running"
 
 
-async def test_a_quota_holds_against_many_at_once_and_is_counted(client: Client) -> None:
+async def test_a_quota_is_enforced_under_concurrent_creates_and_reports_usage(client: Client) -> None:
     metadata = {"name": "few", "namespace": "default"}
     quota = {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata, "spec": {"hard": {"pods": "3"}}}
 
-    async def counted(number: str) -> None:
+    async def wait_for_usage(number: str) -> None:
         async with aclosing(client.watch(core.ResourceQuota, "default")) as events:
             async for event in events:
                 if event.object.status.used["pods"].string == number:
                     return
 
     await client.create(from_json(quota))
-    await counted("0")
+    await wait_for_usage("0")
     results = await asyncio.gather(*(client.create(pod(f"p{n}")) for n in range(8)), return_exceptions=True)
-    refused = [one for one in results if isinstance(one, errors.Forbidden)]
-    assert len(refused) == 5 and "exceeded quota: few, requested: pods=1, used: pods=3" in refused[-1].message
-    await counted("3")
+    rejected = [result for result in results if isinstance(result, errors.Forbidden)]
+    assert len(rejected) == 5 and "exceeded quota: few, requested: pods=1, used: pods=3" in rejected[-1].message
+    await wait_for_usage("3")
 
 
-async def test_a_quota_holds_when_objects_grow(client: Client) -> None:
+async def test_a_quota_is_enforced_on_updates(client: Client) -> None:
     hard = {"requests.cpu": "300m", "services.loadbalancers": "0"}
     metadata = {"name": "small", "namespace": "default"}
     await client.create(
@@ -108,19 +108,19 @@ async def test_a_quota_holds_when_objects_grow(client: Client) -> None:
 
 @pytest.fixture
 def late_watch(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The store tells the apiserver's caches of each change a while after it answered who made it."""
+    """Delay watch events, so that the apiserver's caches see each write after the writer has its response."""
     watch = Etcd.watch
 
-    async def late(*args: Any, **options: Any) -> AsyncIterator[Any]:
+    async def delayed(*args: Any, **options: Any) -> AsyncIterator[Any]:
         async with aclosing(watch(*args, **options)) as responses:
             async for response in responses:
                 await asyncio.sleep(0.02)
                 yield response
 
-    monkeypatch.setattr(Etcd, "watch", late)
+    monkeypatch.setattr(Etcd, "watch", delayed)
 
 
-async def test_an_object_that_was_just_created_counts_for_the_next_request(late_watch: None, client: Client) -> None:
+async def test_admission_sees_an_object_that_was_just_created(late_watch: None, client: Client) -> None:
     first, second = pod("first"), pod("second")
     first.metadata.namespace = second.metadata.namespace = "new"
     await client.create(core.Namespace(metadata={"name": "new"}))
@@ -136,7 +136,7 @@ def runtime_class(name: str, **more: Any) -> Any:
     return from_json({**head, "handler": "runc", **more})
 
 
-async def test_a_pod_takes_overhead_and_place_from_its_runtime_class(client: Client) -> None:
+async def test_a_pod_gets_overhead_and_scheduling_from_its_runtime_class(client: Client) -> None:
     with pytest.raises(errors.Forbidden, match='pod rejected: RuntimeClass "sandboxed" not found'):
         await client.create(pod("early", runtimeClassName="sandboxed"))
     toleration = {"key": "sandboxed", "operator": "Exists", "effect": "NoSchedule"}
@@ -157,15 +157,15 @@ async def test_a_pod_takes_overhead_and_place_from_its_runtime_class(client: Cli
         await client.patch(type(runtime_class("x")), "sandboxed", {"handler": "kata"})
 
 
-async def test_a_namespace_says_which_pods_it_takes(client: Client) -> None:
+async def test_namespace_labels_enforce_pod_security(client: Client) -> None:
     labels = {"pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/warn": "restricted"}
     await client.create(core.Namespace(metadata={"name": "safe", "labels": labels}))
-    wanted = pod("a", hostNetwork=True)
-    wanted.metadata.namespace = "safe"
+    host_pod = pod("a", hostNetwork=True)
+    host_pod.metadata.namespace = "safe"
     with pytest.raises(errors.Forbidden) as caught:
-        await client.create(wanted)
-    why = 'violates PodSecurity "baseline:latest": host namespaces (hostNetwork=true)'
-    assert caught.value.message == f'pods "a" is forbidden: {why}'
-    wanted.spec.hostNetwork = False
-    await client.create(wanted)
+        await client.create(host_pod)
+    violation = 'violates PodSecurity "baseline:latest": host namespaces (hostNetwork=true)'
+    assert caught.value.message == f'pods "a" is forbidden: {violation}'
+    host_pod.spec.hostNetwork = False
+    await client.create(host_pod)
     await client.create(pod("a", hostNetwork=True))  # in a namespace without the labels

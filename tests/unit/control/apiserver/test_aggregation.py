@@ -1,4 +1,4 @@
-"""API services: a group of the API that another server serves."""
+"""The aggregation layer: APIServices delegate an API group to an extension API server."""
 
 import asyncio
 import base64
@@ -28,7 +28,7 @@ from protos.k8s.meta_v1_pb2 import ObjectMeta
 from protos.k8s.metrics_v1beta1_pb2 import NodeMetrics
 
 GROUP = "/apis/wardle.example.com/v1alpha1"
-USAGE = "/apis/metrics.k8s.io/v1beta1"
+METRICS_API = "/apis/metrics.k8s.io/v1beta1"
 NAME = "v1alpha1.wardle.example.com"
 
 
@@ -37,33 +37,33 @@ def store_kind() -> str:
     return "etcd"
 
 
-class Other(NamedTuple):
-    """A server that serves flunders, to clients with a certificate."""
+class ExtensionServer(NamedTuple):
+    """An extension API server that serves flunders and requires a client certificate."""
 
     port: int
     flunders: set[str]
-    """Those of the namespace ``shop``."""
+    """The flunders in namespace ``shop``."""
     checks: list[str]
-    """A path for each time that the apiserver asked what it serves."""
+    """The path of each discovery request from the apiserver."""
     tells: asyncio.Event
-    """Until then it does not answer that."""
+    """Discovery requests block until this is set."""
 
 
 @pytest.fixture
-async def other(authority: Any, address: str) -> AsyncIterator[Other]:
+async def other(authority: Any, address: str) -> AsyncIterator[ExtensionServer]:
     tls = authority.issue("other", host="wardle.default.svc")
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tls.ca))
     context.load_cert_chain(tls.cert, tls.key)
     context.verify_mode = ssl.CERT_REQUIRED
     flunders: set[str] = set()
     checks: list[str] = []
-    tells = asyncio.Event()
-    tells.set()
+    discovery_enabled = asyncio.Event()
+    discovery_enabled.set()
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def handle(request: web.Request) -> web.StreamResponse:
         if request.path == GROUP:
             checks.append(GROUP)
-            await tells.wait()
+            await discovery_enabled.wait()
             common = {"namespaced": True, "kind": "Flunder", "verbs": ["get", "list", "delete"]}
             resources = [{"name": name, "singularName": "", **common} for name in ("flunders", "flunders/status")]
             return web.json_response({"kind": "APIResourceList", "resources": resources})
@@ -73,10 +73,10 @@ async def other(authority: Any, address: str) -> AsyncIterator[Other]:
             if request.method == "DELETE":
                 flunders.discard("deletable")
             return web.json_response({"items": [{"metadata": {"name": name}} for name in sorted(flunders)]})
-        if request.path == USAGE:
+        if request.path == METRICS_API:
             resources = [{"name": "nodes", "singularName": "", "namespaced": False, "kind": "NodeMetrics", "verbs": []}]
             return web.json_response({"kind": "APIResourceList", "resources": resources})
-        if request.path == f"{USAGE}/nodes":
+        if request.path == f"{METRICS_API}/nodes":
             return web.json_response({"items": [{"metadata": {"name": "n"}, "usage": {"cpu": "7m"}}]})
         if request.path.endswith("/missing"):
             status = {"kind": "Status", "apiVersion": "v1", "reason": "NotFound", "code": 404, "message": "no flunder"}
@@ -97,16 +97,16 @@ async def other(authority: Any, address: str) -> AsyncIterator[Other]:
         return web.json_response({"kind": "Flunder", **echo})
 
     app = web.Application()
-    app.router.add_route("*", "/{path:.*}", answer)
+    app.router.add_route("*", "/{path:.*}", handle)
     runner = web.AppRunner(app)
     await runner.setup()
     await web.TCPSite(runner, address, 0, ssl_context=context).start()
-    yield Other(runner.addresses[0][1], flunders, checks, tells)
+    yield ExtensionServer(runner.addresses[0][1], flunders, checks, discovery_enabled)
     await runner.cleanup()
 
 
 class Cluster(NamedTuple):
-    """An apiserver, and the other server behind an API service."""
+    """An apiserver, with the extension server registered through an APIService."""
 
     client: Client
     http: aiohttp.ClientSession
@@ -116,7 +116,7 @@ class Cluster(NamedTuple):
 
 @pytest.fixture
 async def cluster(
-    store: Any, make_server: Any, authority: Any, free_port: int, other: Other, address: str, tmp_path: Path
+    store: Any, make_server: Any, authority: Any, free_port: int, other: ExtensionServer, address: str, tmp_path: Path
 ) -> AsyncIterator[Cluster]:
     server = make_server(
         store.url,
@@ -134,7 +134,7 @@ async def cluster(
         aiohttp.ClientSession(f"https://127.0.0.1:{free_port}", connector=connector) as http,
     ):
         metadata = {"name": "wardle", "namespace": "default"}
-        for wanted in (
+        for manifest in (
             {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 443}]}},
             {
                 "apiVersion": "discovery.k8s.io/v1",
@@ -158,45 +158,45 @@ async def cluster(
                 },
             },
         ):
-            await client.create(from_json(wanted))
+            await client.create(from_json(manifest))
         async with asyncio.timeout(20):
             while not (await client.get(APIService, NAME)).status.conditions:  # noqa: ASYNC110
                 await asyncio.sleep(0.05)
-        marks = extension(server.address, tmp_path)
-        kubeconfig = render_config(f"https://127.0.0.1:{free_port}", admin.ca, admin.cert, admin.key, marks=marks)
+        extensions = extension(server.address, tmp_path)
+        kubeconfig = render_config(f"https://127.0.0.1:{free_port}", admin.ca, admin.cert, admin.key, marks=extensions)
         config = tmp_path / "kubeconfig"
         config.write_text(json.dumps(kubeconfig))
         yield Cluster(client, http, config)
     await server.stop()
 
 
-async def test_a_group_of_another_server_is_found_and_served(cluster: Cluster) -> None:
+async def test_an_aggregated_group_is_discovered_and_proxied(cluster: Cluster) -> None:
     client, http = cluster.client, cluster.http
     condition = (await client.get(APIService, NAME)).status.conditions[0]
     assert (condition.type, condition.status) == ("Available", "True"), condition.message
-    async with http.get(f"{GROUP}/namespaces/default/flunders/a", headers={"X-Remote-User": "somebody"}) as answer:
-        echo = await answer.json()
+    async with http.get(f"{GROUP}/namespaces/default/flunders/a", headers={"X-Remote-User": "somebody"}) as response:
+        echo = await response.json()
     assert (echo["user"], echo["token"]) == ("kubernetes-admin", False)
     assert "system:masters" in echo["groups"] and echo["path"].endswith("/flunders/a")
     path = f"{GROUP}/namespaces/default/flunders"
-    async with http.post(path, data=b"{}", skip_auto_headers=["Content-Type"]) as answer:
-        assert (await answer.json())["type"] is None
-    async with http.get("/apis") as answer:
-        assert "wardle.example.com" in [group["name"] for group in (await answer.json())["groups"]]
-    async with http.get("/apis/wardle.example.com") as answer:
-        assert (await answer.json())["preferredVersion"]["groupVersion"] == "wardle.example.com/v1alpha1"
-    form = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
-    async with http.get("/apis", headers={"Accept": form}) as answer:
-        by_name = {item["metadata"]["name"]: item for item in (await answer.json())["items"]}
+    async with http.post(path, data=b"{}", skip_auto_headers=["Content-Type"]) as response:
+        assert (await response.json())["type"] is None
+    async with http.get("/apis") as response:
+        assert "wardle.example.com" in [group["name"] for group in (await response.json())["groups"]]
+    async with http.get("/apis/wardle.example.com") as response:
+        assert (await response.json())["preferredVersion"]["groupVersion"] == "wardle.example.com/v1alpha1"
+    accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
+    async with http.get("/apis", headers={"Accept": accept}) as response:
+        by_name = {item["metadata"]["name"]: item for item in (await response.json())["items"]}
     [flunders] = by_name["wardle.example.com"]["versions"][0]["resources"]
     assert (flunders["resource"], flunders["subresources"][0]["subresource"]) == ("flunders", "status")
     await client.delete(APIService, NAME)
-    async with http.get(GROUP) as answer:
-        assert answer.status == 404
+    async with http.get(GROUP) as response:
+        assert response.status == 404
 
 
-async def test_a_client_that_gets_an_answer_of_a_new_api_service_finds_its_kinds(
-    cluster: Cluster, other: Other
+async def test_a_new_api_service_is_in_discovery_as_soon_as_it_responds(
+    cluster: Cluster, other: ExtensionServer
 ) -> None:
     client, http = cluster.client, cluster.http
     service = await client.get(APIService, NAME)
@@ -208,15 +208,15 @@ async def test_a_client_that_gets_an_answer_of_a_new_api_service_finds_its_kinds
     asyncio.get_running_loop().call_later(0.5, other.tells.set)
     async with asyncio.timeout(20):
         while True:
-            async with http.get(f"{GROUP}/namespaces/default/flunders/a") as answer:
-                if answer.status == 200:
+            async with http.get(f"{GROUP}/namespaces/default/flunders/a") as response:
+                if response.status == 200:
                     break
-    async with http.get("/apis") as answer:
-        assert "wardle.example.com" in [group["name"] for group in (await answer.json())["groups"]]
+    async with http.get("/apis") as response:
+        assert "wardle.example.com" in [group["name"] for group in (await response.json())["groups"]]
     assert (await client.get(APIService, NAME)).status.conditions[0].message == "all checks passed"
 
 
-def test_another_server_receives_all_that_is_known_of_a_user() -> None:
+def test_identity_headers_carry_all_user_attributes() -> None:
     user = User("web", ("pods",), uid="1", extra={"authentication.kubernetes.io/pod-name": ["web-0"]})
     assert identity_headers(user) == [
         ("X-Remote-User", "web"),
@@ -226,32 +226,32 @@ def test_another_server_receives_all_that_is_known_of_a_user() -> None:
     ]
 
 
-async def test_the_other_server_is_not_asked_after_every_change_in_the_cluster(cluster: Cluster, other: Other) -> None:
+async def test_unrelated_changes_do_not_trigger_availability_checks(cluster: Cluster, other: ExtensionServer) -> None:
     for number in range(5):
         await cluster.client.create(ConfigMap(metadata=ObjectMeta(name=f"m{number}", namespace="default")))
         await asyncio.sleep(0.25)
-    assert len(other.checks) < 5  # for the API service, for its written status, and when 10 seconds have passed
+    assert len(other.checks) < 5  # after the APIService is created, after its status update, and every 10 seconds
 
 
-async def test_the_other_server_describes_its_kinds_and_serves_streams(cluster: Cluster) -> None:
-    assert "flunders" in [each.plural for each in await cluster.client.resources()]
-    async with cluster.http.get("/openapi/v3") as answer:
-        document = (await answer.json())["paths"][GROUP.strip("/")]["serverRelativeURL"]
-    async with cluster.http.get(document) as answer:
-        assert (await answer.json())["path"] == f"/openapi/v3{GROUP}"
+async def test_an_extension_server_serves_openapi_and_streams_subject_to_authorization(cluster: Cluster) -> None:
+    assert "flunders" in [resource.plural for resource in await cluster.client.resources()]
+    async with cluster.http.get("/openapi/v3") as response:
+        document = (await response.json())["paths"][GROUP.strip("/")]["serverRelativeURL"]
+    async with cluster.http.get(document) as response:
+        assert (await response.json())["path"] == f"/openapi/v3{GROUP}"
     async with cluster.http.ws_connect(f"{GROUP}/namespaces/default/flunders/a/console") as socket:
         await socket.send_str("hello")
         assert await socket.receive_str() == "kubernetes-admin: hello"
-    # Everybody may read what there is, but objects and metrics need a permission, be it for one name only.
+    # Discovery is open to all users, but objects and metrics need a permission, which may be limited to one name.
     named = {"apiGroups": ["wardle.example.com", ""], "resources": ["flunders", "configmaps"], "resourceNames": ["a"]}
     subject = {"kind": "User", "name": "somebody", "apiGroup": "rbac.authorization.k8s.io"}
-    for kind, more in (
+    for kind, fields in (
         ("ClusterRole", {"rules": [{**named, "verbs": ["list"]}]}),
         ("ClusterRoleBinding", {"roleRef": {**subject, "kind": "ClusterRole", "name": "x"}, "subjects": [subject]}),
     ):
-        role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": "x"}, **more}
+        role = {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": "x"}, **fields}
         await cluster.client.create(from_json(role))
-    somebody = {"Impersonate-User": "somebody", "Impersonate-Group": "system:authenticated"}
+    impersonation = {"Impersonate-User": "somebody", "Impersonate-Group": "system:authenticated"}
     for path, status in (
         (GROUP, 200),
         (f"/openapi/v3{GROUP}", 200),
@@ -262,11 +262,11 @@ async def test_the_other_server_describes_its_kinds_and_serves_streams(cluster: 
         ("/api/v1/configmaps?fieldSelector=metadata.name%21%3Da", 403),
         ("/metrics", 403),
     ):
-        async with cluster.http.get(path, headers=somebody) as answer:
-            assert answer.status == status, path
+        async with cluster.http.get(path, headers=impersonation) as response:
+            assert response.status == status, path
 
 
-async def test_ctl_reads_the_objects_of_another_server(cluster: Cluster, other: Other) -> None:
+async def test_ctl_reads_objects_from_an_extension_server(cluster: Cluster, other: ExtensionServer) -> None:
     other.flunders.add("one")
     command = [sys.executable, "-m", "ctl", f"--config={cluster.config}", "get", "flunders", "--namespace=shop"]
     ctl = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
@@ -274,7 +274,7 @@ async def test_ctl_reads_the_objects_of_another_server(cluster: Cluster, other: 
     assert output.split()[:3] == ["NAME", "AGE", "one"], output
 
 
-async def test_grpc_clients_read_from_another_server(cluster: Cluster) -> None:
+async def test_grpc_clients_read_from_an_extension_server(cluster: Cluster) -> None:
     client = cluster.client
     assert (await client.read_elsewhere("/apis/wardle.example.com"))["preferredVersion"]["groupVersion"] == GROUP[6:]
     echo = await client.read_elsewhere(f"{GROUP}/namespaces/shop/flunders/a?labelSelector=a%3Db")
@@ -284,26 +284,31 @@ async def test_grpc_clients_read_from_another_server(cluster: Cluster) -> None:
     for path in ("/apis/nobody.example.com", "/apis/apps/v1/deployments", "/api/v1/secrets", "version", ""):
         with pytest.raises(errors.NotFound, match="no API service serves"):
             await client.read_elsewhere(path)
-    somebody = copy.copy(client)
-    somebody._metadata = (("impersonate-user", "somebody"),)
+    unprivileged = copy.copy(client)
+    unprivileged._metadata = (("impersonate-user", "somebody"),)
     with pytest.raises(errors.Forbidden):
-        await somebody.read_elsewhere(f"{GROUP}/flunders")
+        await unprivileged.read_elsewhere(f"{GROUP}/flunders")
 
 
-async def test_usage_comes_from_the_server_that_an_api_service_names_for_it(cluster: Cluster) -> None:
+async def test_an_api_service_overrides_the_built_in_metrics_api(cluster: Cluster) -> None:
     client = cluster.client
     assert (await client.list(NodeMetrics)).items == []
     service = await client.get(APIService, NAME)
-    service.metadata.name, service.spec.group, service.spec.version = "v1beta1.metrics.k8s.io", *USAGE.split("/")[2:]
+    service.metadata.name, service.spec.group, service.spec.version = (
+        "v1beta1.metrics.k8s.io",
+        *METRICS_API.split("/")[2:],
+    )
     service.metadata.resourceVersion = service.metadata.uid = ""
     await client.create(service)
     async with asyncio.timeout(20):
         while not (metrics := (await client.list(NodeMetrics)).items):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
-    assert [(each.metadata.name, each.usage["cpu"].string) for each in metrics] == [("n", "7m")]
+    assert [(metric.metadata.name, metric.usage["cpu"].string) for metric in metrics] == [("n", "7m")]
 
 
-async def test_a_deleted_namespace_takes_along_what_another_server_has_in_it(cluster: Cluster, other: Other) -> None:
+async def test_namespace_deletion_includes_objects_of_extension_servers(
+    cluster: Cluster, other: ExtensionServer
+) -> None:
     client = cluster.client
     other.flunders.update({"deletable", "kept"})
     namespace = await client.create(from_json({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}))
@@ -315,7 +320,7 @@ async def test_a_deleted_namespace_takes_along_what_another_server_has_in_it(clu
     assert "flunders.wardle.example.com has 1 resource instances" in messages["NamespaceContentRemaining"]
     await client.delete(Service, "wardle", "default")
     async with asyncio.timeout(20):
-        while any(one.metadata.uid == namespace.metadata.uid for one in (await client.list(Namespace)).items):  # noqa: ASYNC110
+        while any(item.metadata.uid == namespace.metadata.uid for item in (await client.list(Namespace)).items):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
 

@@ -1,4 +1,4 @@
-"""Commands print the same, whether the apiserver does their work or ctl itself."""
+"""Commands print the same output whether they run in the apiserver or in ctl."""
 
 import asyncio
 import json
@@ -40,17 +40,17 @@ for line in sys.argv[2:]:
     run([sys.argv[1], *line.split()])
 print(*{*sys.modules} - before)
 """
-HIGH = """
+PRIORITY_CLASS = """
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata: {name: high, namespace: nowhere}
 value: 1
 """
-"""Published manifests have such namespaces, although the kind has none."""
-GENERAL = "--request-timeout=30s"
-"""A flag with which ctl does everything itself."""
+"""Published manifests set a namespace like this, although the kind is cluster-scoped."""
+CLIENT_SIDE_FLAG = "--request-timeout=30s"
+"""A flag that makes ctl run the command on the client side."""
 
-BY_SERVER = """
+SERVER_SIDE_COMMANDS = """
     get pods
     get pods -A -o wide
     get po,pods,svc --show-labels
@@ -80,7 +80,7 @@ BY_SERVER = """
     describe networkpolicies
     describe pods -n nowhere
 """
-BY_CTL = """
+CLIENT_SIDE_COMMANDS = """
     get pods --sort-by=.metadata.name
     get pod nope
     get pod/a pod/nope -o yaml
@@ -130,12 +130,12 @@ def pod(name: str, **labels: str) -> core.Pod:
     return core.Pod(metadata={"name": name, "namespace": "default", "labels": labels}, spec=spec)
 
 
-async def run(state: Path, lines: list[str], *more: str) -> list[tuple[str, str, int, bool]]:
-    """A process's output for each line, with ages left out; the exit code; whether it has loaded protobuf."""
-    words = json.dumps([[*more, *line.split()] for line in lines])
+async def run(state: Path, lines: list[str], *flags: str) -> list[tuple[str, str, int, bool]]:
+    """For each command line: stdout without ages, stderr, the exit code, and whether protobuf was loaded."""
+    argv = json.dumps([[*flags, *line.split()] for line in lines])
     environment = {name: value for name, value in os.environ.items() if name != "KUBECONFIG"}
-    environment["TZ"] = "Asia/Kolkata"  # the server has another
-    command = [sys.executable, "-c", RUN, f"--state-dir={state}", words]
+    environment["TZ"] = "Asia/Kolkata"  # differs from the server's time zone
+    command = [sys.executable, "-c", RUN, f"--state-dir={state}", argv]
     process = await asyncio.create_subprocess_exec(*command, stdout=-1, env=environment)
     out, _ = await process.communicate()
     return [(re.sub(r" *\b\d+[smh]\b *", " ", output), *rest) for output, *rest in json.loads(out)]
@@ -162,19 +162,19 @@ async def state(store: Any, make_server: Any, authority: Any, tmp_path: Path) ->
     await server.stop()
 
 
-async def test_both_ways_read_the_same(state: Path) -> None:
-    by_server, by_ctl = (each.strip().splitlines() for each in (BY_SERVER, BY_CTL))
+async def test_server_side_and_client_side_reads_print_the_same(state: Path) -> None:
+    by_server, by_ctl = (commands.strip().splitlines() for commands in (SERVER_SIDE_COMMANDS, CLIENT_SIDE_COMMANDS))
     results = await run(state, [*by_server, *by_ctl])
-    wanted = await run(state, [*by_server, *by_ctl], GENERAL)
-    for line, one, other in zip([*by_server, *by_ctl], results, wanted, strict=True):
+    expected = await run(state, [*by_server, *by_ctl], CLIENT_SIDE_FLAG)
+    for line, one, other in zip([*by_server, *by_ctl], results, expected, strict=True):
         assert one[:3] == other[:3], line
     loaded = [line for line, result in zip(by_server, results, strict=False) if result[3]]
     assert not loaded, "these commands have loaded protobuf"
 
 
-async def test_both_ways_write_the_same(state: Path) -> None:
+async def test_server_side_and_client_side_writes_print_the_same(state: Path) -> None:
     for name, text in (
-        ("high", HIGH),
+        ("high", PRIORITY_CLASS),
         ("1", MANIFEST),
         ("2", MANIFEST.replace("DATA", "new")),
         ("bad", BAD),
@@ -197,17 +197,19 @@ async def test_both_ways_write_the_same(state: Path) -> None:
         "delete configmap",
         "delete node nope",
     ]
-    quick = await run(state, [*lines, *last], "-n=quick")
-    general = await run(state, [*lines, *last], "-n=general", GENERAL)
-    for line, one, other in zip([*lines, *last], quick, general, strict=True):
+    server_side = await run(state, [*lines, *last], "-n=quick")
+    client_side = await run(state, [*lines, *last], "-n=general", CLIENT_SIDE_FLAG)
+    for line, one, other in zip([*lines, *last], server_side, client_side, strict=True):
         assert one[:3] == other[:3], line
-    assert quick[0][0] == "configmap/one created\ndeployment.apps/two created\n"
-    assert quick[0][1].startswith("Warning: spec.template.spec.securityContext.seLinuxChangePolicy: not supported")
-    assert not any(result[3] for result in quick[: len(lines) + 2]), "protobuf was loaded"
+    assert server_side[0][0] == "configmap/one created\ndeployment.apps/two created\n"
+    assert server_side[0][1].startswith(
+        "Warning: spec.template.spec.securityContext.seLinuxChangePolicy: not supported"
+    )
+    assert not any(result[3] for result in server_side[: len(lines) + 2]), "protobuf was loaded"
 
 
-async def test_quick_commands_import_only_these_modules(state: Path) -> None:
-    """All others take longer to load than such a command takes."""
+async def test_fast_path_commands_import_only_these_modules(state: Path) -> None:
+    """Any other module takes longer to import than such a command takes to run."""
     (state / "1").write_text(MANIFEST)
     lines = ("get pods", "get pod a -o yaml", "describe pod a", f"apply -f {state}/1", "delete configmap one")
     command = [sys.executable, "-c", MODULES, f"--state-dir={state}", *lines]
@@ -221,28 +223,30 @@ async def test_quick_commands_import_only_these_modules(state: Path) -> None:
     assert not [name for name in loaded if name.startswith(("ctl.verbs", "protos.k8s"))]
 
 
-async def test_both_ways_watch_the_same(state: Path, store: Any, make_server: Any, authority: Any) -> None:
+async def test_server_side_and_client_side_watches_print_the_same(
+    state: Path, store: Any, make_server: Any, authority: Any
+) -> None:
     address = json.loads((state / "config").read_text())["clusters"][0]["cluster"]["server"]
     program = "import sys; from ctl.main import main; main()"
     command = [sys.executable, "-c", program, f"--state-dir={state}"]
     environment = {name: value for name, value in os.environ.items() if name != "KUBECONFIG"}
     watchers = [
         await asyncio.create_subprocess_exec(
-            *command, *more, "get", "pods", "-w", "-L", "app", stdout=-1, env=environment
+            *command, *flags, "get", "pods", "-w", "-L", "app", stdout=-1, env=environment
         )
-        for more in ([], [GENERAL])
+        for flags in ([], [CLIENT_SIDE_FLAG])
     ]
     outputs = [process.stdout for process in watchers]
     assert outputs[0] is not None and outputs[1] is not None
-    begin = [[await output.readline() for _ in range(3)] for output in outputs if output]
+    initial = [[await output.readline() for _ in range(3)] for output in outputs if output]
     async with Client(address, authority.issue("admin", "system:masters")) as client:
         await client.create(pod("a-long-name-that-moves-columns", app="new"))
         await client.delete(core.Pod, "a", namespace="default", grace_period_seconds=0)
-        more = [[await output.readline() for _ in range(2)] for output in outputs if output]
+        updates = [[await output.readline() for _ in range(2)] for output in outputs if output]
     for process in watchers:
         process.terminate()
         await process.wait()
-    joined = [b"".join([*first, *last]) for first, last in zip(begin, more, strict=True)]
+    joined = [b"".join([*first, *last]) for first, last in zip(initial, updates, strict=True)]
     lines = [re.sub(rb" *\d+s *", b" ", text).splitlines() for text in joined]
     assert lines[0] == lines[1]
     assert lines[0][0].split()[0] == b"NAME" and lines[0][4].startswith(b"a ")
@@ -268,7 +272,7 @@ OVERRIDDEN = {
 }
 
 
-async def test_a_flag_that_another_overrides_is_refused_or_named_in_a_warning(state: Path) -> None:
+async def test_an_overridden_flag_causes_an_error_or_a_warning(state: Path) -> None:
     for (line, expected), result in zip(OVERRIDDEN.items(), await run(state, [*OVERRIDDEN]), strict=True):
         assert expected in result[1], line
 
@@ -281,8 +285,8 @@ async def test_events_are_watched_in_any_format(state: Path) -> None:
 
     subject = {"kind": "Pod", "name": "watched", "namespace": "default"}
     await record("first")
-    words = ["-m", "ctl", f"--state-dir={state}", "events", "--for=pod/watched", "--watch", "-o=name"]
-    process = await asyncio.create_subprocess_exec(sys.executable, *words, stdout=-1)
+    argv = ["-m", "ctl", f"--state-dir={state}", "events", "--for=pod/watched", "--watch", "-o=name"]
+    process = await asyncio.create_subprocess_exec(sys.executable, *argv, stdout=-1)
     try:
         assert process.stdout and await process.stdout.readline() == b"event/first\n"
         await record("second")

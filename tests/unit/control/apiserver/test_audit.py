@@ -1,4 +1,4 @@
-"""The audit log: one line per request over gRPC and HTTP, as its policy says."""
+"""The audit log: one line per gRPC or HTTP request, according to the audit policy."""
 
 import argparse
 import json
@@ -68,18 +68,18 @@ async def test_admission_policies_annotate_the_log(client: Client, tmp_path: Pat
     assert (annotations["p/name"], failure["message"], failure["expressionIndex"]) == ("a", "empty", 1)
 
 
-async def test_each_request_is_logged_as_the_policy_says(client: Client, tmp_path: Path) -> None:
-    named = {"name": "a", "namespace": "default"}
-    await client.create(core.Secret(metadata=named, data={"p": b"hidden"}))
+async def test_each_request_is_logged_according_to_the_policy(client: Client, tmp_path: Path) -> None:
+    metadata = {"name": "a", "namespace": "default"}
+    await client.create(core.Secret(metadata=metadata, data={"p": b"hidden"}))
     await client.get(core.Secret, "a", "default")
-    await client.create(core.ConfigMap(metadata=named, data={"k": "v"}))
+    await client.create(core.ConfigMap(metadata=metadata, data={"k": "v"}))
     await client.patch(core.ConfigMap, "a", {"data": {"k": "w"}}, "default")
     with pytest.raises(errors.NotFound):
         await client.patch(core.ConfigMap, "b", {"data": {}}, "default")
     await client.list(core.Node)
     lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
-    about = [(line["verb"], line["level"], line["responseStatus"]["code"]) for line in lines]
-    assert about == [
+    summary = [(line["verb"], line["level"], line["responseStatus"]["code"]) for line in lines]
+    assert summary == [
         ("create", "Metadata", 201),
         ("create", "RequestResponse", 201),
         ("patch", "Request", 200),
@@ -94,21 +94,21 @@ async def test_each_request_is_logged_as_the_policy_says(client: Client, tmp_pat
 
 
 async def test_a_rule_can_keep_the_managed_fields_that_its_policy_omits(client: Client, tmp_path: Path) -> None:
-    named, spec = {"name": "a", "namespace": "default"}, {"containers": [{"name": "c", "image": "i"}]}
-    await client.create(core.ConfigMap(metadata=named, data={"k": "v"}))
-    await client.create(core.PodTemplate(metadata=named, template={"spec": spec}))
+    metadata, spec = {"name": "a", "namespace": "default"}, {"containers": [{"name": "c", "image": "i"}]}
+    await client.create(core.ConfigMap(metadata=metadata, data={"k": "v"}))
+    await client.create(core.PodTemplate(metadata=metadata, template={"spec": spec}))
     lines = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
     assert ["managedFields" in line["responseObject"]["metadata"] for line in lines] == [False, True]
 
 
-async def test_an_apply_that_creates_is_a_patch(client: Client, tmp_path: Path) -> None:
+async def test_an_apply_that_creates_is_logged_as_a_patch(client: Client, tmp_path: Path) -> None:
     new = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "default"}}
     await client.patch(core.ConfigMap, "a", new, "default", patch_type="apply", field_manager="me")
     [line] = [json.loads(line) for line in (tmp_path / "log").read_text().splitlines()]
     assert (line["verb"], line["level"]) == ("patch", "Request")
 
 
-async def test_the_log_names_who_acts_for_another(server: Any, tmp_path: Path) -> None:
+async def test_the_log_records_impersonation(server: Any, tmp_path: Path) -> None:
     async with Client(server.address, act_as=("ann", ["developers"])) as client:
         with pytest.raises(errors.Forbidden):
             await client.create(core.ConfigMap(metadata={"name": "x", "namespace": "default"}))
@@ -127,7 +127,7 @@ def test_a_full_log_is_rotated_and_private(tmp_path: Path) -> None:
     assert files[0].read_text().endswith("line 19 of a log\n")
 
 
-def test_flags_and_policies_that_cannot_be_used_say_why(tmp_path: Path) -> None:
+def test_invalid_flags_and_policies_are_rejected_with_a_reason(tmp_path: Path) -> None:
     for text, message in (
         ("kind: Pod", "kind is not Policy"),
         ("kind: Policy\nrules: [{level: All}]", "use one of None,"),
@@ -141,6 +141,6 @@ def test_flags_and_policies_that_cannot_be_used_say_why(tmp_path: Path) -> None:
             read_policy(tmp_path / "policy")
     parser = argparse.ArgumentParser()
     add_arguments(parser)
-    words = ["--store-endpoints=x", f"--audit-log-path={tmp_path}/log", f"--audit-policy-file={tmp_path}/missing"]
+    argv = ["--store-endpoints=x", f"--audit-log-path={tmp_path}/log", f"--audit-policy-file={tmp_path}/missing"]
     with pytest.raises(SystemExit, match=r"the audit log cannot be written: .*missing"):
-        options_of(parser.parse_args(words))
+        options_of(parser.parse_args(argv))

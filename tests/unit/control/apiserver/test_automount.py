@@ -1,4 +1,4 @@
-"""Which pods get the token of their account, and where."""
+"""Automatic mounting of service account tokens."""
 
 from typing import Any
 
@@ -8,8 +8,8 @@ from control.apiserver.admission.service_account import MOUNT_PATH, assign_servi
 from protos.k8s import core_v1_pb2 as core
 
 
-def given(account: dict[str, Any], **spec: Any) -> core.PodSpec:
-    """The spec of a pod with two containers, the first of which mounts something of its own there if told to."""
+def admit(account: dict[str, Any], **spec: Any) -> core.PodSpec:
+    """The admitted spec of a pod with two containers. ``mounts`` sets the volume mounts of the first."""
     containers = [{"name": "a", "volumeMounts": spec.pop("mounts", [])}, {"name": "b"}]
     pod = core.Pod(spec={"containers": containers, **spec})
     assign_service_account(pod, core.ServiceAccount(metadata={"name": "robot"}, **account), "access")
@@ -17,7 +17,7 @@ def given(account: dict[str, Any], **spec: Any) -> core.PodSpec:
 
 
 def test_every_container_gets_the_token_of_the_account() -> None:
-    spec = given({"imagePullSecrets": [{"name": "hub"}]}, initContainers=[{"name": "i"}])
+    spec = admit({"imagePullSecrets": [{"name": "hub"}]}, initContainers=[{"name": "i"}])
     assert (spec.serviceAccountName, spec.imagePullSecrets[0].name) == ("robot", "hub")
     for container in (*spec.initContainers, *spec.containers):
         assert [(mount.name, mount.mountPath, mount.readOnly) for mount in container.volumeMounts] == [
@@ -31,11 +31,13 @@ def test_every_container_gets_the_token_of_the_account() -> None:
     ("account", "pod", "is_given"),
     [(None, None, True), (False, None, False), (False, True, True), (True, False, False), (None, False, False)],
 )
-def test_the_pod_decides_before_the_account(account: bool | None, pod: bool | None, is_given: bool) -> None:
-    said = [{} if value is None else {"automountServiceAccountToken": value} for value in (account, pod)]
-    assert bool(given(said[0], **said[1]).volumes) is is_given
+def test_the_pods_automount_setting_overrides_the_accounts(
+    account: bool | None, pod: bool | None, is_given: bool
+) -> None:
+    settings = [{} if value is None else {"automountServiceAccountToken": value} for value in (account, pod)]
+    assert bool(admit(settings[0], **settings[1]).volumes) is is_given
 
 
 def test_a_containers_own_mount_at_the_token_path_stays() -> None:
-    spec = given({}, mounts=[{"name": "mine", "mountPath": MOUNT_PATH}])
+    spec = admit({}, mounts=[{"name": "mine", "mountPath": MOUNT_PATH}])
     assert [container.volumeMounts[0].name for container in spec.containers] == ["mine", "access"]

@@ -1,4 +1,4 @@
-"""One apiserver's answer holds for the next request to another, although its caches learn of it later."""
+"""A write through one apiserver is visible to the next request at another, even if that server's caches lag."""
 
 import asyncio
 import contextlib
@@ -28,34 +28,34 @@ def store_kind() -> str:
 
 @pytest.fixture
 async def addresses(store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[list[str]]:
-    """Two servers whose caches are always late."""
+    """Two servers whose caches always lag."""
     servers = [make_server(store.url) for _ in range(2)]
-    for each in servers:
-        await each.start()
+    for server in servers:
+        await server.start()
     apply = Feed._apply
 
-    async def late(self: Feed, events: Any) -> None:
+    async def delayed(self: Feed, events: Any) -> None:
         await asyncio.sleep(LAG_S)
         await apply(self, events)
 
-    monkeypatch.setattr(Feed, "_apply", late)
-    yield [each.address for each in servers]
-    for each in servers:
-        await each.stop()
+    monkeypatch.setattr(Feed, "_apply", delayed)
+    yield [server.address for server in servers]
+    for server in servers:
+        await server.stop()
 
 
 def config(name: str, namespace: str = "default") -> core.ConfigMap:
     return core.ConfigMap(metadata={"name": name, "namespace": namespace})
 
 
-async def test_a_write_through_one_counts_at_the_other(addresses: list[str]) -> None:
+async def test_a_write_through_one_server_takes_effect_at_the_other(addresses: list[str]) -> None:
     async with AsyncExitStack() as stack:
-        one, other = [await stack.enter_async_context(Client(each)) for each in addresses]
+        one, other = [await stack.enter_async_context(Client(address)) for address in addresses]
         alice = await stack.enter_async_context(Client(addresses[1], act_as=("alice", [])))
 
         await one.create(core.Namespace(metadata={"name": "new"}))
         await other.create(config("a", "new"))
-        assert [each.metadata.name for each in (await one.list(core.ConfigMap, "new")).items] == ["a"]
+        assert [item.metadata.name for item in (await one.list(core.ConfigMap, "new")).items] == ["a"]
 
         rule = rbac.PolicyRule(verbs=["*"], apiGroups=[""], resources=["configmaps"])
         await one.create(rbac.ClusterRole(metadata={"name": "writer"}, rules=[rule]))
@@ -78,29 +78,29 @@ async def test_a_write_through_one_counts_at_the_other(addresses: list[str]) -> 
             await other.create(config("e", "new"))
 
 
-async def test_a_deletion_means_the_object_as_it_is_now(addresses: list[str]) -> None:
+async def test_a_deletion_applies_to_the_current_object_despite_a_stale_cache(addresses: list[str]) -> None:
     async with Client(addresses[0]) as one, Client(addresses[1]) as other:
         former = await one.create(config("a"))
         assert former in (await other.list(core.ConfigMap, "default")).items
         await one.delete(core.ConfigMap, "a", namespace="default")
         with pytest.raises(errors.NotFound):
             await other.delete(core.ConfigMap, "a", namespace="default")
-        present = await one.create(config("a"))
+        current = await one.create(config("a"))
         with pytest.raises(errors.Conflict, match="UID in precondition"):
             await other.delete(core.ConfigMap, "a", namespace="default", uid=former.metadata.uid)
-        await other.delete(core.ConfigMap, "a", namespace="default", uid=present.metadata.uid)
+        await other.delete(core.ConfigMap, "a", namespace="default", uid=current.metadata.uid)
 
         created = [await one.create(config(f"c{number}", "default")) for number in range(20)]
         await other.delete(core.ConfigMap, "c7", namespace="default")
-        chosen = "metadata.name!=c8"
-        gone = (await other.delete_collection(core.ConfigMap, namespace="default", field_selector=chosen)).items
-        assert [each.metadata.name for each in gone if each.metadata.name[0] == "c"] == sorted(
-            {each.metadata.name for each in created} - {"c7", "c8"}
+        selector = "metadata.name!=c8"
+        deleted = (await other.delete_collection(core.ConfigMap, namespace="default", field_selector=selector)).items
+        assert [item.metadata.name for item in deleted if item.metadata.name[0] == "c"] == sorted(
+            {item.metadata.name for item in created} - {"c7", "c8"}
         )
         assert (await one.get(core.ConfigMap, "c8", namespace="default")).metadata.uid == created[8].metadata.uid
 
 
-async def test_a_new_kind_is_known_to_the_other(addresses: list[str]) -> None:
+async def test_a_new_custom_kind_is_served_by_the_other_server(addresses: list[str]) -> None:
     names = {"plural": "tabs", "singular": "tab", "kind": "Tab", "listKind": "TabList"}
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     definition: CustomResourceDefinition = from_json(
@@ -128,7 +128,7 @@ async def test_a_new_kind_is_known_to_the_other(addresses: list[str]) -> None:
                 break
 
 
-async def test_a_new_policy_holds_at_the_other(addresses: list[str]) -> None:
+async def test_a_new_policy_is_enforced_by_the_other_server(addresses: list[str]) -> None:
     rules = {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}
     policy = {
         "apiVersion": "admissionregistration.k8s.io/v1",
@@ -148,16 +148,18 @@ async def test_a_new_policy_holds_at_the_other(addresses: list[str]) -> None:
             await other.create(config("a"))
 
 
-async def test_a_slow_store_ends_no_watch(store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_store_does_not_terminate_watches(
+    store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
     monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 0.5)
-    ask = endpoint_reconciler.EndpointReconciler._servers
+    original = endpoint_reconciler.EndpointReconciler._servers
 
-    async def slowly(self: endpoint_reconciler.EndpointReconciler) -> list[endpoint_reconciler.Address]:
-        await asyncio.sleep(0.3)  # longer than a round, shorter than a silence
-        return await ask(self)
+    async def delayed(self: endpoint_reconciler.EndpointReconciler) -> list[endpoint_reconciler.Address]:
+        await asyncio.sleep(0.3)  # longer than ROUND_S, shorter than STORE_TIMEOUT_S
+        return await original(self)
 
-    monkeypatch.setattr(endpoint_reconciler.EndpointReconciler, "_servers", slowly)
+    monkeypatch.setattr(endpoint_reconciler.EndpointReconciler, "_servers", delayed)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client:
@@ -169,10 +171,10 @@ async def test_a_slow_store_ends_no_watch(store: Any, make_server: Any, monkeypa
     await server.stop()
 
 
-async def test_a_server_without_its_store_ends_its_watches(
+async def test_a_server_that_loses_its_store_terminates_its_watches(
     store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Otherwise a kubelet would wait for news at a server that gets none."""
+    """Otherwise a kubelet would wait for events from a server that receives none."""
     monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.2)
     monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 0.5)
     server = make_server(store.url)

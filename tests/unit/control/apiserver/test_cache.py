@@ -1,4 +1,4 @@
-"""The watch cache: cursors, the ring's end, the end of the cache."""
+"""The watch cache: cursors, expiry of old revisions, and shutdown."""
 
 import asyncio
 import time
@@ -27,7 +27,7 @@ def feed(cache: Cache, *revisions: int) -> None:
         cache.advance(revision)
 
 
-def test_a_cursor_gives_every_change_after_its_revision_once() -> None:
+def test_a_cursor_returns_every_change_after_its_revision_once() -> None:
     cache = Cache(size=8)
     cache.reset([item("c0", 3)], 5)
     feed(cache, 6, 7)
@@ -41,7 +41,7 @@ def test_a_cursor_gives_every_change_after_its_revision_once() -> None:
     assert [i.key[-2:] for i in cache.items("/registry/configmaps/default/")] == ["c1", "c2"]
 
 
-def test_a_cursor_of_the_future_skips_what_comes_before_it() -> None:
+def test_a_cursor_at_a_future_revision_skips_earlier_changes() -> None:
     cache = Cache()
     cache.reset([], 5)
     cursor = cache.cursor(7)
@@ -49,7 +49,7 @@ def test_a_cursor_of_the_future_skips_what_comes_before_it() -> None:
     assert [change.revision for change in cursor.take()] == [8]
 
 
-def test_the_past_beyond_the_ring_has_expired() -> None:
+def test_revisions_older_than_the_ring_buffer_are_expired() -> None:
     cache = Cache(size=4)
     cache.reset([], 10)
     with pytest.raises(Expired, match=r"too old resource version: 9 \(10\)"):
@@ -64,7 +64,7 @@ def test_the_past_beyond_the_ring_has_expired() -> None:
         slow.take()
 
 
-async def test_watchers_are_woken_by_changes_and_by_the_end() -> None:
+async def test_watchers_see_changes_resets_and_shutdown() -> None:
     cache = Cache()
     cache.reset([], 1)
     cursor = cache.cursor(1)
@@ -81,7 +81,7 @@ async def test_watchers_are_woken_by_changes_and_by_the_end() -> None:
         cache.cursor(9).take()
 
 
-def test_old_changes_are_dropped_but_for_a_few(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_changes_are_evicted_down_to_a_minimum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("control.apiserver.store.cache.KEPT_S", 0.1)
     cache = Cache()
     cache.reset([], 0)
@@ -92,32 +92,38 @@ def test_old_changes_are_dropped_but_for_a_few(monkeypatch: pytest.MonkeyPatch) 
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcd"), st.booleans()), max_size=20), st.integers(2, 8))
-def test_the_past_is_as_it_was(steps: list[tuple[str, bool]], size: int) -> None:
+def test_lists_at_past_revisions_match_the_history(steps: list[tuple[str, bool]], size: int) -> None:
     cache, revision = Cache(size=size), 1
-    now: dict[str, int] = {}
-    past = {revision: now}
+    current: dict[str, int] = {}
+    history = {revision: current}
     cache.reset([], revision)
-    for name, is_there in steps:
-        if not is_there and name not in now:
+    for name, exists in steps:
+        if not exists and name not in current:
             continue
         revision += 1
-        now = {**now, name: revision} if is_there else {key: at for key, at in now.items() if key != name}
-        past[revision] = now
-        if is_there:
+        current = (
+            {**current, name: revision}
+            if exists
+            else {key: modified for key, modified in current.items() if key != name}
+        )
+        history[revision] = current
+        if exists:
             cache.put(item(name, revision))
         else:
             cache.remove(item(name, 0).key, revision)
         cache.advance(revision)
     prefix = "/registry/configmaps/default/"
-    for at, then in past.items():
-        items = cache.items_at(prefix, f"{prefix}b", at)
-        if at < cache.floor:
+    for past_revision, snapshot in history.items():
+        items = cache.items_at(prefix, f"{prefix}b", past_revision)
+        if past_revision < cache.floor:
             assert items is None
         else:
             assert items is not None
-            assert [(each.key[-1], each.revision) for each in items] == sorted(then.items() - {("a", then.get("a"))})
-            assert cache.count_at(prefix, f"{prefix}b", at) == len(items)
-            assert cache.items_at(prefix, f"{prefix}b", at, 1) == items[:1]
+            assert [(stored.key[-1], stored.revision) for stored in items] == sorted(
+                snapshot.items() - {("a", snapshot.get("a"))}
+            )
+            assert cache.count_at(prefix, f"{prefix}b", past_revision) == len(items)
+            assert cache.items_at(prefix, f"{prefix}b", past_revision, 1) == items[:1]
     assert cache.items_at(prefix, "", revision + 1) is None
 
 
@@ -127,17 +133,17 @@ def test_a_tally_follows_every_change(steps: list[tuple[str, bool]]) -> None:
         return [(int(obj.metadata.resourceVersion) % 3, 2)]
 
     cache = Cache()
-    for revision, (name, is_there) in enumerate(steps, 1):
-        if is_there:
+    for revision, (name, exists) in enumerate(steps, 1):
+        if exists:
             cache.put(item(name, revision))
         else:
             cache.remove(item(name, 0).key, revision)
-        wanted = Counter(each.revision % 3 for each in cache.items("") for _ in range(2))
-        assert cache.tally(measure) == cache.tally(measure, "/registry/configmaps/default/") == wanted
+        expected = Counter(stored.revision % 3 for stored in cache.items("") for _ in range(2))
+        assert cache.tally(measure) == cache.tally(measure, "/registry/configmaps/default/") == expected
         assert not cache.tally(measure, "/registry/configmaps/other/")
 
 
-def test_a_watcher_may_miss_as_many_changes_as_there_are_objects() -> None:
+def test_a_watcher_may_lag_by_as_many_changes_as_there_are_objects() -> None:
     cache = Cache(size=4)
     cache.reset([item(f"c{number}", number) for number in range(1, 11)], 10)
     slow = cache.cursor(10)
@@ -165,14 +171,14 @@ async def test_a_watcher_of_a_node_sleeps_while_other_nodes_change() -> None:
             await cursor.wait(60)
             wakes += 1
 
-    watching = asyncio.create_task(watch())
+    watch_task = asyncio.create_task(watch())
     for revision in range(2, 102):
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         cache.put(pod_item(f"p{revision % 5}", "a" if revision % 25 == 0 else "b", revision))
         cache.advance(revision)
     await asyncio.sleep(0.01)
-    # Pods that come to the node and that leave it; the ring has long forgotten most of the others.
+    # Pods that enter or leave the node. Most of the other changes have long been evicted from the ring buffer.
     assert seen == [25, 30, 50, 55, 75, 80, 100] and wakes == len(seen)
 
     quiet = cache.cursor(101, "spec.nodeName=c")
@@ -185,7 +191,7 @@ async def test_a_watcher_of_a_node_sleeps_while_other_nodes_change() -> None:
     assert not quiet.behind
     cache.reset([], 200)
     with pytest.raises(Expired):
-        await watching
+        await watch_task
     assert not cache._bells
 
 

@@ -1,4 +1,4 @@
-"""History is compacted by whoever comes first, one turn behind."""
+"""The first apiserver to act in each interval compacts the history up to the previous interval."""
 
 import asyncio
 from typing import Any
@@ -9,7 +9,7 @@ from control.apiserver.store.compaction import KEY, run_compaction
 from raftstore.client import Client, errors
 
 
-async def test_history_older_than_the_last_turn_goes(store: Any) -> None:
+async def test_history_older_than_the_last_interval_is_compacted(store: Any) -> None:
     async with Client([store.url]) as etcd:
         for index in range(10):
             await etcd.put(b"/registry/x", str(index).encode())
@@ -26,17 +26,17 @@ async def test_history_older_than_the_last_turn_goes(store: Any) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def test_a_store_that_lost_the_key_is_compacted_on(store: Any) -> None:
-    async def version(etcd: Client, least: int) -> None:
+async def test_compaction_continues_after_its_key_is_deleted(store: Any) -> None:
+    async def wait_for_version(etcd: Client, least: int) -> None:
         while not (kvs := (await etcd.range(KEY)).kvs) or kvs[0].version < least:
-            if compacting.done():
-                compacting.result()
+            if task.done():
+                task.result()
             await asyncio.sleep(0.01)
 
     async with Client([store.url]) as etcd, asyncio.timeout(60):
-        compacting = asyncio.create_task(run_compaction(etcd, interval_s=0.05))
-        await version(etcd, least=2)
+        task = asyncio.create_task(run_compaction(etcd, interval_s=0.05))
+        await wait_for_version(etcd, least=2)
         await etcd.delete_range(KEY)
-        await version(etcd, least=2)
-        compacting.cancel()
-        await asyncio.gather(compacting, return_exceptions=True)
+        await wait_for_version(etcd, least=2)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)

@@ -32,7 +32,7 @@ def forget_custom_kinds() -> Iterator[None]:
 
 
 class Converter:
-    """Converts between v1 with ``hostPort`` and v2 with ``host`` and ``port``. ``broken`` changes its answers."""
+    """Converts between v1 with ``hostPort`` and v2 with ``host`` and ``port``. ``broken`` overrides response fields."""
 
     def __init__(self, ca: bytes) -> None:
         self.port, self.ca = 0, base64.b64encode(ca).decode()
@@ -41,11 +41,16 @@ class Converter:
 
     async def serve(self, request: web.Request) -> web.Response:
         review = await request.json()
-        assert request.headers["Accept"] == "application/json"  # some webhooks answer in YAML, too
-        asked = review["request"]
-        self.asked.append(asked)
-        objects = [convert(obj, asked["desiredAPIVersion"]) for obj in asked["objects"]]
-        response = {"uid": asked["uid"], "result": {"status": "Success"}, "convertedObjects": objects, **self.broken}
+        assert request.headers["Accept"] == "application/json"  # some webhooks can also respond in YAML
+        conversion = review["request"]
+        self.asked.append(conversion)
+        objects = [convert(obj, conversion["desiredAPIVersion"]) for obj in conversion["objects"]]
+        response = {
+            "uid": conversion["uid"],
+            "result": {"status": "Success"},
+            "convertedObjects": objects,
+            **self.broken,
+        }
         return web.json_response({"apiVersion": review["apiVersion"], "kind": review["kind"], "response": response})
 
     def definition(self, storage: str = "v1") -> CustomResourceDefinition:
@@ -58,10 +63,10 @@ class Converter:
                 "schema": {
                     "openAPIV3Schema": {
                         "type": "object",
-                        "properties": {each: {"type": "string"} for each in fields[name]},
+                        "properties": {field: {"type": "string"} for field in fields[name]},
                     }
                 },
-                "selectableFields": [{"jsonPath": f".{each}"} for each in fields[name]],
+                "selectableFields": [{"jsonPath": f".{field}"} for field in fields[name]],
             }
             for name in fields
         ]
@@ -132,9 +137,9 @@ async def test_objects_are_read_and_written_in_each_version(client: Client, conv
 
     both = [{"host": "one", "port": "1"}, {"host": "two", "port": "2"}]
     converter.asked.clear()
-    assert [fields(each) for each in (await client.list(v2)).items] == both
-    assert [fields(each) for each in (await client.list(v2)).items] == both
-    assert [len(each["objects"]) for each in converter.asked] == [2]  # once, and once for all
+    assert [fields(item) for item in (await client.list(v2)).items] == both
+    assert [fields(item) for item in (await client.list(v2)).items] == both
+    assert [len(conversion["objects"]) for conversion in converter.asked] == [2]  # a single call converts both objects
 
     patched = await client.patch(v2, "a", {"port": "9"}, "default")
     assert fields(patched) == {"host": "one", "port": "9"}
@@ -148,24 +153,24 @@ async def test_a_new_storage_version_leaves_old_objects_readable(client: Client,
     changed = await client.update(converter.definition("v2"))
     assert list(changed.status.storedVersions) == ["v1", "v2"]
     await client.create(proxy("young", hostPort="two:2"))
-    for cls, wanted in (
+    for cls, expected in (
         (v1, [{"hostPort": "one:1"}, {"hostPort": "two:2"}]),
         (
             by_name("proxies.v2.stable.example.com").message,
             [{"host": "one", "port": "1"}, {"host": "two", "port": "2"}],
         ),
     ):
-        assert [fields(each) for each in (await client.list(cls)).items] == wanted
+        assert [fields(item) for item in (await client.list(cls)).items] == expected
 
 
-async def test_selectors_look_at_the_version_that_is_read(client: Client, converter: Converter) -> None:
+async def test_field_selectors_apply_to_the_requested_version(client: Client, converter: Converter) -> None:
     await client.create(converter.definition())
     await client.learn()
     first = await client.create(proxy("a", hostPort="one:1"))
     await client.create(proxy("b", hostPort="two:2"))
     v2 = by_name("proxies.v2.stable.example.com").message
     page = await client.list(v2, field_selector="host=two")
-    assert [each.metadata.name for each in page.items] == ["b"]
+    assert [item.metadata.name for item in page.items] == ["b"]
     seen = []
     version = first.metadata.resourceVersion
     async with aclosing(client.watch(v2, field_selector="host=two", resource_version=version)) as events:
@@ -177,7 +182,7 @@ async def test_selectors_look_at_the_version_that_is_read(client: Client, conver
     assert seen == [("ADDED", "b"), ("DELETED", "b")]
 
 
-async def test_a_watch_shows_each_change_in_its_version(client: Client, converter: Converter) -> None:
+async def test_a_watch_converts_each_event_to_the_requested_version(client: Client, converter: Converter) -> None:
     await client.create(converter.definition())
     await client.learn()
     v1 = type(await client.create(proxy("a", hostPort="one:1")))
@@ -218,21 +223,21 @@ async def test_a_failed_conversion_names_its_reason(
         await client.create(proxy("b", "v2", host="two", port="2"))
 
 
-async def test_a_definition_says_how_its_webhook_is_reached(client: Client, converter: Converter) -> None:
-    wanted = converter.definition()
-    wanted.spec.conversion.webhook.ClearField("clientConfig")
-    wanted.spec.conversion.webhook.conversionReviewVersions[:] = ["v7"]
+async def test_the_conversion_webhook_configuration_is_validated(client: Client, converter: Converter) -> None:
+    crd = converter.definition()
+    crd.spec.conversion.webhook.ClearField("clientConfig")
+    crd.spec.conversion.webhook.conversionReviewVersions[:] = ["v7"]
     with pytest.raises(
         errors.Invalid, match=r"webhookClientConfig: Required value.*must include at least one of v1, v1beta1"
     ):
-        await client.create(wanted)
-    wanted = converter.definition()
-    wanted.spec.conversion.strategy = "None"
+        await client.create(crd)
+    crd = converter.definition()
+    crd.spec.conversion.strategy = "None"
     with pytest.raises(errors.Invalid, match=r"spec.conversion.webhook: Forbidden"):
-        await client.create(wanted)
+        await client.create(crd)
 
 
-async def test_a_policy_for_one_version_changes_objects_of_another(client: Client, converter: Converter) -> None:
+async def test_a_policy_for_one_version_mutates_objects_of_another(client: Client, converter: Converter) -> None:
     await client.create(converter.definition())
     await client.learn()
     rule = {"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["v2"], "resources": ["proxies"]}

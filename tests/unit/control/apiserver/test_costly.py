@@ -1,4 +1,4 @@
-"""Costly requests: each gets its answer, and none holds the event loop for more than 50 ms."""
+"""Expensive requests: each gets a response, and none blocks the event loop for more than 50 ms."""
 
 import asyncio
 import gc
@@ -19,7 +19,7 @@ from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
-HELD_S_MAX = 0.05
+BLOCKED_S_MAX = 0.05
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 CORE, THINGS = "/api/v1/namespaces/default", "/apis/g.example/v1/namespaces/default/things"
 MAPS, PODS = f"{CORE}/configmaps", f"{CORE}/pods"
@@ -47,7 +47,7 @@ async def http(served: Any) -> AsyncIterator[aiohttp.ClientSession]:
 
 @pytest.fixture
 def frozen() -> Iterator[None]:
-    """As in the server's own process, the collector does not look at the objects from before the start."""
+    """Exclude existing objects from garbage collection, as the server process does at startup."""
     gc.freeze()
     yield
     gc.unfreeze()
@@ -85,7 +85,7 @@ THING = of(
 
 @dataclass
 class Case:
-    """A request, and the code and a part of the text of its answer."""
+    """A request, with the expected status code and a substring of the expected response."""
 
     code: int
     text: str
@@ -144,10 +144,10 @@ def cases() -> Iterator[Case]:
     yield Case(200, "swagger", "GET", "/openapi/v2")
 
 
-async def ask(http: aiohttp.ClientSession, case: Case, stores: bool = False) -> float:
-    """Send a request and check its answer. Returns the most processor time of an iteration of the loop meanwhile.
+async def check_case(http: aiohttp.ClientSession, case: Case, stores: bool = False) -> float:
+    """Send a request, check its response, and return the longest CPU time of one event loop iteration in between.
 
-    That is the time of the loop's own thread, so other load on the machine does not count.
+    Only the CPU time of the loop's thread is measured, so other load on the host has no effect.
     """
     data = case.body if isinstance(case.body, str | None) else json.dumps(case.body)
     url = URL(case.path if stores or case.method == "GET" else f"{case.path}?dryRun=All", encoded=True)
@@ -157,13 +157,13 @@ async def ask(http: aiohttp.ClientSession, case: Case, stores: bool = False) -> 
         async with http.request(case.method, url, data=data, headers=headers) as response:
             return response.status, await response.text()
 
-    sending, held_s, last_s = asyncio.create_task(send()), 0.0, time.thread_time()
-    while not sending.done():
+    task, blocked_s, last_s = asyncio.create_task(send()), 0.0, time.thread_time()
+    while not task.done():
         await asyncio.sleep(0.0001)
-        held_s, last_s = max(held_s, time.thread_time() - last_s), time.thread_time()
-    code, text = sending.result()
+        blocked_s, last_s = max(blocked_s, time.thread_time() - last_s), time.thread_time()
+    code, text = task.result()
     assert code == case.code and case.text in text, (case.text, code, text[:300])
-    return held_s
+    return blocked_s
 
 
 @pytest.mark.filterwarnings("ignore:Sending a large body")
@@ -174,12 +174,12 @@ async def test_no_request_holds_the_loop_for_long(http: aiohttp.ClientSession) -
         (MAPS, named("many")),
         (PODS, named("env", spec=with_env("a"))),
     ):
-        await ask(http, Case(201, "uid", "POST", path, body), stores=True)
+        await check_case(http, Case(201, "uid", "POST", path, body), stores=True)
     for case in cases():
-        held_s = [await ask(http, case)]
-        while held_s[-1] > HELD_S_MAX and len(held_s) < 4:  # the first request may load modules
-            held_s.append(await ask(http, case))
-        assert held_s[-1] <= HELD_S_MAX, (case.text, held_s)
+        blocked_s = [await check_case(http, case)]
+        while blocked_s[-1] > BLOCKED_S_MAX and len(blocked_s) < 4:  # the first request may load modules
+            blocked_s.append(await check_case(http, case))
+        assert blocked_s[-1] <= BLOCKED_S_MAX, (case.text, blocked_s)
 
 
 async def test_a_schema_of_500_levels_is_served(served: Any, http: aiohttp.ClientSession) -> None:
@@ -187,17 +187,17 @@ async def test_a_schema_of_500_levels_is_served(served: Any, http: aiohttp.Clien
     good, bad = "text", 1
     for _ in range(500):
         schema, good, bad = of(a=schema), {"a": good}, {"a": bad}
-    wanted = definition("thing", schema)
-    await ask(http, Case(201, "uid", "POST", DEFINITIONS, wanted), stores=True)
-    await ask(http, thing(201, '"text"', **good), stores=True)
-    await ask(http, thing(422, "must be of type string", **bad))
-    await ask(http, Case(200, "Thing", "GET", "/openapi/v2"))
+    crd = definition("thing", schema)
+    await check_case(http, Case(201, "uid", "POST", DEFINITIONS, crd), stores=True)
+    await check_case(http, thing(201, '"text"', **good), stores=True)
+    await check_case(http, thing(422, "must be of type string", **bad))
+    await check_case(http, Case(200, "Thing", "GET", "/openapi/v2"))
     async with Client(served.address) as client:
         stored = to_json(await client.get(CustomResourceDefinition, "things.g.example"))
-    assert stored["spec"]["versions"] == wanted["spec"]["versions"]
+    assert stored["spec"]["versions"] == crd["spec"]["versions"]
 
 
-async def test_a_head_that_never_ends_is_closed_and_an_idle_connection_is_not(
+async def test_incomplete_headers_time_out_but_an_idle_connection_does_not(
     served: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def connect(*, asks: bool) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
@@ -221,14 +221,12 @@ async def test_a_head_that_never_ends_is_closed_and_an_idle_connection_is_not(
     idle[1].close()
 
 
-async def test_no_object_is_stored_that_would_spoil_the_lists_of_its_kind(
-    served: Any, http: aiohttp.ClientSession
-) -> None:
-    await ask(http, Case(201, "uid", "POST", DEFINITIONS, definition("thing", THING)), stores=True)
+async def test_objects_that_json_cannot_represent_are_rejected(served: Any, http: aiohttp.ClientSession) -> None:
+    await check_case(http, Case(201, "uid", "POST", DEFINITIONS, definition("thing", THING)), stores=True)
     for value in (".nan", "!!binary aGk=", "!!set {a}", "!!bool x", "9" * 5000):
-        await ask(http, Case(400, "value", "POST", THINGS, f"spec:\n  free:\n    a: {value}", YAML))
+        await check_case(http, Case(400, "value", "POST", THINGS, f"spec:\n  free:\n    a: {value}", YAML))
     for value in ("NaN", "1e999", "9" * 5000):
-        await ask(http, Case(400, "BadRequest", "POST", THINGS, f'{{"spec":{{"free":{{"a":{value}}}}}}}'))
+        await check_case(http, Case(400, "BadRequest", "POST", THINGS, f'{{"spec":{{"free":{{"a":{value}}}}}}}'))
     metadata = {"name": "a", "namespace": "default"}
     volume = {"name": "v", "volumeSource": {"emptyDir": {"sizeLimit": {"string": "much"}}}}
     async with Client(served.address) as client:

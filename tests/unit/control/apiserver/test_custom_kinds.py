@@ -38,7 +38,7 @@ def store_kind() -> str:
 def version(name: str = "v1", storage: bool = True, **spec: Any) -> dict[str, Any]:
     scale = {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}
     schema = {"type": "object", "properties": {"spec": {**SPEC, **spec}, "status": STATUS}}
-    schema["required"] = ["apiVersion", "kind", "metadata", "spec"]  # as some generators have it
+    schema["required"] = ["apiVersion", "kind", "metadata", "spec"]  # some generators emit this
     return {
         "name": name,
         "served": True,
@@ -62,15 +62,15 @@ def definition(*versions: dict[str, Any], names: Any = None, scope: str = "Names
     return crd
 
 
-async def define(client: Client, wanted: CustomResourceDefinition) -> CustomResourceDefinition:
+async def define(client: Client, crd: CustomResourceDefinition) -> CustomResourceDefinition:
     """Create a definition, and load its kinds into this process, as clients do."""
-    created = await client.create(wanted)
+    created = await client.create(crd)
     await client.learn()
     return created
 
 
-async def redefine(client: Client, wanted: CustomResourceDefinition) -> None:
-    await client.update(wanted)
+async def redefine(client: Client, crd: CustomResourceDefinition) -> None:
+    await client.update(crd)
     await client.learn()
 
 
@@ -89,13 +89,13 @@ def crontab(name: str = "a", version_: str = "v1", **spec: Any) -> Any:
 
 async def test_a_kind_is_served_once_its_definition_is_written(client: Client, store: Any) -> None:
     created = await define(client, definition())
-    assert {each.type: each.status for each in created.status.conditions} == {
+    assert {condition.type: condition.status for condition in created.status.conditions} == {
         "NamesAccepted": "True",
         "Established": "True",
     }
-    wanted = crontab()
-    set_content(wanted, {"spec": {"cronSpec": "* * * * *", "unknown": 1}, "more": 1})
-    obj = await client.create(wanted)
+    manifest = crontab()
+    set_content(manifest, {"spec": {"cronSpec": "* * * * *", "unknown": 1}, "more": 1})
+    obj = await client.create(manifest)
     assert to_json(obj)["spec"] == {"cronSpec": "* * * * *", "image": "busybox"}
     assert (obj.metadata.generation, bool(obj.metadata.uid)) == (1, True)
     cls = type(obj)
@@ -118,8 +118,8 @@ async def test_generation_status_and_scale(client: Client) -> None:
     assert labelled.metadata.generation == 1
     changed = await client.patch(cls, "a", {"spec": {"image": "x"}, "status": {"replicas": 9}}, "default")
     assert changed.metadata.generation == 2 and "status" not in to_json(changed)
-    wanted = {"spec": {"image": "y"}, "status": {"replicas": 2}}
-    with_status = await client.patch(cls, "a", wanted, "default", subresource="status")
+    patch = {"spec": {"image": "y"}, "status": {"replicas": 2}}
+    with_status = await client.patch(cls, "a", patch, "default", subresource="status")
     assert to_json(with_status)["status"] == {"replicas": 2} and with_status.metadata.generation == 2
     assert to_json(with_status)["spec"]["image"] == "x"
     scale = await client.get_scale(cls, "a", "default")
@@ -149,7 +149,7 @@ async def test_versions_differ_by_name_and_schema(client: Client) -> None:
     assert list(current.status.storedVersions) == ["v1", "v2"]
 
 
-async def test_a_definition_goes_after_its_objects(client: Client) -> None:
+async def test_a_crd_is_deleted_after_its_objects(client: Client) -> None:
     await define(client, definition())
     obj = crontab()
     obj.metadata.finalizers.append("example.com/wait")
@@ -169,7 +169,7 @@ async def test_a_definition_goes_after_its_objects(client: Client) -> None:
         await client.list(cls)
 
 
-async def test_objects_go_with_their_namespace(client: Client) -> None:
+async def test_custom_objects_are_deleted_with_their_namespace(client: Client) -> None:
     await define(client, definition())
     blue = await client.create(core.Namespace(metadata={"name": "blue"}))
     obj = crontab()
@@ -184,21 +184,21 @@ async def test_objects_go_with_their_namespace(client: Client) -> None:
     assert (await client.list(cls)).items == []
 
 
-async def test_a_kind_may_have_no_namespaces(client: Client) -> None:
+async def test_a_custom_kind_can_be_cluster_scoped(client: Client) -> None:
     await define(client, definition(scope="Cluster"))
     obj = crontab()
     assert obj.metadata.namespace
     created = await client.create(obj)
     assert not created.metadata.namespace
     cls = type(created)
-    assert [each.metadata.name for each in (await client.list(cls)).items] == ["a"]
+    assert [item.metadata.name for item in (await client.list(cls)).items] == ["a"]
     await client.delete(cls, "a")
 
 
-async def test_a_name_in_use_is_given_once_it_is_free(client: Client) -> None:
+async def test_a_conflicting_name_is_accepted_once_it_is_free(client: Client) -> None:
     await define(client, definition())
     other = await define(client, definition(names={"plural": "others", "kind": "Other"}))
-    assert {each.type: each.status for each in other.status.conditions}["Established"] == "False"
+    assert {condition.type: condition.status for condition in other.status.conditions}["Established"] == "False"
     async with asyncio.timeout(20), aclosing(client.watch(CustomResourceDefinition)) as events:
         await client.delete(CustomResourceDefinition, NAME)
         async for event in events:
@@ -215,23 +215,23 @@ async def test_kinds_are_known_after_a_restart(server: Any, client: Client, make
     await server.stop()
     second = make_server(server.store_url)
     await second.start()
-    async with Client(second.address) as again:
-        assert (await again.list(type(obj), "default")).items == [obj]
+    async with Client(second.address) as new_client:
+        assert (await new_client.list(type(obj), "default")).items == [obj]
     await second.stop()
 
 
-async def test_fields_that_the_definition_names_can_select(client: Client) -> None:
+async def test_selectable_fields_work_in_field_selectors(client: Client) -> None:
     fields = {"selectableFields": [{"jsonPath": ".spec.image"}]}
     await define(client, definition({**version(), **fields}))
     cls = type(await client.create(crontab("a", image="x")))
     await client.create(crontab("b"))
     page = await client.list(cls, field_selector="spec.image=x")
-    assert [each.metadata.name for each in page.items] == ["a"]
+    assert [item.metadata.name for item in page.items] == ["a"]
     with pytest.raises(errors.BadRequest, match=r"field label not supported: spec\.cronSpec"):
         await client.list(cls, field_selector="spec.cronSpec=x")
 
 
-async def test_roles_can_be_added_to_those_of_users(server: Any, client: Client) -> None:
+async def test_role_aggregation_grants_access_to_custom_kinds(server: Any, client: Client) -> None:
     await define(client, definition())
     cls = type(await client.create(crontab()))
     binding = rbac.RoleBinding(metadata={"name": "ann", "namespace": "default"})
@@ -265,7 +265,7 @@ async def test_a_custom_object_may_have_a_finalizer_without_a_domain(server: Any
         await define(client, definition())
         head = {"apiVersion": "stable.example.com/v1", "kind": "CronTab", "spec": {"cronSpec": "*"}}
         config = {**head, "metadata": {"name": "a", "finalizers": ["old"]}}
-        how = {"patch_type": "apply", "field_manager": "me"}
-        applied = await client.patch(by_name("crontabs").message, "a", config, "default", **how)
+        options = {"patch_type": "apply", "field_manager": "me"}
+        applied = await client.patch(by_name("crontabs").message, "a", config, "default", **options)
     assert applied.metadata.finalizers == ["old"]
     assert any("prefer a domain-qualified finalizer name" in text for text in warnings)

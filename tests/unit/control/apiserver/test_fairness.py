@@ -1,4 +1,4 @@
-"""Priority and fairness: which flow a request belongs to, how many are answered at once, and who waits for whom."""
+"""API Priority and Fairness: flow classification, concurrency limits, and fair queuing."""
 
 import asyncio
 from typing import Any
@@ -16,7 +16,7 @@ from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
-SCHEMAS = sort_by_precedence(each for each in built_in() if isinstance(each, flowcontrol.FlowSchema))
+SCHEMAS = sort_by_precedence(obj for obj in built_in() if isinstance(obj, flowcontrol.FlowSchema))
 
 
 @pytest.mark.parametrize(
@@ -43,11 +43,11 @@ SCHEMAS = sort_by_precedence(each for each in built_in() if isinstance(each, flo
         ),
     ],
 )
-def test_the_flow_of_a_request(user: User, about: Attributes, flow: str) -> None:
-    assert flow_of(next(each for each in SCHEMAS if matches(each, user, about)), user, about) == flow
+def test_requests_are_classified_into_flows(user: User, about: Attributes, flow: str) -> None:
+    assert flow_of(next(schema for schema in SCHEMAS if matches(schema, user, about)), user, about) == flow
 
 
-async def test_flows_take_turns() -> None:
+async def test_a_flooding_flow_does_not_starve_others() -> None:
     level = Level("one", seats=1, queues=64, hand=6, length_max=50)
     assert level.enter()
     served: list[str] = []
@@ -67,7 +67,7 @@ async def test_flows_take_turns() -> None:
     assert (level.executing, level.waiting) == (0, 0)
 
 
-async def test_a_request_is_refused_when_it_would_wait_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_request_is_rejected_when_it_would_wait_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fair_queuing, "WAIT_S", 0.01)
     level = Level("one", seats=1, queues=1, length_max=2)
     assert level.enter()
@@ -75,7 +75,7 @@ async def test_a_request_is_refused_when_it_would_wait_too_long(monkeypatch: pyt
     await asyncio.sleep(0)
     with pytest.raises(Full, match="queue-full"):
         await level.wait("a")
-    assert [str(each) for each in await asyncio.gather(*waiting, return_exceptions=True)] == ["time-out"] * 2
+    assert [str(error) for error in await asyncio.gather(*waiting, return_exceptions=True)] == ["time-out"] * 2
     with pytest.raises(Full, match="concurrency-limit"):
         await Level("reject", seats=0).wait("a")
     level.leave()
@@ -89,7 +89,7 @@ async def test_idle_seats_are_lent() -> None:
     assert [idle.enter() for _ in range(5)] == [True, True, True, True, False]  # it gets its own share at once
 
 
-async def test_a_flood_of_one_user_is_refused_and_others_are_served(
+async def test_a_saturated_priority_level_rejects_requests_while_others_are_served(
     server: Any, client: Client, free_port: int
 ) -> None:
     """The level ``tiny`` has one seat and no queue, and a watch needs none."""
@@ -119,16 +119,20 @@ async def test_a_flood_of_one_user_is_refused_and_others_are_served(
             if dangling is not None and dangling.status == "True":
                 break
             await asyncio.sleep(0.05)
-    assert (await client.list(core.Secret, "default")) is not None  # the next schema that covers it counts
+    assert (await client.list(core.Secret, "default")) is not None  # the next matching FlowSchema applies
 
 
-async def test_http_answers_name_the_flow(store: Any, make_server: Any, free_port: int) -> None:
+async def test_http_responses_identify_the_flow_schema_and_priority_level(
+    store: Any, make_server: Any, free_port: int
+) -> None:
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
     await server.start()
     try:
         async with aiohttp.ClientSession() as session, Client(server.address) as client:
-            async with session.get(f"http://127.0.0.1:{free_port}/api/v1/namespaces") as answer:
-                uids = {name: answer.headers[f"X-Kubernetes-PF-{name}-UID"] for name in ("FlowSchema", "PriorityLevel")}
+            async with session.get(f"http://127.0.0.1:{free_port}/api/v1/namespaces") as response:
+                uids = {
+                    name: response.headers[f"X-Kubernetes-PF-{name}-UID"] for name in ("FlowSchema", "PriorityLevel")
+                }
             schema = await client.get(flowcontrol.FlowSchema, "exempt")
             level = await client.get(flowcontrol.PriorityLevelConfiguration, "exempt")
             assert uids == {"FlowSchema": schema.metadata.uid, "PriorityLevel": level.metadata.uid}

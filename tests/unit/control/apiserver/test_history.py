@@ -1,4 +1,4 @@
-"""Past versions of objects: who wrote what and when, the state at a time, and how long all this is kept."""
+"""Object history: who wrote what and when, the state at a point in time, and retention."""
 
 import asyncio
 import json
@@ -29,11 +29,11 @@ def config(**data: str) -> ConfigMap:
 REF = pb.ObjectRef(api_version="v1", kind="ConfigMap", namespace="default", name="past")
 
 
-async def test_versions_of_an_object_that_is_gone(client: Client) -> None:
+async def test_history_lists_the_versions_of_a_deleted_object(client: Client) -> None:
     first = await client.create(config(a="1"))
     await client.patch(ConfigMap, "past", {"data": {"a": "2", "b": "x"}}, namespace="default")
     await client.delete(ConfigMap, "past", namespace="default")
-    again = await client.create(config(a="3"))
+    recreated = await client.create(config(a="3"))
     await client.delete(ConfigMap, "past", namespace="default")
     response = await client._stub.History(pb.HistoryRequest(object=REF, with_objects=True))
     summaries = [(version.verb, list(version.changes)) for version in response.versions]
@@ -47,7 +47,7 @@ async def test_versions_of_an_object_that_is_gone(client: Client) -> None:
     assert {version.user for version in response.versions} == {"system:local"}
     assert all(version.time and version.commit_seconds > 0 for version in response.versions)
     assert [v.resource_version for v in response.versions if v.verb == "create"] == [
-        again.metadata.resourceVersion,
+        recreated.metadata.resourceVersion,
         first.metadata.resourceVersion,
     ]
     objects = [ConfigMap.FromString(version.content.value) for version in response.versions]
@@ -58,15 +58,15 @@ async def test_versions_of_an_object_that_is_gone(client: Client) -> None:
         )
 
 
-async def test_a_list_shows_the_past(client: Client) -> None:
+async def test_a_list_at_an_exact_version_returns_past_state(client: Client) -> None:
     first = await client.create(config(a="1"))
     await client.delete(ConfigMap, "past", namespace="default")
     type_ = cluster.TypeRef(api_version="v1", kind="ConfigMap")
     version = first.metadata.resourceVersion
 
-    async def names(**how: str) -> list[str]:
-        page = await client._call(client._stub.List, cluster.ListRequest(type=type_, namespace="default", **how))
-        return [name for each in page.items if (name := ConfigMap.FromString(each.value).metadata.name) == "past"]
+    async def names(**options: str) -> list[str]:
+        page = await client._call(client._stub.List, cluster.ListRequest(type=type_, namespace="default", **options))
+        return [name for item in page.items if (name := ConfigMap.FromString(item.value).metadata.name) == "past"]
 
     assert await names(resource_version=version, resource_version_match="Exact") == ["past"]
     assert await names(resource_version=version) == []
@@ -77,7 +77,7 @@ async def test_a_list_shows_the_past(client: Client) -> None:
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_a_list_cannot_be_continued_for_long_although_its_version_is_known(
+async def test_a_continue_token_expires_even_if_its_revision_is_retained(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in "abc":
@@ -93,11 +93,11 @@ async def test_a_list_cannot_be_continued_for_long_although_its_version_is_known
                 await client.create(ConfigMap(metadata={"name": "c", "namespace": "default"}))
                 await asyncio.sleep(0.2)
     rest = await client.list(ConfigMap, namespace="default", continue_token=caught.value.continue_token)
-    assert {each.metadata.name for each in rest.items} >= {"b", "c"}
+    assert {item.metadata.name for item in rest.items} >= {"b", "c"}
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_a_compacted_version_is_reported_with_the_oldest_that_is_left(store: Any, client: Client) -> None:
+async def test_a_compacted_version_is_reported_with_the_oldest_available_one(store: Any, client: Client) -> None:
     first = int((await client.create(config(a="1"))).metadata.resourceVersion)
     await client.patch(ConfigMap, "past", {"data": {"a": "2"}}, namespace="default")
     last = int(
@@ -113,7 +113,7 @@ async def test_a_compacted_version_is_reported_with_the_oldest_that_is_left(stor
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_an_undo_loses_no_change_that_comes_first(client: Client) -> None:
+async def test_undo_preserves_concurrent_changes(client: Client) -> None:
     await client.create(config(a="1", b="1"))
     await client.patch(ConfigMap, "past", {"data": {"a": "2"}}, namespace="default")
     last = (await client.history(pb.HistoryRequest(object=REF, limit=1))).versions[0].resource_version
@@ -127,7 +127,7 @@ async def test_an_undo_loses_no_change_that_comes_first(client: Client) -> None:
         await undo._plan(client, REF, {last})
 
 
-async def test_over_http(store: Any, make_server: Any, free_port: int) -> None:
+async def test_history_is_served_over_http(store: Any, make_server: Any, free_port: int) -> None:
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
     await server.start()
     trace = "0af7651916cd43dd8448eb211c80319c"
@@ -135,19 +135,19 @@ async def test_over_http(store: Any, make_server: Any, free_port: int) -> None:
     async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}", headers=headers) as session:
 
         async def get(path: str) -> Any:
-            async with session.get(path) as answer:
-                return answer.status, await answer.json()
+            async with session.get(path) as response:
+                return response.status, await response.json()
 
         path = "/api/v1/namespaces/default/configmaps"
         body = {"metadata": {"name": "h"}, "data": {"a": "1"}}
-        async with session.post(path, json=body) as answer:
-            assert answer.status == 201
+        async with session.post(path, json=body) as response:
+            assert response.status == 201
         status, document = await get("/knarr/v1/history?kind=cm&namespace=default&name=h&withObjects=1")
         assert status == 200
         [version] = document["versions"]
         assert (version["program"], version["traceId"], version["content"]["data"]) == ("page", trace, {"a": "1"})
         status, document = await get("/knarr/v1/changes?withComponents=1&namespace=default&limit=1")
-        assert [each["object"]["name"] for each in document["versions"]] == ["h"]
+        assert [entry["object"]["name"] for entry in document["versions"]] == ["h"]
         assert (await get("/knarr/v1/moment"))[1]["resourceVersion"].isdigit()
         assert (await get("/knarr/v1/history?kind=cm&nam=c"))[0] == 400
         assert (await get("/knarr/v1/nothing"))[0] == 404
@@ -157,8 +157,8 @@ async def test_over_http(store: Any, make_server: Any, free_port: int) -> None:
 # -- the journal ------------------------------------------------------------------------------------------------------
 
 
-class Hands:
-    """A clock that tests set: the time that it shows, and the seconds that pass."""
+class FakeClock:
+    """A fake clock, with a wall-clock time and a monotonic time."""
 
     def __init__(self) -> None:
         self.shown, self.passed = 1e9, 0.0
@@ -171,29 +171,29 @@ class Hands:
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_the_past_is_found_after_a_restart_and_a_clock_that_jumps(store: Any) -> None:
-    hands = Hands()
+async def test_times_map_to_revisions_after_a_restart_and_a_clock_jump(store: Any) -> None:
+    clock = FakeClock()
     async with Etcd([store.url]) as etcd:
 
         async def write() -> int:
             return (await etcd.put(b"/registry/x", b"")).header.revision
 
-        journal = Journal(etcd, hands.clock())
+        journal = Journal(etcd, clock.clock())
         first = await write()
         await journal.flush()
-        hands.go(600, jump=-7200)  # somebody sets the clock back by two hours
+        clock.go(600, jump=-7200)  # the wall clock is set back by two hours
         second = await write()
         await journal.flush()
-        hands.passed = 0.0  # the machine starts again
-        hands.go(60)
-        journal = Journal(etcd, hands.clock())
+        clock.passed = 0.0  # the host reboots
+        clock.go(60)
+        journal = Journal(etcd, clock.clock())
         await journal.load()
-        hands.go(60)
+        clock.go(60)
         await write()
         assert await journal.ago(100) == second
         assert first <= await journal.ago(700) < second
         assert await journal.ago(1000) == 0
-        assert await journal.at(hands.shown - 60) == second
+        assert await journal.at(clock.shown - 60) == second
         assert journal.horizon(600) == await journal.ago(700)
         assert journal.horizon(6000) == 0
 
@@ -217,11 +217,11 @@ async def test_several_api_servers_write_one_journal(store: Any) -> None:
 
 def test_trace_ids() -> None:
     assert trace_of("00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01") == "0af7651916cd43dd8448eb211c80319c"
-    for wrong in ("", "x", "00-0AF7651916cd43dd8448eb211c80319c-b7-01", f"00-{'0' * 32}-b7-01"):
-        assert trace_of(wrong) == ""
+    for invalid in ("", "x", "00-0AF7651916cd43dd8448eb211c80319c-b7-01", f"00-{'0' * 32}-b7-01"):
+        assert trace_of(invalid) == ""
 
 
-async def test_compaction_leaves_the_history_that_is_wanted(store: Any) -> None:
+async def test_compaction_respects_the_retention_settings(store: Any) -> None:
     async with Etcd([store.url]) as etcd:
         journal = Journal(etcd)
         first = (await etcd.put(b"/registry/x", b"1")).header.revision
@@ -229,21 +229,21 @@ async def test_compaction_leaves_the_history_that_is_wanted(store: Any) -> None:
         for _ in range(20):
             await etcd.put(b"/registry/x", b"2")
         await journal.flush()
-        long = asyncio.create_task(run_compaction(etcd, 0.02, journal, Retention(3600)))
+        age_limited = asyncio.create_task(run_compaction(etcd, 0.02, journal, Retention(3600)))
         await asyncio.sleep(0.5)
         assert (await etcd.range(b"/registry/x", revision=first)).kvs[0].value == b"1"
-        long.cancel()
-        full = asyncio.create_task(run_compaction(etcd, 0.02, journal, Retention(3600, bytes_max=1)))
+        age_limited.cancel()
+        size_limited = asyncio.create_task(run_compaction(etcd, 0.02, journal, Retention(3600, bytes_max=1)))
         async with asyncio.timeout(30):
             while (oldest := journal.oldest) and oldest.revision <= first:
                 await journal.flush()
                 await asyncio.sleep(0.02)
-        full.cancel()
-        await asyncio.gather(long, full, return_exceptions=True)
+        size_limited.cancel()
+        await asyncio.gather(age_limited, size_limited, return_exceptions=True)
         assert json.loads((await etcd.range(b"/registry/x")).kvs[0].value) == 2
 
 
-def test_notes_are_tuples_in_json() -> None:
+def test_journal_entries_round_trip_through_json() -> None:
     entry = Entry(7, 1.5, "/registry/pods/a/b", "create", "u", "p", "", 0.1, 0.05)
     assert Entry(*json.loads(json.dumps(entry))) == entry
     assert Mark(1, 2.0, 3.0).revision == 1

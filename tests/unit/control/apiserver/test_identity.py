@@ -44,7 +44,7 @@ async def test_masters_may_do_everything(secure: Any, authority: Any) -> None:
         assert (await client.create(config_map("a"))).metadata.uid
 
 
-async def test_a_stranger_is_refused_by_name_verb_and_resource(secure: Any, authority: Any) -> None:
+async def test_a_forbidden_error_names_the_user_verb_and_resource(secure: Any, authority: Any) -> None:
     async with Client(secure.address, authority.issue("alice", "people")) as client:
         with pytest.raises(errors.Forbidden) as caught:
             await client.get(core.ConfigMap, "a", namespace="default")
@@ -54,23 +54,23 @@ async def test_a_stranger_is_refused_by_name_verb_and_resource(secure: Any, auth
         )
 
 
-async def test_a_revocation_ends_the_watches_of_that_user_alone(secure: Any, authority: Any) -> None:
-    listed = core.ConfigMap(metadata={"name": "knarr-revoked", "namespace": "kube-system"})
-    listed.data["users.json"] = json.dumps(dict.fromkeys(("system:node:n1", "admin"), 2**40))
+async def test_a_revocation_terminates_only_that_users_watches(secure: Any, authority: Any) -> None:
+    revocation_list = core.ConfigMap(metadata={"name": "knarr-revoked", "namespace": "kube-system"})
+    revocation_list.data["users.json"] = json.dumps(dict.fromkeys(("system:node:n1", "admin"), 2**40))
     async with (
         Client(secure.address, authority.issue("admin", "system:masters")) as admin,
-        Client(secure.address, authority.issue("system:node:n1", "system:nodes")) as lost,
+        Client(secure.address, authority.issue("system:node:n1", "system:nodes")) as revoked,
         Client(secure.address, authority.issue("system:node:n2", "system:nodes")) as other,
     ):
-        events = lost.watch(core.Service)
+        events = revoked.watch(core.Service)
         await anext(events)
-        await admin.create(listed)
+        await admin.create(revocation_list)
         await admin.patch(core.Service, "kubernetes", {"metadata": {"labels": {"a": "b"}}}, "default")
         with pytest.raises(errors.Unauthorized, match="is revoked: run 'ctl join --again'"):
             async for event in events:
                 assert event.type != "MODIFIED"
         with pytest.raises(errors.Unauthorized):
-            await lost.create(node("n1"))
+            await revoked.create(node("n1"))
         await other.create(node("n2"))
 
 
@@ -125,7 +125,7 @@ async def test_the_controller_manager_writes_every_status_and_the_scheduler_bind
             await scheduler.create(pod)
 
 
-def bound(role: str, user: str, namespace: str) -> rbac.RoleBinding:
+def role_binding(role: str, user: str, namespace: str) -> rbac.RoleBinding:
     return rbac.RoleBinding(
         metadata={"name": f"{role}-{user}", "namespace": namespace},
         subjects=[{"kind": "User", "apiGroup": GROUP, "name": user}],
@@ -133,10 +133,10 @@ def bound(role: str, user: str, namespace: str) -> rbac.RoleBinding:
     )
 
 
-async def test_a_role_allows_its_subjects_what_it_says_in_its_namespace(secure: Any, authority: Any) -> None:
+async def test_a_role_binding_grants_only_its_role_and_only_in_its_namespace(secure: Any, authority: Any) -> None:
     masters, alice = (authority.issue(name, group) for name, group in (("root", "system:masters"), ("alice", "people")))
     async with Client(secure.address, masters) as admin, Client(secure.address, alice) as client:
-        await admin.create(bound("view", "alice", "default"))
+        await admin.create(role_binding("view", "alice", "default"))
         await admin.create(config_map("seen"))
         async with asyncio.timeout(10):
             while True:
@@ -149,22 +149,22 @@ async def test_a_role_allows_its_subjects_what_it_says_in_its_namespace(secure: 
             client.list(core.ConfigMap, "kube-system"),
             client.list(core.Secret, "default"),
             client.create(config_map("b")),
-            client.create(bound("edit", "alice", "default")),
+            client.create(role_binding("edit", "alice", "default")),
         ):
             with pytest.raises(errors.Forbidden):
                 await attempt
 
 
-async def test_a_user_who_may_bind_roles_binds_none_that_allows_more_than_they_may(secure: Any, authority: Any) -> None:
+async def test_a_user_cannot_escalate_privileges_through_a_role_binding(secure: Any, authority: Any) -> None:
     masters, bob = (authority.issue(name, group) for name, group in (("root", "system:masters"), ("bob", "people")))
     async with Client(secure.address, masters) as admin, Client(secure.address, bob) as client:
-        await admin.create(bound("admin", "bob", "default"))
+        await admin.create(role_binding("admin", "bob", "default"))
         async with asyncio.timeout(10):
             while True:
                 try:
-                    await client.create(bound("view", "carol", "default"))
+                    await client.create(role_binding("view", "carol", "default"))
                     break
                 except errors.Forbidden:
                     await asyncio.sleep(0.01)
         with pytest.raises(errors.Forbidden, match="attempting to grant RBAC permissions not currently held"):
-            await client.create(bound("cluster-admin", "bob", "default"))
+            await client.create(role_binding("cluster-admin", "bob", "default"))

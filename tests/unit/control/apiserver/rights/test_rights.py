@@ -1,4 +1,4 @@
-"""Authorization: tables of requests get their codes from knarr, and from kube-apiserver if it is on PATH."""
+"""Authorization: tables of requests and expected codes, run against knarr and, if it is on PATH, kube-apiserver."""
 
 import asyncio
 import base64
@@ -35,8 +35,14 @@ SUBJECTS = {
     "impostor": ("system:node:n1", "people"),
     **{node: (f"system:node:{node}", "system:nodes") for node in ("n1", "n3", "old")},
 }
-IN_A = {"viewer": "view", "editor": "edit", "admin": "admin", "owner": "cluster-admin", "keeper": "one-secret"}
-EVERYWHERE = {"roler": "role-writer", "trusted": "trusted-writer", "actor": "actor"}
+NAMESPACE_ROLES = {
+    "viewer": "view",
+    "editor": "edit",
+    "admin": "admin",
+    "owner": "cluster-admin",
+    "keeper": "one-secret",
+}
+CLUSTER_ROLES = {"roler": "role-writer", "trusted": "trusted-writer", "actor": "actor"}
 PATHS = {
     "A/": "/api/v1/namespaces/a/",
     "B/": "/api/v1/namespaces/b/",
@@ -76,24 +82,24 @@ class Cluster:
             self.contexts[user] = self.authority.issue(*SUBJECTS.get(user, (user,))).client_context(["http/1.1"])
         headers["Content-Type"] = "application/merge-patch+json" if method == "PATCH" else "application/json"
         data = json.dumps(body) if body is not None else None
-        async with self.http.request(method, path, data=data, headers=headers, ssl=self.contexts[user]) as answer:
-            return answer.status, await answer.text()
+        async with self.http.request(method, path, data=data, headers=headers, ssl=self.contexts[user]) as response:
+            return response.status, await response.text()
 
     async def create(self, obj: dict[str, Any]) -> None:
-        about = obj["metadata"]
-        path = paths.path_of(by_kind(obj["apiVersion"], obj["kind"]), about.get("namespace", ""))
+        metadata = obj["metadata"]
+        path = paths.path_of(by_kind(obj["apiVersion"], obj["kind"]), metadata.get("namespace", ""))
         code, text = await self.send("root", "POST", path, obj)
-        assert code in (201, 409), text  # knarr makes the default accounts by itself
-        self.uids[about["name"]] = json.loads(text)["metadata"].get("uid", "")
+        assert code in (201, 409), text  # knarr creates the default service accounts itself
+        self.uids[metadata["name"]] = json.loads(text)["metadata"].get("uid", "")
 
     async def fill(self) -> None:
         for obj in yaml.safe_load((HERE / "objects.yaml").read_text()):
             await self.create(obj)
-        for user, role in {**IN_A, **EVERYWHERE}.items():
-            kind, where = ("RoleBinding", {"namespace": "a"}) if user in IN_A else ("ClusterRoleBinding", {})
+        for user, role in {**NAMESPACE_ROLES, **CLUSTER_ROLES}.items():
+            kind, scope = ("RoleBinding", {"namespace": "a"}) if user in NAMESPACE_ROLES else ("ClusterRoleBinding", {})
             binding = {"roleRef": {"kind": "ClusterRole", "name": role}, "subjects": [{"kind": "User", "name": user}]}
             await self.create(
-                {"apiVersion": f"{RBAC}/v1", "kind": kind, "metadata": {"name": user, **where}, **binding}
+                {"apiVersion": f"{RBAC}/v1", "kind": kind, "metadata": {"name": user, **scope}, **binding}
             )
 
     def body(self, text: str) -> Any:
@@ -103,8 +109,8 @@ class Cluster:
                 node, key = user.rpartition(":")[2], nodecertificates.generate_key()
                 spec = nodecertificates.request_for(node, nodecertificates.CLIENT, key).spec
                 request = base64.b64encode(spec.request).decode()
-                wish = {"request": request, "signerName": spec.signerName, "usages": [*spec.usages]}
-                return {"metadata": {"name": node}, "spec": wish}
+                csr_spec = {"request": request, "signerName": spec.signerName, "usages": [*spec.usages]}
+                return {"metadata": {"name": node}, "spec": csr_spec}
             case ["TOKEN", pod, *audiences]:
                 bound = {"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": self.uids[pod]}
                 spec = {"boundObjectRef": bound, "audiences": audiences}
@@ -122,7 +128,7 @@ class Cluster:
         return yaml.safe_load(text.replace("POD", "{name: c, image: i}").replace("MIRROR", mirror))
 
     async def settle(self) -> None:
-        """Give the authorizers of kube-apiserver the time to see the last write. knarr's need none to allow."""
+        """Wait for kube-apiserver's authorizers to see the last write. knarr needs no delay to allow a request."""
         await asyncio.sleep(0.3 if self.is_kubernetes else 0)
         await self.send("root", "GET", "/api/v1/namespaces")
 
@@ -179,39 +185,41 @@ async def prepare_kubernetes(cluster: Cluster) -> None:
     await cluster.settle()
 
 
-async def test_each_request_gets_its_code(cluster: Cluster) -> None:
-    wrong = []
+async def test_each_request_returns_the_expected_code(cluster: Cluster) -> None:
+    mismatches = []
     for row in rows("requests.txt"):
         codes, user, method, path, rest = [*row.split(maxsplit=4), ""][:5]
         path = re.sub(f"^({'|'.join(PATHS)})", lambda match: PATHS[match[0]], path)
         if method == "GET":
-            code, text = await cluster.send(user, method, path, **dict(each.split("=") for each in rest.split()))
+            code, text = await cluster.send(user, method, path, **dict(header.split("=") for header in rest.split()))
         else:
             code, text = await cluster.send(user, method, path, cluster.body(rest))
             if code < 300:
                 await cluster.settle()
         if str(code) != cluster.expected(codes):
-            wrong.append(f"{row[:150]}\n    {code} {text[:300]}")
-    assert not wrong, "\n".join(wrong)
+            mismatches.append(f"{row[:150]}\n    {code} {text[:300]}")
+    assert not mismatches, "\n".join(mismatches)
 
 
 def routes() -> dict[str, list[tuple[str, str, str]]]:
-    """For each resource and subresource, its verbs with their methods and paths. No object has the name."""
+    """The verbs, methods and paths of each resource and subresource. The paths name an object that does not exist."""
     by_resource: dict[str, list[tuple[str, str, str]]] = {}
     for kind in SERVED:
         for (method, level), (verb, _) in gateway.ROUTES.items():
-            is_part = level in kind.subresources
-            if (is_part or level in ("collection", "object")) and method not in ("HEAD", "OPTIONS"):
-                path = paths.path_of(kind, "a", "" if level == "collection" else "none") + is_part * f"/{level}"
+            is_subresource = level in kind.subresources
+            if (is_subresource or level in ("collection", "object")) and method not in ("HEAD", "OPTIONS"):
+                path = paths.path_of(kind, "a", "" if level == "collection" else "none") + is_subresource * f"/{level}"
                 if (verb, kind.native) not in gateway.NOT_SERVED:
-                    by_resource.setdefault(kind.resource + is_part * f"/{level}", []).append((verb, method, path))
+                    by_resource.setdefault(kind.resource + is_subresource * f"/{level}", []).append(
+                        (verb, method, path)
+                    )
     return by_resource
 
 
-async def verbs_of(cluster: Cluster, user: str, ways: list[tuple[str, str, str]]) -> str:
-    """The letters of the verbs for which authorization lets the user through. Each body is one that no kind takes."""
+async def allowed_verbs(cluster: Cluster, user: str, operations: list[tuple[str, str, str]]) -> str:
+    """The letters of the verbs that the user is authorized for. The request bodies are invalid for every kind."""
     allowed = set()
-    for verb, method, path in ways:
+    for verb, method, path in operations:
         code, text = await cluster.send(user, method, path, None if method == "GET" else 1)
         if code != 403 or " cannot " not in text:
             allowed.add(verb)
@@ -220,60 +228,60 @@ async def verbs_of(cluster: Cluster, user: str, ways: list[tuple[str, str, str]]
 
 async def test_each_user_has_the_listed_verbs_on_each_resource(cluster: Cluster) -> None:
     table = {resource: cells for resource, *cells in map(str.split, rows("resources.txt"))}
-    wrong = []
-    for resource, ways in routes().items():
-        allowed = await asyncio.gather(*(verbs_of(cluster, user, ways) for user in COLUMNS))
+    mismatches = []
+    for resource, operations in routes().items():
+        allowed = await asyncio.gather(*(allowed_verbs(cluster, user, operations) for user in COLUMNS))
         if allowed != [cluster.expected(cell) for cell in table.get(resource, ())]:
-            wrong.append(" ".join((resource, *allowed)))
-    assert not wrong, "these rows are missing in resources.txt, or differ from it:\n" + "\n".join(wrong)
+            mismatches.append(" ".join((resource, *allowed)))
+    assert not mismatches, "these rows are missing in resources.txt, or differ from it:\n" + "\n".join(mismatches)
 
 
 def test_each_of_knarrs_own_routes_has_a_row() -> None:
-    asked = {path.partition("?")[0] for row in rows("requests.txt") for path in row.split()[3:4]}
-    assert {insight.ROOT + name for name in insight.ROUTES} <= asked
+    covered = {path.partition("?")[0] for row in rows("requests.txt") for path in row.split()[3:4]}
+    assert {insight.ROOT + name for name in insight.ROUTES} <= covered
 
 
-FOR_ALL = {"Resources", "Definitions", "Version", "Moment", "Changes", "OpenPage", "ReadElsewhere"}
-"""Calls that show no object, or authorize each one that they show."""
+UNRESTRICTED_CALLS = {"Resources", "Definitions", "Version", "Moment", "Changes", "OpenPage", "ReadElsewhere"}
+"""Calls that return no object, or authorize each object that they return."""
 SECRETS = {"api_version": "v1", "kind": "Secret"}
 NAMED = {"namespace": "a", "name": "s"}
-OF_POD = {"namespace": "a", "pod": "p"}
+POD_TARGET = {"namespace": "a", "pod": "p"}
 PACKED = {
     "type_url": "/k8s.io.api.core.v1.Secret",
     "value": core.Secret(metadata=NAMED).SerializeToString(),
 }
-WANTED = {"namespace": "a", "wanted": [{"type": "secrets", "names": ["s"]}]}
+SELECTION = {"namespace": "a", "wanted": [{"type": "secrets", "names": ["s"]}]}
 MANIFEST = {"namespace": "a", "manifests": [json.dumps({"apiVersion": "v1", "kind": "Secret", "metadata": NAMED})]}
 CALLS: dict[str, dict[str, Any]] = {
     **{name: {"type": SECRETS, **NAMED} for name in ("Get", "Patch", "Delete")},
     **{name: {"type": SECRETS} for name in ("List", "Watch", "DeleteCollection")},
     **{name: {"object": PACKED} for name in ("Create", "Update")},
     **{name: {"object": {**SECRETS, **NAMED}} for name in ("History", "Why", "Tree", "Trace")},
-    **dict.fromkeys(("Tables", "WatchTables", "Documents", "Describe"), WANTED),
+    **dict.fromkeys(("Tables", "WatchTables", "Documents", "Describe"), SELECTION),
     **dict.fromkeys(("Apply", "Remove"), MANIFEST),
-    **dict.fromkeys(("Bind", "Evict"), OF_POD),
-    **{name: {"start": {"target": OF_POD}} for name in ("Exec", "Attach")},
-    "Log": {"target": OF_POD},
-    "PortForward": {"start": OF_POD},
+    **dict.fromkeys(("Bind", "Evict"), POD_TARGET),
+    **{name: {"start": {"target": POD_TARGET}} for name in ("Exec", "Attach")},
+    "Log": {"target": POD_TARGET},
+    "PortForward": {"start": POD_TARGET},
     "WorkloadImages": {},
     "CreateToken": {"namespace": "a", "request": {"type_url": "/k8s.io.api.authentication.v1.TokenRequest"}},
 }
 
 
-async def test_each_call_over_grpc_refuses_a_user_without_a_role(store: Any, authority: Any, make_server: Any) -> None:
+async def test_each_grpc_call_denies_a_user_without_a_role(store: Any, authority: Any, make_server: Any) -> None:
     server = make_server(store.url, authority.issue("kube-apiserver"))
     await server.start()
     try:
-        answers = {}
+        responses = {}
         async with open_channel(server.address, authority.issue("nobody")) as channel:
             for method in cluster_pb2.DESCRIPTOR.services_by_name["Cluster"].methods:
-                if method.name not in FOR_ALL:
+                if method.name not in UNRESTRICTED_CALLS:
                     request = GetMessageClass(method.input_type)(**CALLS[method.name]).SerializeToString()
                     call = channel.stream_stream(f"/{SERVICE}/{method.name}")(iter([request]))
                     try:
-                        answers[method.name] = str(await call.read())
+                        responses[method.name] = str(await call.read())
                     except grpc.aio.AioRpcError as err:
-                        answers[method.name] = err.details()
-        assert {name: text for name, text in answers.items() if 'User "nobody" cannot' not in text} == {}
+                        responses[method.name] = err.details()
+        assert {name: text for name, text in responses.items() if 'User "nobody" cannot' not in text} == {}
     finally:
         await server.stop()

@@ -7,10 +7,10 @@ empty store, without the admission plugin ServiceAccount and behind ``kubectl pr
 | --- | --- |
 | create, delete, bind | as named |
 | put | PUT of the stored object, with the body merged into it |
-| merge, strategic, json, apply | PATCH of that type; force is an apply that takes over fields |
+| merge, strategic, json, apply | PATCH of that type; force is an apply that overrides conflicts |
 | schema | defines the custom kind Thing with these properties |
 
-``/status`` or the like after a verb names a subresource. Without a manager, the user agent counts.
+A suffix such as ``/status`` after a verb names a subresource. Without a manager, the user agent is used.
 """
 
 import asyncio
@@ -48,7 +48,7 @@ async def send(http: aiohttp.ClientSession, method: str, path: str, body: Any = 
 
 
 async def define(http: aiohttp.ClientSession, properties: dict[str, Any]) -> None:
-    """Replace the schema, and wait until it is in force: then an error names a value that only it has."""
+    """Replace the schema, and wait until it takes effect, which shows when an error names its unique marker."""
     marker = uuid4().hex
     schema = {"type": "object", "properties": {**properties, "marker": {"type": "string", "enum": [marker]}}}
     scale = {"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"}
@@ -97,7 +97,7 @@ def entries_of(obj: Any) -> dict[str, Any]:
 
 
 async def replay(http: aiohttp.ClientSession, sequence: dict[str, Any], topic: str) -> AsyncIterator[dict[str, Any]]:
-    """The outcome of each step. ``entries`` has those that the step changed; null stands for a removed one."""
+    """The outcome of each step. ``entries`` holds the entries that the step changed; null marks a removed one."""
     _, stored, _ = await send(http, "GET", sequence["path"])
     for number, step in enumerate(sequence["steps"], 1):
         if step[1] == "schema":
@@ -140,7 +140,7 @@ def store_kind() -> str:
 
 
 @pytest.mark.parametrize("topic", TOPICS)
-async def test_outcomes_are_those_of_kube_apiserver(topic: str, store: Any, make_server: Any, free_port: int) -> None:
+async def test_outcomes_match_kube_apiserver(topic: str, store: Any, make_server: Any, free_port: int) -> None:
     expected = [json.loads(line) for line in (HERE / f"{topic}.jsonl").read_text().splitlines()]
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
     await server.start()
@@ -149,8 +149,8 @@ async def test_outcomes_are_those_of_kube_apiserver(topic: str, store: Any, make
             actual = await outcomes(http, topic)
     finally:
         await server.stop()
-    for ours, theirs in zip(actual, expected, strict=True):
-        assert ours == theirs
+    for actual_outcome, expected_outcome in zip(actual, expected, strict=True):
+        assert actual_outcome == expected_outcome
 
 
 async def record(url: str) -> None:
