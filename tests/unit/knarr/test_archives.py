@@ -15,7 +15,7 @@ from knarr.linux.archives import BadArchive, pack, unpack
 
 
 def archive(*entries: tuple[str, bytes, str]) -> io.BytesIO:
-    """An archive of names, types and targets of links; each file holds its name."""
+    """An archive of (name, type, link target) entries; each file contains its name."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, kind, target in entries:
@@ -56,7 +56,7 @@ def test_an_archive_is_unpacked_with_modes_and_times(root: int, inside: Path) ->
 
 
 @pytest.mark.parametrize("entry", [("../file", REGTYPE, ""), ("file", LNKTYPE, "../secret")])
-def test_a_name_that_leads_out_is_refused_before_anything_is_written(
+def test_a_name_that_escapes_the_root_is_rejected_before_anything_is_written(
     root: int, inside: Path, entry: tuple[str, bytes, str]
 ) -> None:
     with pytest.raises(BadArchive, match="escapes the destination"):
@@ -90,7 +90,7 @@ def test_an_entry_replaces_an_earlier_one_instead_of_writing_through_it(root: in
     assert [(inside / name).read_text() for name in ("old", "new")] == ["old", "new"]
 
 
-def test_no_later_link_leads_the_mode_of_a_directory_out_of_the_root(root: int, tmp_path: Path) -> None:
+def test_a_later_symlink_cannot_redirect_a_directory_chmod_outside_the_root(root: int, tmp_path: Path) -> None:
     (tmp_path / "private").mkdir(mode=0o700)
     unpack(root, "/", archive(("way", SYMTYPE, "."), ("way/private", DIRTYPE, ""), ("way", SYMTYPE, str(tmp_path))))
     assert (tmp_path / "private").stat().st_mode & 0o7777 == 0o700

@@ -23,10 +23,10 @@ BIG = "x" * 300_000
 
 
 class Images(images_pb2_grpc.ImagesServicer):
-    """Answers that are awkward."""
+    """A service with edge-case responses."""
 
     async def Inspect(self, request: pb.InspectRequest, context: Any) -> pb.InspectResponse:
-        """The name that was asked for, or a refusal; for "late" nothing."""
+        """Echo the requested name; fail for an empty one, and never respond for "late"."""
         if request.image == "late":
             await asyncio.Event().wait()
         if request.image == "":
@@ -35,14 +35,14 @@ class Images(images_pb2_grpc.ImagesServicer):
         return pb.InspectResponse(image=pb.Image(id=request.image), config=BIG.encode())
 
     async def Pull(self, request: pb.PullRequest, context: Any) -> AsyncIterator[pb.Progress]:
-        """Many messages, small and large, empty ones too; then perhaps an end that is none."""
+        """Stream many small, large and empty messages; then fail if the image is "broken"."""
         for number in range(100):
             yield pb.Progress(text=BIG if number == 50 else "", current_bytes=number)
         if request.image == "broken":
             await context.abort(grpc.StatusCode.UNAVAILABLE, "gone")
 
     async def Load(self, requests: AsyncIterator[pb.Chunk], context: Any) -> pb.LoadResponse:
-        """Answer with the data that arrived; a refusal at once when that begins with "no"."""
+        """Respond with the digest of the received data; abort as soon as a chunk begins with "no"."""
         digest = hashlib.sha256()
         async for chunk in requests:
             digest.update(chunk.data)
@@ -73,7 +73,7 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     await server.stop(None)
 
 
-async def test_calls_follow_one_another(ask: Ask) -> None:
+async def test_sequential_calls_share_a_client(ask: Ask) -> None:
     async def work(images: Any) -> list[Any]:
         first = await images.Inspect(pb.InspectRequest(image="one" * 10_000))
         reports = [progress async for progress in images.Pull(pb.PullRequest())]
@@ -86,7 +86,7 @@ async def test_calls_follow_one_another(ask: Ask) -> None:
 
 
 @pytest.mark.parametrize("sizes", [[], [0, 1, 70_000], [300_000] * 30, [8_000_000]])
-async def test_streams_go_as_fast_as_they_are_taken(ask: Ask, sizes: list[int]) -> None:
+async def test_client_streams_of_any_size_arrive_intact(ask: Ask, sizes: list[int]) -> None:
     data = random.Random(1).randbytes(sum(sizes))
     cuts = [*itertools.accumulate(sizes, initial=0)]
 
@@ -106,7 +106,7 @@ async def test_a_stream_may_be_refused_in_the_middle(ask: Ask) -> None:
     assert await ask(work) == "next"
 
 
-async def test_credit_is_given_again(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_receive_window_is_replenished(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blocking_connection, "RECEIVE_WINDOW_BYTES", 100_000)
 
     async def work(images: Any) -> int:
@@ -115,7 +115,7 @@ async def test_credit_is_given_again(ask: Ask, monkeypatch: pytest.MonkeyPatch) 
     assert await ask(work) == 5 * len(BIG)
 
 
-async def test_a_refusal_has_its_code_words_and_metadata(ask: Ask) -> None:
+async def test_an_error_has_its_code_details_and_metadata(ask: Ask) -> None:
     async def work(images: Any) -> tuple[CallFailed, str]:
         with pytest.raises(CallFailed) as refused:
             await images.Inspect(pb.InspectRequest())
@@ -126,7 +126,7 @@ async def test_a_refusal_has_its_code_words_and_metadata(ask: Ask) -> None:
     assert failure.metadata["knarr-error"] == "1" and after == "next"
 
 
-async def test_a_stream_that_breaks_is_no_end(ask: Ask) -> None:
+async def test_a_broken_stream_raises_instead_of_ending_normally(ask: Ask) -> None:
     async def work(images: Any) -> int:
         count = 0
         with pytest.raises(CallFailed, match="gone"):
@@ -137,7 +137,7 @@ async def test_a_stream_that_breaks_is_no_end(ask: Ask) -> None:
     assert await ask(work) == 100
 
 
-async def test_an_answer_may_be_late_only_so_much(ask: Ask) -> None:
+async def test_a_call_times_out_and_the_next_one_succeeds(ask: Ask) -> None:
     async def work(images: Any) -> str:
         with pytest.raises(CallFailed, match="DEADLINE_EXCEEDED"):
             await images.Inspect(pb.InspectRequest(image="late"), timeout=0.05)

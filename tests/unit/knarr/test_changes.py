@@ -1,4 +1,4 @@
-"""What a writable layer has changed in its image."""
+"""The diff between a writable layer and its image."""
 
 import os
 import stat
@@ -31,7 +31,7 @@ def test_changes_of_a_layer(tmp_path: Path) -> None:
     assert visible([("C", "/etc"), ("A", "/etc/hosts")], {"/etc/hosts"}) == []
 
 
-def test_directories_made_for_a_mount_are_no_change() -> None:
+def test_directories_created_for_a_mount_are_not_changes() -> None:
     differences = [
         ("A", "/deep"),
         ("A", "/deep/er"),

@@ -1,4 +1,4 @@
-"""Files are replaced as a whole or not at all."""
+"""Files are replaced atomically."""
 
 from pathlib import Path
 
@@ -8,14 +8,14 @@ from knarr.files import replace_file, replacing
 
 
 @pytest.mark.parametrize("shared", [False, True])
-def test_a_failed_write_keeps_the_old_file_and_leaves_no_draft(tmp_path: Path, shared: bool) -> None:
+def test_a_failed_write_keeps_the_old_file_and_leaves_no_temporary_file(tmp_path: Path, shared: bool) -> None:
     replace_file(path := tmp_path / "a.json", "old", 0o600, durable=True, shared=shared)
     with pytest.raises(ZeroDivisionError), replacing(path, shared=shared) as file:
         file.write(b"%d" % (1 // 0))
     assert (path.read_text(), path.stat().st_mode & 0o777, [*tmp_path.iterdir()]) == ("old", 0o600, [path])
 
 
-def test_the_draft_of_a_crashed_writer_is_overwritten(tmp_path: Path) -> None:
+def test_the_temporary_file_of_a_crashed_writer_is_overwritten(tmp_path: Path) -> None:
     (tmp_path / "a.new").write_text("a longer text")
     replace_file(tmp_path / "a.json", "short")
     assert [(path.name, path.read_text()) for path in tmp_path.iterdir()] == [("a.json", "short")]

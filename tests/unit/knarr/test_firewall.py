@@ -1,4 +1,4 @@
-"""The effect of others' rules on our packets, and the rules that we need because of them."""
+"""The effect of third-party firewall rules on our packets, and the rules that we add in response."""
 
 from pathlib import Path
 from typing import Any
@@ -16,11 +16,11 @@ PODS = pod_packets("knarr0", "10.244.0.2", "eth0")
 SERVICES = service_packets("knarr0", "10.244.0.2", "10.96.0.1", "eth0")
 POLICIES = "-P INPUT ACCEPT\n-P FORWARD {}\n-P OUTPUT ACCEPT\n"
 COMMENT = "knarr: me"
-MINE = f'-A FORWARD -m mark --mark 0x1000/0x1000 -m comment --comment "{COMMENT}" -j ACCEPT\n'
+OWN_RULE = f'-A FORWARD -m mark --mark 0x1000/0x1000 -m comment --comment "{COMMENT}" -j ACCEPT\n'
 
 
-def places(table: Table) -> list[int]:
-    """Before which rules ours are to come."""
+def insert_positions(table: Table) -> list[int]:
+    """The positions before which our rules are inserted."""
     return [step.before for step in plan([table], PODS, "me") if isinstance(step, Insert)]
 
 
@@ -40,26 +40,26 @@ def places(table: Table) -> list[int]:
     ],
 )
 def test_our_rule_comes_right_before_the_first_that_drops_us(rules: str, before: list[int]) -> None:
-    assert places(legacy.parse(POLICIES.format("DROP") + rules)) == before
+    assert insert_positions(legacy.parse(POLICIES.format("DROP") + rules)) == before
 
 
 def test_a_rule_that_is_in_its_place_stays_and_one_that_is_not_moves() -> None:
     dropping = POLICIES.format("DROP")
-    assert plan([legacy.parse(dropping + MINE)], PODS, "me") == []
-    steps = plan([legacy.parse(dropping + MINE + "-A FORWARD -s 192.0.2.77/32 -j DROP\n")], PODS, "me")
-    assert [type(step) for step in steps] == [Delete, Insert]  # it let in whom somebody has banned since
-    assert legacy.restore(steps).splitlines()[1:3] == ["-D FORWARD 1", "-A FORWARD" + MINE.rstrip()[10:]]  # type: ignore[arg-type]
+    assert plan([legacy.parse(dropping + OWN_RULE)], PODS, "me") == []
+    steps = plan([legacy.parse(dropping + OWN_RULE + "-A FORWARD -s 192.0.2.77/32 -j DROP\n")], PODS, "me")
+    assert [type(step) for step in steps] == [Delete, Insert]  # it admitted an address that has since been banned
+    assert legacy.restore(steps).splitlines()[1:3] == ["-D FORWARD 1", "-A FORWARD" + OWN_RULE.rstrip()[10:]]  # type: ignore[arg-type]
 
 
-def test_a_rule_that_nothing_needs_any_more_goes() -> None:
-    table = legacy.parse(POLICIES.format("ACCEPT") + MINE + MINE.replace(COMMENT, "knarr: you"))
+def test_a_rule_that_is_no_longer_needed_is_deleted() -> None:
+    table = legacy.parse(POLICIES.format("ACCEPT") + OWN_RULE + OWN_RULE.replace(COMMENT, "knarr: you"))
     assert [(step.comment, step.handle) for step in plan([table], PODS, "me") if isinstance(step, Delete)] == [
         (COMMENT, 1)
     ]
     assert [step.handle for step in withdraw([table], "you")] == [2]
 
 
-def test_legacy_rules_are_numbered_anew_when_one_goes() -> None:
+def test_legacy_rules_are_renumbered_after_a_deletion() -> None:
     table = Table(nft.NFPROTO_IPV4, "filter", is_legacy=True)
     steps = [
         Delete(table, "FORWARD", COMMENT, 3),
@@ -70,14 +70,14 @@ def test_legacy_rules_are_numbered_anew_when_one_goes() -> None:
     assert text[:3] == ["*filter", "-D FORWARD 3", "-D FORWARD 1"] and text[3].startswith("-I FORWARD 2 -m mark")
 
 
-def test_firewalld_is_asked_where_nobody_else_may_change_its_table() -> None:
+def test_firewalld_is_used_when_it_owns_its_table() -> None:
     rejecting = {
         name: Chain(name, hook, 10, nft.DROP)
         for name, hook in (("filter_INPUT", nft.INPUT), ("filter_FORWARD", nft.FORWARD))
     }
     table = Table(nft.NFPROTO_INET, "firewalld", rejecting, is_owned=True, handle=7)
     assert set(plan([table], PODS + SERVICES, "me")) == {Trust("knarr0", 7)}
-    remedies = {each.consequence: each.remedy for each in obstacles([table], SERVICES)}
+    remedies = {obstacle.consequence: obstacle.remedy for obstacle in obstacles([table], SERVICES)}
     assert "--zone=trusted --add-interface=knarr0" in remedies["pods cannot reach services and the cluster DNS"]
     assert "--add-port=30000-32767/tcp" in remedies["node ports are unreachable from other hosts"]
 
@@ -90,25 +90,25 @@ def test_firewalld_trusts_a_bridge_until_the_bridge_is_removed(monkeypatch: pyte
     netlink: Any = None  # nothing is changed by netlink here
     proxy = kernel.Firewall("services", netlink)
     proxy.open(SERVICES)
-    proxy.close()  # pods go on
+    proxy.close()  # pods keep running
     assert [command[-1] for command in commands] == ["--change-interface=knarr0"]
     kernel.Firewall("pods", netlink).close("knarr0")  # 'ctl down', in a process of its own
     assert commands[1:] == [["firewall-cmd", "--quiet", "--zone=trusted", "--remove-interface=knarr0"]]
 
 
-def test_a_device_that_goes_while_bridges_are_listed_does_no_harm(
+def test_a_device_that_disappears_while_bridges_are_listed_is_tolerated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kernel, "DEVICES", tmp_path)
     (tmp_path / "veth0" / "route_localnet").mkdir(parents=True)  # listed, and cannot be read
     assert kernel.pod_bridges() == [""]
-    for name in ("knarr0", "all"):  # kube-proxy sets it for all, which is no device
+    for name in ("knarr0", "all"):  # kube-proxy sets it for "all", which is not a device
         (tmp_path / name).mkdir()
         (tmp_path / name / "route_localnet").write_text("1\n")
     assert kernel.pod_bridges() == ["knarr0"]
 
 
-def test_an_obstacle_says_what_fails_where_and_what_to_do() -> None:
+def test_an_obstacle_reports_the_failure_its_location_and_the_remedy() -> None:
     (obstacle,) = obstacles([legacy.parse(POLICIES.format("ACCEPT") + "-A FORWARD -i knarr0 -o eth0 -j DROP\n")], PODS)
     assert str(obstacle) == (
         "pods cannot reach external hosts: chain FORWARD of table ip filter (legacy) drops the packets. "
@@ -116,9 +116,9 @@ def test_an_obstacle_says_what_fails_where_and_what_to_do() -> None:
     )
 
 
-def test_chains_in_a_circle_and_to_nowhere_end() -> None:
+def test_chain_cycles_and_missing_chains_terminate() -> None:
     rules = "-N a\n-N b\n-A a -j b\n-A b -j a\n-A FORWARD -j a\n-A FORWARD -j missing\n"
-    assert places(legacy.parse(POLICIES.format("DROP") + rules)) == [0]
+    assert insert_positions(legacy.parse(POLICIES.format("DROP") + rules)) == [0]
 
 
 @pytest.mark.parametrize(
@@ -136,7 +136,7 @@ def test_only_relevant_netfilter_messages_cause_a_check(kind: int, table: str, d
     assert kernel.is_relevant(message, frozenset({"knarr_mine"})) is does
 
 
-def test_ipv6_packets_meet_the_tables_of_their_family() -> None:
+def test_ipv6_packets_are_checked_against_ipv6_tables() -> None:
     packet = service_packets("knarr0", "10.244.0.2", "fd00::1", "eth0")
     chains = {"INPUT": Chain("INPUT", nft.INPUT, 0, nft.DROP, (Rule(1, ()),))}
     assert obstacles([Table(nft.NFPROTO_IPV6, "filter", chains)], packet)

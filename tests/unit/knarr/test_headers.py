@@ -12,12 +12,12 @@ FIELDS = st.dictionaries(NAMES, st.text(max_size=300), max_size=5)
 
 
 @given(FIELDS)
-def test_others_read_what_we_write(fields: dict[str, str]) -> None:
+def test_hpack_decodes_what_we_encode(fields: dict[str, str]) -> None:
     assert dict(Decoder().decode(write_fields(fields.items()))) == fields
 
 
 @given(FIELDS, st.booleans())
-def test_we_read_what_others_write(fields: dict[str, str], compressed: bool) -> None:
+def test_we_decode_what_hpack_encodes(fields: dict[str, str], compressed: bool) -> None:
     known = {":status": "200", "content-type": "application/grpc"}
     encoder = Encoder()
     encoder.header_table_size = 0
@@ -25,6 +25,6 @@ def test_we_read_what_others_write(fields: dict[str, str], compressed: bool) -> 
         assert read_fields(encoder.encode({**known, **fields}, huffman=compressed)) == fields
 
 
-def test_half_a_block_is_an_error() -> None:
+def test_a_truncated_block_is_an_error() -> None:
     with pytest.raises(IndexError):
         read_fields(write_fields([("x" * 200, "y")])[:2])

@@ -1,4 +1,4 @@
-"""Our gRPC client, with our server and with grpcio's: answers, errors, limits, and servers that come and go."""
+"""Our gRPC client against our server and grpcio's: responses, errors, limits and server restarts."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -14,7 +14,7 @@ SIZES = [0, 1, 16_379, 16_380, 65_531, 300_000]
 
 
 class Echo:
-    """Answers with what it gets."""
+    """Echoes its requests."""
 
     async def one(self, request: bytes, context: Any) -> bytes:
         if request == b"refuse":
@@ -54,17 +54,17 @@ async def channel(request: pytest.FixtureRequest) -> AsyncIterator[Channel]:
     await server.stop(0)
 
 
-async def test_messages_of_all_sizes_come_back(channel: Channel) -> None:
+async def test_messages_of_all_sizes_are_echoed(channel: Channel) -> None:
     one, many, both = (make(f"/test/{name}", bytes, bytes) for make, name in (
         (channel.unary_unary, "One"), (channel.unary_stream, "Many"), (channel.stream_stream, "Both")
     ))  # fmt: skip
     sent = [b"x" * size for size in SIZES]
-    assert await asyncio.gather(*(one(each, timeout=60) for each in sent * 3)) == sent * 3
-    assert [each async for each in many(b"x")] == sent
+    assert await asyncio.gather(*(one(message, timeout=60) for message in sent * 3)) == sent * 3
+    assert [message async for message in many(b"x")] == sent
     call = both(metadata=(("a", "b"),))
-    for each in sent:
-        await call.write(each)
-        assert await call.read() == each
+    for message in sent:
+        await call.write(message)
+        assert await call.read() == message
     await call.done_writing()
     assert await call.read() is grpc.aio.EOF
 
@@ -106,7 +106,7 @@ async def test_errors_have_their_code_text_and_metadata(channel: Channel) -> Non
     assert await one(b"still there") == b"still there"
 
 
-async def test_a_server_may_go_and_come_back() -> None:
+async def test_the_channel_reconnects_after_a_server_restart() -> None:
     server = Server(1 << 20, 60, 20)
     port = serve(server)
     await server.start()

@@ -1,4 +1,4 @@
-"""The one-way stream to another member: whole and in order under small windows, and how it tells of its end."""
+"""The one-way stream to another member: complete, ordered delivery under small windows, and how it terminates."""
 
 import asyncio
 import socket
@@ -13,8 +13,8 @@ _PATH = "/test/Take"
 _SILENCE_S = 30.0
 
 
-class Taker:
-    """A server that takes messages, as slowly as it is told to."""
+class Receiver:
+    """A server that receives messages, and pauses while ``go`` is cleared."""
 
     def __init__(self, receive_bytes_max: int) -> None:
         self.taken: list[bytes] = []
@@ -44,17 +44,17 @@ class Taker:
 
 
 @pytest.fixture
-async def taker() -> AsyncIterator[Taker]:
-    instance = Taker(100_000)
+async def taker() -> AsyncIterator[Receiver]:
+    instance = Receiver(100_000)
     await instance.server.start()
     yield instance
     instance.go.set()
     await instance.server.stop(0)
 
 
-async def test_messages_of_all_sizes_arrive_in_order(taker: Taker) -> None:
+async def test_messages_of_all_sizes_arrive_in_order(taker: Receiver) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
-    sent = [bytes([at]) * size for at, size in enumerate([0, 1, 16_379, 16_380, 90_000, 3, 99_999, 50])] * 5
+    sent = [bytes([index]) * size for index, size in enumerate([0, 1, 16_379, 16_380, 90_000, 3, 99_999, 50])] * 5
     for message in sent:
         stream.send(message)
     await taker.until(len(sent))
@@ -63,10 +63,10 @@ async def test_messages_of_all_sizes_arrive_in_order(taker: Taker) -> None:
     stream.close()
 
 
-async def test_data_beyond_a_slow_readers_credit_waits_and_then_arrives(taker: Taker) -> None:
+async def test_data_beyond_a_slow_readers_window_is_queued_and_then_arrives(taker: Receiver) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     taker.go.clear()
-    sent = [bytes([at]) * 20_000 for at in range(100)]
+    sent = [bytes([index]) * 20_000 for index in range(100)]
     for message in sent:
         stream.send(message)
     assert stream.waiting_bytes > 1_000_000
@@ -77,7 +77,7 @@ async def test_data_beyond_a_slow_readers_credit_waits_and_then_arrives(taker: T
 
 
 async def test_a_message_larger_than_the_window_arrives() -> None:
-    taker = Taker(40 << 20)
+    taker = Receiver(40 << 20)
     await taker.server.start()
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     stream.send(b"x" * (20 << 20))
@@ -88,7 +88,7 @@ async def test_a_message_larger_than_the_window_arrives() -> None:
     await taker.server.stop(0)
 
 
-async def test_the_words_of_a_refusal_are_known(taker: Taker) -> None:
+async def test_the_message_of_an_error_status_is_returned(taker: Receiver) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     stream.send(b"refuse")
     async with asyncio.timeout(20):
@@ -97,7 +97,7 @@ async def test_the_words_of_a_refusal_are_known(taker: Taker) -> None:
     stream.close()
 
 
-async def test_a_server_that_stops_ends_the_call(taker: Taker) -> None:
+async def test_a_server_that_stops_ends_the_call(taker: Receiver) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     stream.send(b"one")
     await taker.until(1)
@@ -108,8 +108,8 @@ async def test_a_server_that_stops_ends_the_call(taker: Taker) -> None:
     stream.close()
 
 
-async def test_silence_ends_the_call() -> None:
-    """A listener whose backlog takes the connection, and that never reads."""
+async def test_a_keepalive_timeout_ends_the_call() -> None:
+    """The listener's backlog accepts the connection, but nothing ever reads from it."""
     with socket.socket() as listening:
         listening.bind(("127.0.0.1", 0))
         listening.listen()
@@ -121,8 +121,8 @@ async def test_silence_ends_the_call() -> None:
         stream.close()
 
 
-async def test_a_message_leaves_before_the_event_loop_does_anything_else() -> None:
-    """A member then writes to its disk on the event loop, while the others already work on the message."""
+async def test_a_message_is_sent_without_yielding_to_the_event_loop() -> None:
+    """A member then writes to its disk on the event loop while its peers already process the message."""
     with socket.socket() as listening:
         listening.bind(("127.0.0.1", 0))
         listening.listen()
@@ -139,12 +139,12 @@ async def test_a_message_leaves_before_the_event_loop_does_anything_else() -> No
 
 
 async def test_a_reply_that_is_not_http2_ends_the_call() -> None:
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
         await reader.read()
         writer.close()
 
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as listening:
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as listening:
         url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
         stream = await open_stream(url, _PATH, None, _SILENCE_S, _SILENCE_S)
         async with asyncio.timeout(20):
@@ -153,13 +153,13 @@ async def test_a_reply_that_is_not_http2_ends_the_call() -> None:
         stream.close()
 
 
-async def test_grpcio_hears_the_same() -> None:
-    """The reference server as the other end."""
-    taken: list[bytes] = []
+async def test_grpcio_receives_the_same_messages() -> None:
+    """Use the reference implementation as the server."""
+    received: list[bytes] = []
 
     async def take(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> bytes:
         async for request in requests:
-            taken.append(request)
+            received.append(request)
             if request == b"refuse":
                 await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "not 100% welcome")
         return b""
@@ -170,11 +170,11 @@ async def test_grpcio_hears_the_same() -> None:
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     stream = await open_stream(f"http://127.0.0.1:{port}", _PATH, None, _SILENCE_S, _SILENCE_S)
-    sent = [bytes([at]) * 30_000 for at in range(20)] + [b"refuse"]
+    sent = [bytes([index]) * 30_000 for index in range(20)] + [b"refuse"]
     for message in sent:
         stream.send(message)
     async with asyncio.timeout(20):
         assert await stream.ended() == "not 100% welcome"
-    assert taken == sent
+    assert received == sent
     stream.close()
     await server.stop(0)

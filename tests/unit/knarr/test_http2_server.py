@@ -1,4 +1,4 @@
-"""The HTTP/2 front end, spoken to in raw frames: what it refuses, how, and that it goes on serving others."""
+"""The HTTP/2 server, tested with raw frames: what it rejects, how, and that it keeps serving other clients."""
 
 import asyncio
 import struct
@@ -29,8 +29,8 @@ async def _echo(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
     return request
 
 
-class _Prompt:
-    """A handler whose first form answers at once, later, or leaves the call to the second."""
+class _FastPathHandler:
+    """A handler whose fast path responds immediately, responds later, or falls back to the async handler."""
 
     def _attempt(self, request: bytes, encoded: bytes, call: UnaryCall) -> bool:
         if request == b"later":
@@ -48,7 +48,7 @@ class _Prompt:
         return await _echo(request, context)
 
 
-async def _each(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> AsyncIterator[bytes]:
+async def _echo_stream(requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext) -> AsyncIterator[bytes]:
     async for request in requests:
         yield request
 
@@ -58,8 +58,8 @@ async def server() -> AsyncIterator[Server]:
     instance = Server(_RECEIVE_MAX, keepalive_interval_s=60, keepalive_timeout_s=20)
     methods = {
         "Echo": grpc.unary_unary_rpc_method_handler(_echo, bytes, bytes),
-        "Prompt": grpc.unary_unary_rpc_method_handler(_Prompt().answer, bytes, bytes),
-        "Each": grpc.stream_stream_rpc_method_handler(_each, bytes, bytes),
+        "Prompt": grpc.unary_unary_rpc_method_handler(_FastPathHandler().answer, bytes, bytes),
+        "Each": grpc.stream_stream_rpc_method_handler(_echo_stream, bytes, bytes),
     }
     instance.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
     instance.port = instance.add_insecure_port("127.0.0.1:0")  # type: ignore[attr-defined]
@@ -86,7 +86,7 @@ class Client:
         self.writer.write(b"".join(parts))
 
     async def frame(self) -> tuple[int, int, int, bytes]:
-        """The next frame that says something; settings and credit are passed over."""
+        """The next frame other than SETTINGS and WINDOW_UPDATE."""
         while True:
             upper, lower, kind, flags, stream = frames.HEAD.unpack(await self.reader.readexactly(9))
             payload = await self.reader.readexactly(upper << 8 | lower)
@@ -99,7 +99,7 @@ class Client:
             if kind == frames.GOAWAY:
                 break
         assert struct.unpack(">I", payload[4:8])[0] == code
-        with suppress(ConnectionResetError):  # data still under way to a closed socket makes TCP reset it
+        with suppress(ConnectionResetError):  # data in flight to a closed socket causes a TCP reset
             assert await self.reader.read() == b""
 
     async def expect_reset(self, stream: int, code: ErrorCode) -> None:
@@ -111,7 +111,7 @@ class Client:
         return dict(self.decoder.decode(payload))
 
     async def answer(self, stream: int) -> tuple[bytes, dict[str, str]]:
-        """The message and the trailers of a unary answer."""
+        """The message and the trailers of a unary response."""
         assert (await self.headers(stream))[":status"] == "200"
         message = b""
         while True:
@@ -135,7 +135,7 @@ def block(
     return b"".join(literal(*field) for field in fields)
 
 
-def opening(stream: int, method: str, *more: tuple[bytes, bytes]) -> bytes:
+def open_call(stream: int, method: str, *more: tuple[bytes, bytes]) -> bytes:
     return frame(frames.HEADERS, frames.END_HEADERS, stream, block(method, *more))
 
 
@@ -147,11 +147,11 @@ def data(stream: int, message: bytes, end: bool = True) -> bytes:
 
 
 def call(stream: int, method: str, message: bytes, *more: tuple[bytes, bytes]) -> bytes:
-    return opening(stream, method, *more) + data(stream, message)
+    return open_call(stream, method, *more) + data(stream, message)
 
 
 @pytest.mark.parametrize("method", ["Echo", "Prompt"])
-async def test_a_call_is_answered_even_byte_by_byte(server: Server, method: str) -> None:
+async def test_a_call_that_arrives_byte_by_byte_gets_a_response(server: Server, method: str) -> None:
     client = await Client.open(server)
     for byte in call(1, method, b"hello"):
         client.send(bytes((byte,)))
@@ -160,21 +160,21 @@ async def test_a_call_is_answered_even_byte_by_byte(server: Server, method: str)
     assert await client.answer(1) == (b"hello", {"grpc-status": "0"})
 
 
-async def test_many_calls_in_one_write_are_all_answered(server: Server) -> None:
+async def test_many_calls_in_one_write_all_get_responses(server: Server) -> None:
     client = await Client.open(server)
     client.send(*(call(stream, "Prompt", b"%d" % stream) for stream in range(1, 401, 2)))
     for stream in range(1, 401, 2):
         assert await client.answer(stream) == (b"%d" % stream, {"grpc-status": "0"})
 
 
-async def test_a_prompt_handler_may_answer_later(server: Server) -> None:
+async def test_a_fast_path_handler_may_respond_later(server: Server) -> None:
     client = await Client.open(server)
     client.send(call(1, "Prompt", b"later"))
     assert await client.answer(1) == (b"now", {"grpc-status": "0"})
 
 
 @pytest.mark.parametrize("method", ["Echo", "Prompt"])
-async def test_a_refusal_carries_code_and_percent_encoded_text(server: Server, method: str) -> None:
+async def test_an_error_carries_its_code_and_percent_encoded_text(server: Server, method: str) -> None:
     client = await Client.open(server)
     client.send(call(1, method, b"refuse"))
     assert await client.headers(1) == {
@@ -202,7 +202,7 @@ async def test_a_deadline_ends_a_call(server: Server, method: str) -> None:
 
 
 @pytest.mark.parametrize("method", ["Echo", "Prompt"])
-async def test_a_reset_cancels_a_call_and_nothing_answers_it(server: Server, method: str) -> None:
+async def test_a_reset_cancels_a_call_without_a_response(server: Server, method: str) -> None:
     client = await Client.open(server)
     client.send(call(1, method, b"wait"), frames.reset(1, ErrorCode.CANCEL))
     await client.expect_alive(3)
@@ -223,7 +223,7 @@ async def test_every_call_is_counted_once_however_it_ends(server: Server, method
     client.send(call(1, method, b"fine"), call(3, method, b"large"), call(5, method, b"refuse"))
     client.send(call(7, method, b"break"), call(9, method, b"wait", (b"grpc-timeout", b"10m")))
     client.send(call(11, method, b"wait"), frames.reset(11, ErrorCode.CANCEL), call(13, method, b"wait"))
-    ended = {grpc.StatusCode.OK: 2, grpc.StatusCode.CANCELLED: 1}  # a large answer waits for credit, but is answered
+    ended = {grpc.StatusCode.OK: 2, grpc.StatusCode.CANCELLED: 1}  # a large response counts as OK while blocked
     ended |= {grpc.StatusCode[name]: 1 for name in ("UNKNOWN", "DEADLINE_EXCEEDED", "NOT_FOUND")}
     await eventually(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
     assert server.in_flight() == {path: 1}
@@ -233,9 +233,9 @@ async def test_every_call_is_counted_once_however_it_ends(server: Server, method
     assert not server.in_flight()
 
 
-async def test_bytes_of_messages_are_known_from_the_credit(server: Server) -> None:
+async def test_traffic_is_counted_from_flow_control_windows(server: Server) -> None:
     client = await Client.open(server)
-    for stream in range(1, 401, 2):  # more than one renewal of credit, on either side
+    for stream in range(1, 401, 2):  # several window updates in each direction
         client.send(call(stream, "Prompt", bytes(50_000)), frames.window_update(0, 50_005))
         client.send(frames.window_update(stream, 50_005))
         await client.answer(stream)
@@ -247,12 +247,12 @@ async def test_bytes_of_messages_are_known_from_the_credit(server: Server) -> No
 
 async def test_a_stream_echoes_until_the_client_half_closes(server: Server) -> None:
     client = await Client.open(server)
-    client.send(opening(1, "Each"))
+    client.send(open_call(1, "Each"))
     for number in range(3):
         client.send(data(1, b"%d" % number, end=False))
     client.send(frame(frames.DATA, frames.END_STREAM, 1, b""))
-    message, ending = await client.answer(1)
-    assert message.endswith(b"2") and ending == {"grpc-status": "0"}
+    message, trailing = await client.answer(1)
+    assert message.endswith(b"2") and trailing == {"grpc-status": "0"}
 
 
 async def test_an_unknown_method_is_named(server: Server) -> None:
@@ -262,7 +262,7 @@ async def test_an_unknown_method_is_named(server: Server) -> None:
     assert fields["grpc-status"] == "12" and fields["grpc-message"] == "unknown method Nothing for service test"
 
 
-async def test_credit_bounds_what_is_sent(server: Server) -> None:
+async def test_the_flow_control_window_bounds_what_is_sent(server: Server) -> None:
     client = await Client.open(server)
     client.send(call(1, "Echo", b"large"))
     await client.headers(1)
@@ -280,9 +280,9 @@ async def test_credit_bounds_what_is_sent(server: Server) -> None:
     assert (await client.headers(1)) == {"grpc-status": "0"}
 
 
-async def test_too_large_a_message_is_refused_by_its_first_bytes(server: Server) -> None:
+async def test_an_oversized_message_is_rejected_by_its_length_prefix(server: Server) -> None:
     client = await Client.open(server)
-    client.send(opening(1, "Echo"), frame(frames.DATA, 0, 1, b"\0" + struct.pack(">I", _RECEIVE_MAX + 1)))
+    client.send(open_call(1, "Echo"), frame(frames.DATA, 0, 1, b"\0" + struct.pack(">I", _RECEIVE_MAX + 1)))
     fields = await client.headers(1)
     assert fields["grpc-status"] == "8" and "larger than max" in fields["grpc-message"]
     await client.expect_reset(1, ErrorCode.NO_ERROR)
@@ -291,7 +291,7 @@ async def test_too_large_a_message_is_refused_by_its_first_bytes(server: Server)
 
 async def test_a_compressed_message_is_refused(server: Server) -> None:
     client = await Client.open(server)
-    client.send(opening(1, "Echo"), frame(frames.DATA, frames.END_STREAM, 1, b"\1\0\0\0\1x"))
+    client.send(open_call(1, "Echo"), frame(frames.DATA, frames.END_STREAM, 1, b"\1\0\0\0\1x"))
     fields = await client.headers(1)
     assert fields["grpc-status"] == "12" and fields["grpc-accept-encoding"] == "identity"
 
@@ -326,7 +326,7 @@ async def test_a_request_that_is_not_grpc_gets_an_http_status(server: Server) ->
         (b"\xff\xff\xff\0\0\0\0\0\1", ErrorCode.FRAME_SIZE_ERROR),
     ],
 )
-async def test_a_broken_connection_gets_the_reason_and_is_closed(
+async def test_a_connection_error_gets_a_goaway_and_closes_the_connection(
     server: Server, bytes_: bytes, code: ErrorCode
 ) -> None:
     healthy = await Client.open(server)
@@ -342,7 +342,7 @@ async def test_a_broken_connection_gets_the_reason_and_is_closed(
 )
 async def test_a_malformed_request_is_reset(server: Server, more: tuple[bytes, bytes]) -> None:
     client = await Client.open(server)
-    client.send(opening(1, "Echo", more))
+    client.send(open_call(1, "Echo", more))
     await client.expect_reset(1, ErrorCode.PROTOCOL_ERROR)
     await client.expect_alive(3)
 
@@ -364,7 +364,7 @@ async def test_a_header_bomb_is_cut_off(server: Server) -> None:
 async def test_rapid_resets_are_cut_off(server: Server) -> None:
     client = await Client.open(server)
     for stream in range(1, 4 * core.RESETS_BURST, 2):
-        client.send(opening(stream, "Echo"), frames.reset(stream, ErrorCode.CANCEL))
+        client.send(open_call(stream, "Echo"), frames.reset(stream, ErrorCode.CANCEL))
     await client.expect_goaway(ErrorCode.ENHANCE_YOUR_CALM)
 
 
@@ -373,35 +373,35 @@ async def test_unfinished_messages_are_bounded(server: Server, monkeypatch: pyte
     client = await Client.open(server)
     for stream in (1, 3, 5):
         part = b"\0" + struct.pack(">I", 20_000) + b"x" * 15_000
-        client.send(opening(stream, "Echo"), frame(frames.DATA, 0, stream, part))
+        client.send(open_call(stream, "Echo"), frame(frames.DATA, 0, stream, part))
     kind, _, stream, payload = await client.frame()
     assert (kind, payload) == (frames.RST_STREAM, struct.pack(">I", ErrorCode.ENHANCE_YOUR_CALM))
     assert stream == 5
 
 
-async def test_http_1_is_turned_away(server: Server) -> None:
+async def test_http_1_is_rejected(server: Server) -> None:
     client = await Client.open(server, b"GET / HTTP/1.1\r\nHost: store\r\n\r\n")
     received = await client.reader.read()
     assert len(received) < 100
 
 
-async def test_stopping_lets_a_call_end_and_takes_no_new_one(server: Server) -> None:
+async def test_graceful_stop_finishes_open_calls_and_refuses_new_ones(server: Server) -> None:
     client = await Client.open(server)
-    client.send(opening(1, "Echo"))
+    client.send(open_call(1, "Echo"))
     await client.expect_alive(3)
     stopping = asyncio.create_task(server.stop(20))
     kind, _, _, payload = await client.frame()
     assert kind == frames.GOAWAY and payload[:8] == struct.pack(">II", 3, ErrorCode.NO_ERROR)
     client.send(call(5, "Echo", b"late"), data(1, b"early"))
     await client.expect_reset(5, ErrorCode.REFUSED_STREAM)
-    # The late call's data may be answered by another reset before the early call's answer.
+    # The late call's data may cause another reset before the early call's response.
     while (received := await client.frame())[0] == frames.RST_STREAM:
         pass
     assert received[0] == frames.HEADERS and received[2] == 1
     await stopping
 
 
-def test_blocks_are_remembered_only_while_the_table_stays() -> None:
+def test_header_blocks_are_cached_only_while_the_dynamic_table_is_unchanged() -> None:
     reader, encoder = HeadReader(), hpack.Encoder()
 
     def encoded(path: str) -> bytes:
@@ -415,39 +415,39 @@ def test_blocks_are_remembered_only_while_the_table_stays() -> None:
     assert reader.read(encoded("/a/A")).path == "/a/A"
 
 
-def test_long_trailers_are_written_as_they_are_read() -> None:
+def test_long_trailers_survive_a_round_trip() -> None:
     text = "x" * 5_000 + " é%"
     fields = dict(hpack.Decoder().decode(trailers(3, text)))
     assert fields["grpc-message"] == "x" * 5_000 + " %C3%A9%25"
 
 
-async def _tell(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+async def _with_trailers(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
     context.set_trailing_metadata((("word", "yes"), ("bytes-bin", b"\0\xff\1")))
     if request == b"refuse":
         await context.abort(grpc.StatusCode.ABORTED, "no")
     return request
 
 
-async def _tell_each(request: bytes, context: grpc.aio.ServicerContext) -> AsyncIterator[bytes]:
-    yield await _tell(request, context)
+async def _stream_with_trailers(request: bytes, context: grpc.aio.ServicerContext) -> AsyncIterator[bytes]:
+    yield await _with_trailers(request, context)
 
 
-async def test_a_handler_says_more_in_the_trailers(tmp_path: Path) -> None:
+async def test_a_handler_can_set_trailing_metadata(tmp_path: Path) -> None:
     instance = Server(_RECEIVE_MAX, keepalive_interval_s=60, keepalive_timeout_s=20)
     methods = {
-        "One": grpc.unary_unary_rpc_method_handler(_tell, bytes, bytes),
-        "Each": grpc.unary_stream_rpc_method_handler(_tell_each, bytes, bytes),
+        "One": grpc.unary_unary_rpc_method_handler(_with_trailers, bytes, bytes),
+        "Each": grpc.unary_stream_rpc_method_handler(_stream_with_trailers, bytes, bytes),
     }
     instance.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("test", methods)])
     instance.add_insecure_port(f"unix://{tmp_path}/s")
     await instance.start()
-    said = {"word": "yes", "bytes-bin": b"\0\xff\1"}
+    expected = {"word": "yes", "bytes-bin": b"\0\xff\1"}
     async with grpc.aio.insecure_channel(f"unix://{tmp_path}/s") as channel:
         one = channel.unary_unary("/test/One")(b"x")
-        assert await one == b"x" and dict(await one.trailing_metadata()) == said
-        each = channel.unary_stream("/test/Each")(b"x")
-        assert [answer async for answer in each] == [b"x"] and dict(await each.trailing_metadata()) == said
+        assert await one == b"x" and dict(await one.trailing_metadata()) == expected
+        stream = channel.unary_stream("/test/Each")(b"x")
+        assert [response async for response in stream] == [b"x"] and dict(await stream.trailing_metadata()) == expected
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await channel.unary_unary("/test/One")(b"refuse")
-        assert dict(caught.value.trailing_metadata()) == said
+        assert dict(caught.value.trailing_metadata()) == expected
     await instance.stop(0)

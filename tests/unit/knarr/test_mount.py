@@ -1,4 +1,4 @@
-"""Mounts, on the real kernel, in a child that is thrown away."""
+"""Mounts on the real kernel, in a disposable child process."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""Names that programs import, and that every later release keeps."""
+"""Public import names, which every later release must keep."""
 
 import subprocess
 import sys
@@ -27,7 +27,7 @@ RELEASED = [
 
 
 @pytest.mark.parametrize(("module", "names"), RELEASED, ids=[module for module, _ in RELEASED])
-def test_released_names_are_there(module: str, names: str) -> None:
+def test_released_names_exist(module: str, names: str) -> None:
     imported = import_module(module)
     assert [name for name in names.split() if not hasattr(imported, name)] == []
 
@@ -37,11 +37,11 @@ def test_a_cluster_keeps_its_methods() -> None:
     released = "cut heal kill start pause resume ctl run get client kubeconfig up close"
     assert [name for name in released.split() if not hasattr(knarr.Cluster, name)] == []
     assert all(f"`{name}(" in page for name in released.split()[:6])
-    given = list(signature(knarr.Cluster).parameters)
-    assert given == ["nodes", "rest", "state_dir", "restart", "machines", "control_planes"]
+    parameters = list(signature(knarr.Cluster).parameters)
+    assert parameters == ["nodes", "rest", "state_dir", "restart", "machines", "control_planes"]
 
 
-def test_the_public_names_are_those_of_the_page() -> None:
+def test_the_public_names_are_documented() -> None:
     page = (ROOT / "docs/python.md").read_text()
     assert all(f"| `{name}` |" in page for name in knarr.__all__)
     assert set(knarr.__all__) <= set(dir(knarr))
@@ -50,6 +50,6 @@ def test_the_public_names_are_those_of_the_page() -> None:
 
 
 def test_importing_knarr_loads_nothing_else() -> None:
-    shown = "import sys; before = set(sys.modules); import knarr; print(*(set(sys.modules) - before))"
-    done = subprocess.run([sys.executable, "-c", shown], capture_output=True, text=True, check=True, cwd=ROOT)
-    assert done.stdout.split() == ["knarr"]
+    script = "import sys; before = set(sys.modules); import knarr; print(*(set(sys.modules) - before))"
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, cwd=ROOT)
+    assert result.stdout.split() == ["knarr"]

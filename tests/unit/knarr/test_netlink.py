@@ -9,7 +9,7 @@ from knarr.linux.netlink import Netlink, NetlinkError, Request
 RTM_GETLINK = 18
 
 
-def test_more_refusals_than_fit_into_the_socket_are_an_error_like_others() -> None:
-    nobody = struct.pack("=BxHiII", 0, 0, 1 << 30, 0, 0)  # struct ifinfomsg: an interface that there is not
+def test_more_errors_than_fit_in_the_socket_buffer_raise_a_netlink_error() -> None:
+    missing_link = struct.pack("=BxHiII", 0, 0, 1 << 30, 0, 0)  # struct ifinfomsg: a nonexistent interface
     with Netlink() as kernel, pytest.raises(NetlinkError, match="look at a link"):
-        kernel.request(*[Request(RTM_GETLINK, 0, nobody, "look at a link")] * 20_000)
+        kernel.request(*[Request(RTM_GETLINK, 0, missing_link, "look at a link")] * 20_000)

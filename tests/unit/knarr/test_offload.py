@@ -1,4 +1,4 @@
-"""Long computations leave the event loop, and end with their deadline or their caller."""
+"""Long computations move off the event loop, and stop at their deadline or when their caller is cancelled."""
 
 import asyncio
 import threading
@@ -11,9 +11,9 @@ from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 
 def spin(seconds: float) -> threading.Thread:
-    """Use processor time. Returns the thread in which that ended."""
-    began = time.thread_time()
-    while time.thread_time() - began < seconds:
+    """Consume CPU time, and return the thread in which the function finished."""
+    start = time.thread_time()
+    while time.thread_time() - start < seconds:
         pass
     return threading.current_thread()
 
@@ -33,7 +33,7 @@ async def test_an_error_in_the_thread_reaches_the_caller() -> None:
         await offload.compute(fail)
 
 
-async def test_an_interrupted_edit_is_made_once() -> None:
+async def test_an_interrupted_edit_is_applied_once() -> None:
     def change(meta: ObjectMeta) -> None:
         meta.finalizers.append("a")
         offload.leave_loop()
@@ -44,22 +44,22 @@ async def test_an_interrupted_edit_is_made_once() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-async def test_the_thread_ends_with_the_deadline_or_the_caller(
+async def test_the_thread_stops_at_the_deadline_or_on_cancellation(
     is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(offload, "DEADLINE_S", 60 if is_cancelled else 2)
     threads: list[threading.Thread] = []
-    begun = threading.Event()
+    started = threading.Event()
 
     def endless() -> None:
         offload.leave_loop()
         threads.append(threading.current_thread())
-        begun.set()
+        started.set()
         spin(60)
 
     offload.limit()
     task = asyncio.create_task(offload.compute(endless))
-    await asyncio.to_thread(begun.wait, 30)
+    await asyncio.to_thread(started.wait, 30)
     if is_cancelled:
         task.cancel()
     with pytest.raises(asyncio.CancelledError if is_cancelled else offload.TooLong):

@@ -1,4 +1,4 @@
-"""Packages of others that have names of ours: a sentence, or no harm at all."""
+"""Third-party packages that shadow ours either cause a one-line error or do no harm."""
 
 import os
 import subprocess
@@ -15,7 +15,7 @@ COMPONENTS = ("raftstore", "control", "cri_runtime", "cri_runtime.registry", "pr
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A user's project with packages of names that are also ours."""
+    """A user's project with packages that have the same names as ours."""
     for name in ("protos", "control", "proxy"):
         (tmp_path / name).mkdir()
         (tmp_path / name / "__init__.py").write_text("raise SystemExit('somebody else')\n")
@@ -26,11 +26,11 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> "subprocess.Comple
     return subprocess.run(command, cwd=cwd, env=os.environ | variables, capture_output=True, text=True, timeout=60)
 
 
-def test_our_own_packages_are_not_foreign() -> None:
+def test_our_own_packages_are_not_shadowed() -> None:
     assert ours.find_shadowed() == {} and ours.shadowing_error() == ""
 
 
-def test_the_remedy_follows_from_where_the_package_is() -> None:
+def test_the_remedy_depends_on_where_the_package_is() -> None:
     places = {"protos": "/home/me/protos"}
     assert ours.format_error({}, "/home/me", "") == ""
     assert ours.format_error(places, "/home/me", "").endswith(
@@ -52,32 +52,32 @@ def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeyp
     assert "-m pip uninstall python-control'" in ours.explanation()
 
 
-def test_a_folder_of_the_same_name_does_not_disturb_ctl(folder: Path) -> None:
-    done = run(CTL, "version", "--client", cwd=folder)
-    assert done.returncode == 0, done.stderr
+def test_a_directory_of_the_same_name_does_not_affect_ctl(folder: Path) -> None:
+    result = run(CTL, "version", "--client", cwd=folder)
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.parametrize("component", COMPONENTS)
-def test_components_name_a_foreign_package_in_one_sentence(tmp_path: Path, component: str) -> None:
+def test_components_report_a_shadowing_package_in_one_line(tmp_path: Path, component: str) -> None:
     (tmp_path / "protos").mkdir()
     (tmp_path / "protos/__init__.py").touch()
-    done = run(sys.executable, "-m", component, "--help", cwd=tmp_path)
-    [line] = done.stderr.splitlines()
-    assert done.returncode == 1 and line.startswith("error: ") and f"{tmp_path}/protos" in line
+    result = run(sys.executable, "-m", component, "--help", cwd=tmp_path)
+    [line] = result.stderr.splitlines()
+    assert result.returncode == 1 and line.startswith("error: ") and f"{tmp_path}/protos" in line
 
 
 @pytest.mark.parametrize("name", ["protos", "control"])
-def test_ctl_names_a_foreign_package_in_one_sentence(tmp_path: Path, name: str) -> None:
+def test_ctl_reports_a_shadowing_package_in_one_line(tmp_path: Path, name: str) -> None:
     (tmp_path / name).mkdir()
     (tmp_path / name / "__init__.py").touch()
-    done = run(sys.executable, "-m", "ctl", "--server", "127.0.0.1:1", "get", "pods", cwd=tmp_path)
-    assert done.returncode == 1 and done.stderr == (
+    result = run(sys.executable, "-m", "ctl", "--server", "127.0.0.1:1", "get", "pods", cwd=tmp_path)
+    assert result.returncode == 1 and result.stderr == (
         f"error: knarr's package '{name}' is shadowed by {tmp_path / name}: "
         "run the command in another directory, or rename that package\n"
     )
 
 
-def test_the_cluster_of_tests_lives_beside_packages_that_the_tests_import(folder: Path) -> None:
+def test_the_test_cluster_works_beside_user_packages_of_the_same_names(folder: Path) -> None:
     for name in ("protos", "control", "proxy"):
         (folder / name / "__init__.py").write_text("MINE = True\n")
     script = (
@@ -89,15 +89,15 @@ def test_the_cluster_of_tests_lives_beside_packages_that_the_tests_import(folder
         "else: raise AssertionError\n"
         "print(Cluster(state_dir=__import__('pathlib').Path('x')).ctl('version', '--client'))\n"
     )
-    done = run(sys.executable, "-c", script, cwd=folder)
-    assert done.returncode == 0 and done.stdout.startswith("Client Version"), done.stderr
+    result = run(sys.executable, "-c", script, cwd=folder)
+    assert result.returncode == 0 and result.stdout.startswith("Client Version"), result.stderr
 
 
 def test_a_checkout_whose_generated_code_is_older_than_its_source_is_reported(tmp_path: Path) -> None:
-    (folder := tmp_path / "protos/etcd").mkdir(parents=True)
-    for path in (folder / "kv.proto", tmp_path / "protos/fields.tsv"):
+    (directory := tmp_path / "protos/etcd").mkdir(parents=True)
+    for path in (directory / "kv.proto", tmp_path / "protos/fields.tsv"):
         path.touch()
-    os.utime(folder / "kv.proto", (2, 2))
+    os.utime(directory / "kv.proto", (2, 2))
     os.utime(tmp_path / "protos/fields.tsv", (1, 1))
     assert ours.stale_code_error(str(tmp_path)) == ""  # an installed package has the times of its archive
     (tmp_path / "pyproject.toml").touch()

@@ -18,24 +18,24 @@ def root(tmp_path: Path) -> int:
     return os.open(tmp_path / "root", os.O_PATH)
 
 
-def where(fd: int, tmp_path: Path) -> str:
+def path_of(fd: int, tmp_path: Path) -> str:
     return str(Path(f"/proc/self/fd/{fd}").readlink()).removeprefix(str(tmp_path))
 
 
-def test_missing_directories_and_files_are_made_beneath_the_root(root: int, tmp_path: Path) -> None:
-    assert where(paths.ensure(root, "/a/b/c"), tmp_path) == "/root/a/b/c"
-    assert where(paths.ensure(root, "/a/f", is_file=True), tmp_path) == "/root/a/f"
+def test_missing_directories_and_files_are_created_beneath_the_root(root: int, tmp_path: Path) -> None:
+    assert path_of(paths.ensure(root, "/a/b/c"), tmp_path) == "/root/a/b/c"
+    assert path_of(paths.ensure(root, "/a/f", is_file=True), tmp_path) == "/root/a/f"
     assert (tmp_path / "root" / "a" / "f").is_file()
 
 
-def test_links_cannot_lead_out(root: int, tmp_path: Path) -> None:
-    assert where(paths.ensure(root, "/up/x"), tmp_path) == "/root/x"
-    assert where(paths.ensure(root, "/abs"), tmp_path) == "/root/made"
-    assert where(paths.ensure(root, "/abs/../../../y"), tmp_path) == "/root/y"
+def test_symlinks_cannot_escape_the_root(root: int, tmp_path: Path) -> None:
+    assert path_of(paths.ensure(root, "/up/x"), tmp_path) == "/root/x"
+    assert path_of(paths.ensure(root, "/abs"), tmp_path) == "/root/made"
+    assert path_of(paths.ensure(root, "/abs/../../../y"), tmp_path) == "/root/y"
     assert sorted(path.name for path in tmp_path.iterdir()) == ["root"]
 
 
-def test_loops_end(root: int) -> None:
+def test_a_symlink_loop_raises_eloop(root: int) -> None:
     with pytest.raises(OSError) as caught:
         paths.ensure(root, "/loop/x")
     assert caught.value.errno == errno.ELOOP

@@ -1,4 +1,4 @@
-"""Messages without google.protobuf, with google.protobuf as the judge."""
+"""Messages without google.protobuf, compared with google.protobuf as the reference implementation."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ SCALARS: dict[int, st.SearchStrategy[Any]] = {
 
 
 def values_of(message: Descriptor) -> st.SearchStrategy[dict[str, Any]]:
-    """Some fields of a message by name; a message among them is a dict again."""
+    """A subset of a message's fields by name; nested messages are dicts too."""
     return st.fixed_dictionaries({}, optional={field.name: _values(field) for field in message.fields}).map(
         lambda values: _one_of_each(message, values)
     )
@@ -33,18 +33,18 @@ def _values(field: FieldDescriptor) -> st.SearchStrategy[Any]:
     message = field.message_type
     if message is not None and message.GetOptions().map_entry:
         return st.dictionaries(TEXTS, _values(message.fields_by_name["value"]), max_size=3)
-    one = SCALARS[field.type] if message is None else values_of(message)
-    return st.lists(one, max_size=3) if field.is_repeated else one
+    element = SCALARS[field.type] if message is None else values_of(message)
+    return st.lists(element, max_size=3) if field.is_repeated else element
 
 
 def _one_of_each(message: Descriptor, values: dict[str, Any]) -> dict[str, Any]:
     """Only one field of a oneof can be set."""
-    given = [[field.name for field in oneof.fields if field.name in values] for oneof in message.oneofs]
-    return {name: value for name, value in values.items() if not any(name in names[1:] for names in given)}
+    present = [[field.name for field in oneof.fields if field.name in values] for oneof in message.oneofs]
+    return {name: value for name, value in values.items() if not any(name in names[1:] for names in present)}
 
 
 def plain(message: Descriptor, values: dict[str, Any]) -> Any:
-    """Ours, made of ``values``."""
+    """Build our implementation's message from ``values``."""
     converted = {name: _plain_value(message.fields_by_name[name], value) for name, value in values.items()}
     return getattr(PLAIN, message.name)(**converted)
 
@@ -52,14 +52,14 @@ def plain(message: Descriptor, values: dict[str, Any]) -> Any:
 def _plain_value(field: FieldDescriptor, value: Any) -> Any:
     message = field.message_type
     if isinstance(value, list):
-        return [_plain_value(field, each) for each in value]
+        return [_plain_value(field, item) for item in value]
     if message is not None and message.GetOptions().map_entry:
-        return {key: _plain_value(message.fields_by_name["value"], each) for key, each in value.items()}
+        return {key: _plain_value(message.fields_by_name["value"], item) for key, item in value.items()}
     return value if message is None else plain(message, value)
 
 
-def agree(ours: Any, theirs: Any, message: Descriptor) -> None:
-    """Every field reads the same."""
+def assert_same_fields(ours: Any, theirs: Any, message: Descriptor) -> None:
+    """Assert that every field has the same value in both messages."""
     for field in message.fields:
         left, right, inner = getattr(ours, field.name), getattr(theirs, field.name), field.message_type
         if inner is not None and inner.GetOptions().map_entry:
@@ -69,11 +69,11 @@ def agree(ours: Any, theirs: Any, message: Descriptor) -> None:
         else:
             pairs = [*zip(left, right, strict=True)] if field.is_repeated else [(left, right)]
         for one, other in pairs:
-            agree(one, other, inner) if inner is not None else assert_same(one, other)
+            assert_same_fields(one, other, inner) if inner is not None else assert_same(one, other)
 
 
 def assert_same(one: Any, other: Any) -> None:
-    """Value and type."""
+    """Assert equal values and types."""
     assert one == other and type(one) is type(other)
 
 
@@ -84,9 +84,9 @@ def test_both_read_what_the_other_writes(name: str) -> None:
     @given(values_of(message))
     def check(values: dict[str, Any]) -> None:
         theirs = getattr(images_pb2, name)(**values)
-        written = plain(message, values).SerializeToString()
-        assert getattr(images_pb2, name).FromString(written) == theirs
-        agree(getattr(PLAIN, name).FromString(theirs.SerializeToString()), theirs, message)
+        encoded = plain(message, values).SerializeToString()
+        assert getattr(images_pb2, name).FromString(encoded) == theirs
+        assert_same_fields(getattr(PLAIN, name).FromString(theirs.SerializeToString()), theirs, message)
 
     check()
 
@@ -102,16 +102,16 @@ def test_plain_methods_have_the_paths_and_types_of_their_services() -> None:
         assert type(methods[method.name].parse(b"")) is getattr(PLAIN, method.output_type.name)
 
 
-def test_enumerations_are_there() -> None:
+def test_enum_values_exist() -> None:
     assert (PLAIN.SaveRequest.DOCKER_ARCHIVE, PLAIN.SaveRequest.OCI_ARCHIVE) == (0, 1)
 
 
-def test_a_field_that_is_newer_than_we_is_passed_over() -> None:
-    newer = b"\x78\x05" + b"\x79" + bytes(8) + b"\x7a\x03abc" + b"\x7d" + bytes(4)  # 15, in each form there is
+def test_unknown_fields_are_skipped_when_parsing() -> None:
+    newer = b"\x78\x05" + b"\x79" + bytes(8) + b"\x7a\x03abc" + b"\x7d" + bytes(4)  # field 15, in every wire type
     assert PLAIN.Chunk.FromString(newer + b"\x0a\x01x" + newer).data == b"x"
 
 
-def test_a_field_that_there_is_not_is_refused() -> None:
+def test_a_nonexistent_field_name_is_rejected() -> None:
     with pytest.raises(AttributeError, match="PushRequest has no field imagee"):
         PLAIN.PushRequest(imagee="x")
     with pytest.raises(AttributeError, match="PushRequest has no field imagee"):

@@ -1,4 +1,4 @@
-"""Programs that services run beside themselves."""
+"""Subprocesses that services run."""
 
 import asyncio
 import os
@@ -13,15 +13,15 @@ from knarr.subprocesses import run, start, wait_for_exit
 
 
 async def test_a_programs_output_and_exit_code_are_returned() -> None:
-    done = await run(["sh", "-c", "cat; echo $WORD >&2; exit 3"], b"given", env={"WORD": "x", "PATH": os.defpath})
-    assert (done.returncode, done.stdout, done.stderr) == (3, b"given", b"x\n")
+    result = await run(["sh", "-c", "cat; echo $WORD >&2; exit 3"], b"given", env={"WORD": "x", "PATH": os.defpath})
+    assert (result.returncode, result.stdout, result.stderr) == (3, b"given", b"x\n")
 
 
 async def test_more_output_than_a_pipe_holds() -> None:
     assert len((await run(["head", "-c", "3000000", "/dev/zero"])).stdout) == 3_000_000
 
 
-async def test_a_program_that_is_not_there() -> None:
+async def test_a_missing_program_raises_file_not_found() -> None:
     with pytest.raises(FileNotFoundError):
         await run(["/nowhere/at/all"])
 
@@ -33,7 +33,7 @@ async def eventually(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_cancelling_ends_it_and_what_it_started(tmp_path: Path) -> None:
+async def test_cancelling_kills_the_process_and_its_children(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     task = asyncio.create_task(run(["sh", "-c", f"sleep 1000 & echo $! $$ >{pids}; wait"]))
     await eventually(lambda: pids.exists() and pids.read_text().endswith("\n"))
@@ -46,16 +46,16 @@ async def test_cancelling_ends_it_and_what_it_started(tmp_path: Path) -> None:
         )
 
 
-async def test_the_end_by_a_signal() -> None:
+async def test_termination_by_a_signal_is_reported() -> None:
     process = start(["sleep", "1000"])
     process.kill()
     assert await wait_for_exit(process) == await wait_for_exit(process) == -9
 
 
 def test_no_python_runs_between_fork_and_exec() -> None:
-    """Where it did, in the copy of a process with threads, the copy crashed now and then."""
-    asked: list[int] = []
-    os.register_at_fork(before=lambda: asked.append(1))
+    """Running Python code in the fork of a threaded process occasionally crashed the child."""
+    forks: list[int] = []
+    os.register_at_fork(before=lambda: forks.append(1))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         assert runner.run(run([sys.executable, "-c", "print(1)"])).stdout == b"1\n"
-    assert asked == []
+    assert forks == []

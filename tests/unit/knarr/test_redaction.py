@@ -13,11 +13,11 @@ from knarr.redaction import redact
 def logging_as_before() -> object:
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
-    ours = [logging.getLogger(name) for name in PACKAGE_LOGGERS]
+    loggers = [logging.getLogger(name) for name in PACKAGE_LOGGERS]
     yield
     root.handlers[:] = handlers
     root.setLevel(level)
-    for logger in ours:
+    for logger in loggers:
         logger.setLevel(logging.NOTSET)
 
 
@@ -38,10 +38,10 @@ def logging_as_before() -> object:
         "the token eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJodW50ZXIyIn0.hunter2 has expired",
     ],
 )
-def test_secrets_are_written_over(text: str) -> None:
-    shown = redact(text)
-    assert "hunter2" not in shown and "xxxxx" in shown
-    assert redact(shown) == shown
+def test_secrets_are_masked(text: str) -> None:
+    redacted = redact(text)
+    assert "hunter2" not in redacted and "xxxxx" in redacted
+    assert redact(redacted) == redacted
 
 
 @pytest.mark.parametrize(
@@ -54,13 +54,13 @@ def test_secrets_are_written_over(text: str) -> None:
         "see https://example.com/@scope/package?q=a@b",
     ],
 )
-def test_other_text_stays(text: str) -> None:
+def test_other_text_is_unchanged(text: str) -> None:
     assert redact(text) == text
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])
-def test_a_log_at_any_level_has_no_logins(log_format: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Libraries write down what passes through them: hpack every header that it decodes."""
+def test_logs_at_any_level_contain_no_credentials(log_format: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """Libraries log the data that they handle: hpack logs every header that it decodes."""
     import hpack
 
     configure_logging("store", log_format, "debug")
@@ -71,8 +71,8 @@ def test_a_log_at_any_level_has_no_logins(log_format: str, capsys: pytest.Captur
         raise ValueError("bad answer of https://a:hunter2@b")
     except ValueError:
         logging.getLogger("control").exception("failed")
-    shown = capsys.readouterr().err
-    assert "fetching" in shown and "bad answer" in shown and "hunter2" not in shown
+    output = capsys.readouterr().err
+    assert "fetching" in output and "bad answer" in output and "hunter2" not in output
     configure_logging("store", log_format, "error")
     logging.getLogger("control").warning("not told")
     assert not capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""The version of knarr with its commit, from a checkout in each form that git gives it."""
+"""The version of knarr with its commit, for every layout of a git checkout."""
 
 import os
 import subprocess
@@ -41,9 +41,9 @@ def test_without_a_checkout_the_package_names_its_commit(
     assert release(tmp_path) == VERSION + expected
 
 
-def test_the_version_of_the_package_rises_with_each_commit_in_any_form_of_the_source(tmp_path: Path) -> None:
-    def git(*words: str, at: str = "2031-01-01T00:00:00Z") -> str:
-        command = ["git", "-C", str(full), "-c", "user.name=a", "-c", "user.email=a@a.test", *words]
+def test_the_package_version_increases_with_each_commit_in_any_form_of_the_source(tmp_path: Path) -> None:
+    def git(*args: str, at: str = "2031-01-01T00:00:00Z") -> str:
+        command = ["git", "-C", str(full), "-c", "user.name=a", "-c", "user.email=a@a.test", *args]
         return subprocess.check_output(command, env={**os.environ, "GIT_COMMITTER_DATE": at}, text=True)
 
     full = tmp_path / "full"

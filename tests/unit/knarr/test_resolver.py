@@ -11,7 +11,7 @@ STUB = "# managed by systemd-resolved\nnameserver 127.0.0.53\noptions edns0 trus
 UPLINK = "# uplink\nnameserver 192.0.2.53\nnameserver fe80::1%eth0\nsearch lan.example\n"
 
 
-def test_servers_that_others_can_reach_stay_as_written() -> None:
+def test_reachable_servers_are_kept_as_written() -> None:
     text = "; mine\nsearch a.example b.example\nnameserver 192.0.2.1\nnameserver fe80::1%eth0\noptions ndots:2 rotate\n"
     assert for_pods(text, [UPLINK]) == resolver.PodResolvConf(text)
     mixed = for_pods("nameserver 127.0.0.1\nnameserver 192.0.2.1\n", [UPLINK])
@@ -19,7 +19,7 @@ def test_servers_that_others_can_reach_stay_as_written() -> None:
 
 
 @pytest.mark.parametrize("local", ["127.0.0.53", "127.0.0.1", "::1", "0.0.0.0"])
-def test_behind_a_local_server_are_those_that_it_asks(local: str) -> None:
+def test_a_local_server_is_replaced_by_its_upstream_servers(local: str) -> None:
     result = for_pods(STUB.replace("127.0.0.53", local), ["", UPLINK])
     # trust-ad is for the local server alone
     assert result.text == UPLINK + "options edns0\n" and not result.missing
@@ -41,14 +41,14 @@ def test_a_missing_name_server_is_reported_with_its_remedy(node: str, why: str) 
     assert result.text == f"# {result.missing}\nsearch a.example\n"
 
 
-def test_the_last_search_counts_and_a_domain_is_one() -> None:
+def test_the_last_search_or_domain_line_wins() -> None:
     assert searches("search a b\ndomain c.example\n") == ["c.example"]
 
 
-def test_odd_files_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    node, behind = tmp_path / "resolv.conf", tmp_path / "behind"
-    monkeypatch.setattr(resolver, "UPSTREAM_FILES", (tmp_path / "none", behind))
+def test_unusual_encodings_and_missing_files_are_tolerated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    node, upstream = tmp_path / "resolv.conf", tmp_path / "behind"
+    monkeypatch.setattr(resolver, "UPSTREAM_FILES", (tmp_path / "none", upstream))
     node.write_bytes(b"\xef\xbb\xbfnameserver 127.0.0.53\r\n# caf\xe9\r\n")
-    behind.write_bytes(b"nameserver\t192.0.2.7\r\n")
+    upstream.write_bytes(b"nameserver\t192.0.2.7\r\n")
     assert resolver.read_for_pods(node).text == "nameserver\t192.0.2.7\n"
     assert resolver.read(tmp_path / "none") == ""

@@ -1,4 +1,4 @@
-"""The server that all services share: reflection answers, and is loaded only then."""
+"""The gRPC server that all services share, including its lazily loaded reflection service."""
 
 import asyncio
 import socket
@@ -22,8 +22,8 @@ async def test_reflection_lists_the_services(tmp_path: Path) -> None:
     async with running(new_server(), [address], services=["x.Y"]), open_channel(address) as channel:
         call = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo()
         await call.write(reflection_pb2.ServerReflectionRequest(list_services=""))
-        async with aclosing(aiter(call)) as answers:
-            names = {service.name for service in (await anext(answers)).list_services_response.service}
+        async with aclosing(aiter(call)) as responses:
+            names = {service.name for service in (await anext(responses)).list_services_response.service}
     assert {"x.Y", "grpc.health.v1.Health", "grpc.reflection.v1alpha.ServerReflection"} <= names
 
 
@@ -34,7 +34,7 @@ def test_a_client_loads_neither_health_nor_reflection() -> None:
     assert "grpc_reflection.v1alpha" not in loaded
 
 
-async def test_a_killed_servers_socket_is_taken_over_and_a_living_ones_is_not(tmp_path: Path) -> None:
+async def test_a_stale_socket_is_taken_over_and_a_live_one_is_not(tmp_path: Path) -> None:
     address = f"unix://{tmp_path}/s"
     with socket.socket(socket.AF_UNIX) as killed:
         killed.bind(str(tmp_path / "s"))
@@ -47,7 +47,7 @@ async def test_a_killed_servers_socket_is_taken_over_and_a_living_ones_is_not(tm
     assert not (tmp_path / "s").exists()
 
 
-async def test_a_file_that_is_no_socket_is_left_alone(tmp_path: Path) -> None:
+async def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "s").write_text("mine")
     with pytest.raises(AddressInUse):
         async with running(new_server(), [f"unix://{tmp_path}/s"]):
@@ -55,18 +55,18 @@ async def test_a_file_that_is_no_socket_is_left_alone(tmp_path: Path) -> None:
     assert (tmp_path / "s").read_text() == "mine"
 
 
-async def test_a_server_that_is_slow_to_answer_is_waited_for(tmp_path: Path) -> None:
-    answered = asyncio.Event()
+async def test_a_slow_server_is_waited_for(tmp_path: Path) -> None:
+    connected = asyncio.Event()
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Take the connection, and have no time for it yet, as on a busy machine."""
+        """Accept the connection but delay serving it, as on a busy host."""
         await asyncio.sleep(0.5)
-        there, back = await asyncio.open_unix_connection(str(tmp_path / "s"))
-        answered.set()
+        server_reader, server_writer = await asyncio.open_unix_connection(str(tmp_path / "s"))
+        connected.set()
         with suppress(OSError):
-            await asyncio.gather(pass_on(reader, back), pass_on(there, writer))
+            await asyncio.gather(relay(reader, server_writer), relay(server_reader, writer))
 
-    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(1 << 16):
             writer.write(data)
             await writer.drain()
@@ -79,17 +79,17 @@ async def test_a_server_that_is_slow_to_answer_is_waited_for(tmp_path: Path) -> 
     ):
         check = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest())
         assert (await check).status == health_pb2.HealthCheckResponse.SERVING
-    assert answered.is_set()
+    assert connected.is_set()
 
 
 @pytest.mark.parametrize("module", ["raftstore", "cri_runtime", "cri_runtime.registry", "control apiserver", "proxy"])
-def test_every_service_tells_its_version(module: str) -> None:
-    done = subprocess.run([sys.executable, "-m", *module.split(), "--version"], capture_output=True, text=True)
-    assert (done.returncode, done.stdout) == (0, f"knarr {release()}\n")
+def test_every_service_reports_its_version(module: str) -> None:
+    result = subprocess.run([sys.executable, "-m", *module.split(), "--version"], capture_output=True, text=True)
+    assert (result.returncode, result.stdout) == (0, f"knarr {release()}\n")
 
 
-def test_a_server_behind_a_file_gets_one_ping_in_five_minutes_at_most(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Servers in Go end the connection after the third ping that comes earlier."""
+def test_a_server_on_a_unix_socket_is_pinged_at_most_every_five_minutes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Go servers close the connection after the third ping that arrives sooner."""
     monkeypatch.setattr("grpc.aio.insecure_channel", lambda target, options: dict(options))
     assert open_channel("unix:///run/runtime.sock")["grpc.keepalive_time_ms"] > 300_000
 
@@ -106,17 +106,17 @@ def test_an_authority_without_extensions_is_trusted_where_python_is_strict(
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(tmp_path / "a.crt", tmp_path / "a.key")
 
-    def shake_hands(client: ssl.SSLContext) -> None:
-        there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-        asking = client.wrap_bio(back, there, server_hostname="a.test")
-        for end in (asking, server.wrap_bio(there, back, server_side=True)):
+    def handshake(client: ssl.SSLContext) -> None:
+        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client_end = client.wrap_bio(to_client, to_server, server_hostname="a.test")
+        for end in (client_end, server.wrap_bio(to_server, to_client, server_side=True)):
             with suppress(ssl.SSLWantReadError):
                 end.do_handshake()
-        asking.do_handshake()
+        client_end.do_handshake()
 
     strict = ssl.create_default_context(cafile=tmp_path / "ca.crt")
     strict.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake_hands(strict)
+        handshake(strict)
     monkeypatch.setattr(ssl, "create_default_context", lambda *_, **__: strict)
-    shake_hands(default_context())
+    handshake(default_context())

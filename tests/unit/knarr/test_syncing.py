@@ -11,7 +11,7 @@ from knarr.linux import bulk_sync
 
 @pytest.fixture
 def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The paths given to fsync, and "syncfs" for each call of that."""
+    """Record the paths passed to fsync, and "syncfs" for each syncfs call."""
     calls: list[str] = []
     monkeypatch.setattr(bulk_sync, "fsync", lambda fd: calls.append(str(Path(f"/proc/self/fd/{fd}").readlink())))
     monkeypatch.setattr(bulk_sync, "syscall", lambda name, *_, **__: name == "syncfs" and calls.append(name))

@@ -1,4 +1,4 @@
-"""The balancer's four rules, and that its books always balance."""
+"""The balancer's four rules, and the consistency of its connection counts."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ POD_A, POD_B, POD_C = (Backend(f"10.244.0.{number}", 8080) for number in (2, 3, 
 
 
 class Clock:
-    """Time that stands still until told."""
+    """A clock that advances only when the test sets it."""
 
     def __init__(self):
         self.now = 1000.0
@@ -112,7 +112,7 @@ def test_backend_that_comes_back_keeps_its_count():
     assert balancer.pick("c") is slot and slot.open == 2
 
 
-def test_affinity_returns_a_client_to_its_backend_until_it_was_silent_too_long():
+def test_affinity_returns_a_client_to_its_backend_until_the_idle_timeout():
     balancer, clock = make(POD_A, POD_B, POD_C, affinity_s=100)
     first = balancer.pick("c")
     for _ in range(5):
@@ -140,8 +140,8 @@ def test_affinity_table_is_bounded(monkeypatch):
     assert len(balancer._clients) == 10 and "client999" in balancer._clients
 
 
-class Books(RuleBasedStateMachine):
-    """Whatever is opened, closed, failed and replaced: counts agree with a naive model, and rules hold."""
+class BalancerModel(RuleBasedStateMachine):
+    """After any sequence of opens, closes, failures and updates, counts match a naive model and the rules hold."""
 
     def __init__(self):
         super().__init__()
@@ -186,8 +186,8 @@ class Books(RuleBasedStateMachine):
         assert all(slot.open for slot in slots if slot.draining)
 
 
-Books.TestCase.settings = settings(max_examples=60, stateful_step_count=40)
-TestBooks = Books.TestCase
+BalancerModel.TestCase.settings = settings(max_examples=60, stateful_step_count=40)
+TestBooks = BalancerModel.TestCase
 
 
 def test_a_backend_that_is_closed_to_a_client_gets_none_of_its_connections():
@@ -206,16 +206,16 @@ def test_no_backend_is_closed_to_itself():
     assert {backend.address for backend in picks(balancer, 4, POD_A.address)} == {POD_A.address}
 
 
-def test_a_backend_that_is_silent_for_others_is_avoided():
+def test_a_backend_reported_as_unresponsive_is_avoided():
     balancer, clock = make(POD_A, POD_B)
     balancer.avoid(POD_A.address, POD_A.port)
-    balancer.avoid("10.244.0.9", 8080)  # it has gone
+    balancer.avoid("10.244.0.9", 8080)  # already removed
     assert set(picks(balancer, 4)) == {POD_B}
     clock.now += module.SILENT_S
     assert set(picks(balancer, 4)) == {POD_A, POD_B}
 
 
-def test_a_backend_that_did_not_answer_is_avoided_for_longer_than_one_that_refused():
+def test_a_backend_that_timed_out_is_avoided_for_longer_than_one_that_refused():
     balancer, clock = make(POD_A, POD_B)
     slot = balancer.pick("c")
     balancer.failed(slot, is_silent=True)
@@ -223,7 +223,7 @@ def test_a_backend_that_did_not_answer_is_avoided_for_longer_than_one_that_refus
     assert slot.backend not in picks(balancer, 4)
 
 
-def test_a_backend_that_the_kernel_sent_to_itself_gets_itself():
+def test_a_hairpin_connection_from_the_kernel_returns_to_the_same_backend():
     balancer, _ = make()
     balancer.returns_selves = True
     balancer.update([POD_A, POD_B])

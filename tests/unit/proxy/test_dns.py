@@ -1,4 +1,4 @@
-"""Names of the cluster, by the DNS specification of Kubernetes, and the server that answers for them."""
+"""Cluster names according to the Kubernetes DNS specification, and the server that resolves them."""
 
 import asyncio
 import contextlib
@@ -47,7 +47,7 @@ class Cluster:
     """A directory of these objects."""
 
     def __init__(self, services: list[Service], slices: list[EndpointSlice]) -> None:
-        self._services = {f"default/{one.metadata.name}": one for one in services}
+        self._services = {f"default/{obj.metadata.name}": obj for obj in services}
         self._slices = slices
 
     def service(self, key: str) -> Service | None:
@@ -60,10 +60,10 @@ class Cluster:
         return namespace == "default"
 
     def services_at(self, address: str) -> list[Service]:
-        return [one for one in self._services.values() if one.spec.clusterIP == address]
+        return [obj for obj in self._services.values() if obj.spec.clusterIP == address]
 
     def slices_at(self, address: str) -> list[EndpointSlice]:
-        return [one for one in self._slices if any(address in end.addresses for end in one.endpoints)]
+        return [item for item in self._slices if any(address in endpoint.addresses for endpoint in item.endpoints)]
 
 
 CLUSTER = Cluster(
@@ -87,11 +87,11 @@ CLUSTER = Cluster(
 )
 
 
-def ask(name: str, kind: str = "A") -> list[str] | str | None:
-    found = resolve(name.removesuffix("."), getattr(QTYPE, kind), ZONE, CLUSTER)
-    if found is None or not found.exists:
-        return "no such name" if found is not None else None
-    return sorted(str(record.rdata) for record in found.records)
+def lookup(name: str, kind: str = "A") -> list[str] | str | None:
+    result = resolve(name.removesuffix("."), getattr(QTYPE, kind), ZONE, CLUSTER)
+    if result is None or not result.exists:
+        return "no such name" if result is not None else None
+    return sorted(str(record.rdata) for record in result.records)
 
 
 @pytest.mark.parametrize(
@@ -134,7 +134,7 @@ def ask(name: str, kind: str = "A") -> list[str] | str | None:
     ],
 )
 def test_cluster_names_resolve_as_specified(name: str, kind: str, answer: Any) -> None:
-    assert ask(name, kind) == answer
+    assert lookup(name, kind) == answer
 
 
 @pytest.mark.parametrize(
@@ -151,8 +151,8 @@ def test_external_names_are_followed_as_far_as_the_cluster_knows(name: str, addr
     assert addresses_of_name(name, ZONE, CLUSTER) == addresses
 
 
-def in_pods(labels: list[bytes]) -> bytes:
-    """A question for a pod's name with these labels in it."""
+def pod_query(labels: list[bytes]) -> bytes:
+    """A query for a pod name that contains these labels."""
     name = DNSLabel([b"10-0-0-1", *labels, b"pod", b"cluster", b"local"])
     message: bytes = DNSRecord(DNSHeader(id=1), q=DNSQuestion(name)).pack()
     return message
@@ -161,10 +161,10 @@ def in_pods(labels: list[bytes]) -> bytes:
 @given(st.text(alphabet="ab1-_.:", max_size=40), st.sampled_from(["", ".cluster.local", ".in-addr.arpa", ".ip6.arpa"]))
 def test_no_name_makes_the_resolver_fail(front: str, end: str) -> None:
     for kind in ("A", "AAAA", "SRV", "PTR"):
-        ask(front + end, kind)
+        lookup(front + end, kind)
 
 
-@given(st.binary(max_size=60) | st.lists(st.binary(min_size=1, max_size=20), max_size=3).map(in_pods))
+@given(st.binary(max_size=60) | st.lists(st.binary(min_size=1, max_size=20), max_size=3).map(pod_query))
 def test_no_message_makes_the_resolver_fail(message: bytes) -> None:
     Resolver(ZONE, CLUSTER, Upstream(Path("/none"))).answer(message)
 
@@ -174,13 +174,13 @@ def test_no_message_makes_the_resolver_fail(message: bytes) -> None:
 
 @pytest.fixture
 async def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[int]:
-    """The port of a cluster DNS, which asks another one, of zone example.com, about what it does not know."""
+    """The port of a cluster DNS server that forwards unknown names to a second one, for zone example.com."""
     monkeypatch.setattr(upstream, "TIMEOUT_S", 0.2)
     far = Cluster([service("x", "10.0.0.1")], [])
     resolv_conf = tmp_path / "resolv.conf"
-    resolv_conf.write_text("search a\nnameserver 127.0.0.2\nnameserver 127.0.0.1\n")  # nobody is at the first
-    async with serving(Resolver("example.com", far, Upstream(Path("/none"))), "127.0.0.1", 0) as elsewhere:
-        resolver = Resolver(ZONE, CLUSTER, Upstream(resolv_conf, port=elsewhere))
+    resolv_conf.write_text("search a\nnameserver 127.0.0.2\nnameserver 127.0.0.1\n")  # the first one is down
+    async with serving(Resolver("example.com", far, Upstream(Path("/none"))), "127.0.0.1", 0) as upstream_port:
+        resolver = Resolver(ZONE, CLUSTER, Upstream(resolv_conf, port=upstream_port))
         async with serving(resolver, "127.0.0.1", 0) as port:
             yield port
 
@@ -191,7 +191,7 @@ async def query(port: int, name: str, kind: str = "A", tcp: bool = False) -> DNS
 
 
 @pytest.mark.parametrize("tcp", [False, True])
-async def test_the_server_answers_over_udp_and_tcp(servers: int, tcp: bool) -> None:
+async def test_the_server_responds_over_udp_and_tcp(servers: int, tcp: bool) -> None:
     reply = await query(servers, "WEB.default.svc.cluster.local", tcp=tcp)
     assert [str(rr.rdata) for rr in reply.rr] == ["10.96.0.7"] and reply.header.aa
     assert str(reply.rr[0].rname).lower() == "web.default.svc.cluster.local."
@@ -206,7 +206,7 @@ async def test_an_external_name_is_followed(servers: int) -> None:
     assert [str(rr.rdata) for rr in reply.rr] == ["web.default.svc.cluster.local.", "10.96.0.7"]
 
 
-async def test_a_query_fails_when_no_upstream_server_answers(tmp_path: Path) -> None:
+async def test_a_query_fails_when_no_upstream_server_responds(tmp_path: Path) -> None:
     resolver = Resolver(ZONE, CLUSTER, Upstream(tmp_path / "none"))
     async with serving(resolver, "127.0.0.1", 0) as port:
         assert (await query(port, "example.com")).header.rcode == RCODE.SERVFAIL
@@ -232,8 +232,8 @@ async def test_a_response_too_long_for_udp_comes_over_tcp() -> None:
 def test_a_long_response_has_the_question_and_the_answers_that_fit(
     name: str, kind: str, pods: int, offered: int, answers: int, is_cut: bool
 ) -> None:
-    ends = ({"addresses": [f"10.244.1.{n}"], "hostname": f"mongo-{n}"} for n in range(pods))
-    resolver = Resolver(ZONE, Cluster([service("big")], [slice_of("big", *ends)]), Upstream(Path("/none")))
+    endpoints = ({"addresses": [f"10.244.1.{n}"], "hostname": f"mongo-{n}"} for n in range(pods))
+    resolver = Resolver(ZONE, Cluster([service("big")], [slice_of("big", *endpoints)]), Upstream(Path("/none")))
     question = DNSRecord.question(f"{name}.default.svc.{ZONE}", kind)
     question.add_ar(*[EDNS0(udp_len=offered)] * bool(offered))
     message = resolver.answer(question.pack()) or b""
@@ -246,15 +246,15 @@ def test_a_long_response_has_the_question_and_the_answers_that_fit(
 async def test_a_silent_or_malformed_client_does_not_block_others(servers: int) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", servers)
     writer.write(struct.pack("!H", 3) + b"abc")
-    assert await reader.read() == b""  # nothing to answer: closed
+    assert await reader.read() == b""  # a malformed query closes the connection
     writer.close()
-    with contextlib.closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as odd:
-        odd.sendto(b"\0" * 12, ("127.0.0.1", servers))
+    with contextlib.closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as sock:
+        sock.sendto(b"\0" * 12, ("127.0.0.1", servers))
     assert (await query(servers, "web.default.svc.cluster.local")).rr
 
 
-async def test_the_address_is_free_before_pods_answer_instead() -> None:
-    turn, log = Handover(), list[str]()
+async def test_the_address_is_released_before_dns_pods_take_over() -> None:
+    handover, log = Handover(), list[str]()
 
     async def serve() -> None:
         log.append("up")
@@ -263,19 +263,19 @@ async def test_the_address_is_free_before_pods_answer_instead() -> None:
         finally:
             log.append("down")
 
-    async def until(*wanted: str) -> None:
+    async def until(*expected: str) -> None:
         async with asyncio.timeout(10):
-            while log != [*wanted]:  # noqa: ASYNC110
+            while log != [*expected]:  # noqa: ASYNC110
                 await asyncio.sleep(0)
 
-    keeping = asyncio.create_task(turn.keep(serve))
+    keeping = asyncio.create_task(handover.keep(serve))
     await until("up")
-    await turn.give(True)
-    await turn.give(False)
+    await handover.give(True)
+    await handover.give(False)
     assert log == ["up", "down"]
-    await turn.give(False)
-    await turn.give(True)
+    await handover.give(False)
+    await handover.give(True)
     await until("up", "down", "up")
     keeping.cancel()
     await until("up", "down", "up", "down")
-    await turn.give(False)  # nobody keeps the address any more
+    await handover.give(False)  # no task holds the address any more

@@ -26,7 +26,7 @@ CLOSED = Backend("10.244.0.3", 8080, closed_to=ranges.network("10.244.1.0/24"))
         ({"backends": (CLOSED,)}, True, True),  # the packet filter knows both pods
         ({"backends": (*WEB.backends, CLOSED)}, False, True),  # but cannot choose the one that is open
         ({"backends": ()}, False, True),
-        ({"backends": (*WEB.backends, Backend("192.0.2.1", 6443))}, False, True),  # no pod
+        ({"backends": (*WEB.backends, Backend("192.0.2.1", 6443))}, False, True),  # not a pod
         ({"policy": Policy.LEAST_CONNECTIONS}, False, True),
         ({"affinity_s": 60}, False, True),
         ({"sources": ("192.0.2.0/24",)}, False, True),
@@ -35,7 +35,7 @@ CLOSED = Backend("10.244.0.3", 8080, closed_to=ranges.network("10.244.1.0/24"))
         ({"address": "fd00::1", "backends": (Backend("fd00::2", 8080),)}, False, False),
     ],
 )
-def test_the_kernel_gets_what_it_can_do(changes: dict[str, Any], for_pods: bool, for_outside: bool) -> None:
+def test_the_kernel_gets_only_supported_listeners(changes: dict[str, Any], for_pods: bool, for_outside: bool) -> None:
     assert kernel_supports(replace(WEB, **changes), PODS) == for_pods
     assert kernel_supports(replace(WEB, **changes, from_outside=True), PODS) == for_outside
 
@@ -63,8 +63,10 @@ def test_a_new_policy_or_field_keeps_the_listeners_that_use_it_in_the_proxy(from
 
 
 def test_the_balancer_has_no_rule_for_plain_listeners_that_the_kernel_lacks() -> None:
-    """The kernel takes backends in turn, whatever the client, the nodes and the open connections. A rule that changes
-    this needs a field of ``Listener`` or a ``Policy``, or pods never meet it."""
+    """The kernel picks backends round-robin, regardless of the client, the nodes and the open connections.
+
+    A rule that changes this needs a field of ``Listener`` or a ``Policy``, or it never applies to pods.
+    """
     backends = [Backend(f"10.244.{at % 2}.{at + 2}", 8080 + at, f"a/web-{at}", f"node-{at % 2}") for at in range(5)]
     rng, picks = Random(1), []
     balancer = Balancer(lambda: float(len(picks)), rng)
@@ -80,7 +82,7 @@ def test_the_balancer_has_no_rule_for_plain_listeners_that_the_kernel_lacks() ->
 
 class Recorder(dict[str, list[bool]]):
     def replace(self, service: str, listeners: Iterable[Listener]) -> None:
-        self[service] = [each.by_kernel for each in listeners]
+        self[service] = [listener.by_kernel for listener in listeners]
 
 
 def test_the_proxy_gets_every_address_once_and_the_kernel_only_for_the_first_service() -> None:

@@ -15,12 +15,12 @@ from proxy.services import Backend, Listener
 
 
 def slice_of(*pods: str) -> Any:
-    ends = [
+    endpoints = [
         {"addresses": [f"10.0.0.{n}"], "targetRef": {"kind": "Pod", "namespace": "default", "name": pod, "uid": pod}}
         for n, pod in enumerate(pods)
     ]
-    said = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": "x"}}
-    return from_json({**said, "addressType": "IPv4", "endpoints": ends})
+    header = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": {"name": "x"}}
+    return from_json({**header, "addressType": "IPv4", "endpoints": endpoints})
 
 
 class Client:
@@ -71,7 +71,7 @@ async def test_the_data_plane_notices_the_first_connection() -> None:
         web = Listener(
             "default", "web", "", "TCP", "127.0.0.1", free_port(), "ClusterIP", (Backend(*pod.getsockname()),)
         )
-        async with dataplane.running(0.1, lambda address, wanted: None) as plane:
+        async with dataplane.running(0.1, lambda address, is_needed: None) as plane:
             noted: list[str] = []
             plane.on_first = noted.append
             plane.replace("default/web", [web])

@@ -31,7 +31,7 @@ def header(protocol: int, source: str, size: int) -> bytes:
     )
 
 
-def test_logged_packets_decode_to_first_connections_and_silent_pods() -> None:
+def test_logged_packets_decode_to_first_connections_and_unresponsive_pods() -> None:
     def tcp(flags: int) -> bytes:
         return header(6, "10.244.0.2", 20) + struct.pack("!HHIIBBHHH", 5555, 80, 0, 0, 0x50, flags, 0, 0, 0)
 
@@ -47,15 +47,15 @@ def test_logged_packets_decode_to_first_connections_and_silent_pods() -> None:
 
 @pytest.fixture
 def machine() -> Iterator[None]:
-    """This thread in a network namespace of its own."""
+    """Run this thread in its own network namespace."""
     if os.geteuid() != 0:
         pytest.skip("needs root: it makes a network namespace")
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.unshare(0x40000000) == 0
     yield
-    assert libc.setns(home, 0x40000000) == 0
-    os.close(home)
+    assert libc.setns(original, 0x40000000) == 0
+    os.close(original)
 
 
 def sizes(table: str) -> list[int]:
@@ -72,24 +72,24 @@ def sizes(table: str) -> list[int]:
 def test_the_table_follows_every_change(machine: None) -> None:
     rng, table = random.Random(7), KernelTable("knarr_pods_test", True)
     table.place(["10.244.0.0/24"])
-    wanted: dict[str, list[Listener]] = {}
+    desired: dict[str, list[Listener]] = {}
     for step in range(60):
         for _ in range(rng.randrange(4)):
             name = f"a/s{rng.randrange(8)}"
             pods = tuple(Backend(f"10.244.{n % 2}.{n}", 8080) for n in rng.sample(range(2, 9), rng.randrange(5)))
             ports = rng.sample((80, 81, 443), rng.randrange(4))
             listeners = [replace(WEB, address=f"10.96.0.{name[3:]}", port=port, backends=pods) for port in ports]
-            outside = [replace(each, from_outside=True) for each in listeners if rng.randrange(2)]
-            wanted[name] = [*(listeners if pods else ()), *outside]
-            table.replace(name, wanted[name])
-        if step == 30:  # somebody flushes the table
+            outside = [replace(listener, from_outside=True) for listener in listeners if rng.randrange(2)]
+            desired[name] = [*(listeners if pods else ()), *outside]
+            table.replace(name, desired[name])
+        if step == 30:  # another process flushes the table
             with Netlink(NETLINK_NETFILTER) as kernel:
                 kernel.request(*nft.transaction([nft.delete_table(table.name)]))
             assert table.forget()
         table.keep()
-        served = [each for listeners in wanted.values() for each in listeners]
-        inside = [each for each in served if not each.from_outside]
-        backends, selves = (sum(len(each.backends) for each in some) for some in (served, inside))
+        served = [listener for listeners in desired.values() for listener in listeners]
+        inside = [listener for listener in served if not listener.from_outside]
+        backends, selves = (sum(len(listener.backends) for listener in group) for group in (served, inside))
         if served:
             assert sizes(table.name) == [len(inside), len(served) - len(inside), backends, selves]
     table.close()
@@ -101,7 +101,7 @@ def test_pods_are_served_by_the_proxy_alone_once_the_kernel_has_refused(
     machine: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(nft, "log_packet", lambda _: nft.xt_match("missing", 0, b""))  # as without the module nft_log
-    plane = DataPlane(lambda _address, _is_wanted: None)
+    plane = DataPlane(lambda _address, _is_needed: None)
     executors = Executors(plane, KernelTable("knarr_pods_test", True))
     executors.place(["10.244.0.0/24"], [])
     executors.replace("a/web", [WEB, replace(WEB, from_outside=True)])

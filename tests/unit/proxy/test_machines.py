@@ -1,4 +1,4 @@
-"""Routes between machines: network namespaces on a link, and one behind a router."""
+"""Routes between hosts: network namespaces on one link, and one behind a router."""
 
 import os
 import subprocess
@@ -27,9 +27,9 @@ from tests.forked import in_child
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="makes network namespaces: run it as root")
 
-PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
-"""How many times longer to wait on an emulated machine."""
-KNOCK = """
+TIMEOUT_FACTOR = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
+"""The factor by which timeouts are extended under emulation."""
+CONNECT = """
 import socket, sys
 try:
     socket.create_connection((sys.argv[2], 9), 2, (sys.argv[1], 0))
@@ -38,14 +38,14 @@ except ConnectionRefusedError:
 except OSError as err:
     print(err)
 """
-TAKE = """
+RECEIVE = """
 import socket, sys
 wireguard = socket.create_server((sys.argv[1], 7))
 print("ready", flush=True)
 with wireguard.accept()[0] as line:
     print(sum(len(part) for part in iter(lambda: line.recv(65536), b"")))
 """
-GIVE = """
+SEND = """
 import socket, sys
 with socket.create_connection((sys.argv[2], 7), float(sys.argv[4]), (sys.argv[1], 0)) as line:
     line.sendall(bytes(int(sys.argv[3])))
@@ -53,7 +53,7 @@ with socket.create_connection((sys.argv[2], 7), float(sys.argv[4]), (sys.argv[1]
 
 
 class Host:
-    """A machine: a network namespace with the address of a pod."""
+    """A host: a network namespace with the address of a pod."""
 
     def __init__(self, process: "subprocess.Popen[bytes]", address: str, pod_cidr: str) -> None:
         self.process, self.machine = process, Machine(address, pod_cidr)
@@ -71,10 +71,10 @@ class Host:
             routes = PodRoutes("test", Key(self.key, 51820) if self.key else None)
             assert routes.match([self.machine], [other.machine for other in others]), "the routes do not match"
 
-        in_child(work)  # a new interpreter would take seconds on an emulated machine
+        in_child(work)  # a new interpreter would take seconds under emulation
 
     def encrypt(self, folder: Path) -> None:
-        """Give the machine a key."""
+        """Give the host a WireGuard key."""
         key = X25519PrivateKey.generate()
         self.key = folder / self.machine.address
         self.key.write_text(b64encode(key.private_bytes_raw()).decode())
@@ -83,23 +83,25 @@ class Host:
         )
 
     def reaches(self, other: "Host") -> bool:
-        """Whether a connection from our pod gets to the other: nobody listens there, so it is refused."""
-        return self.run(sys.executable, "-c", KNOCK, self.pod, other.pod).strip() == "refused"
+        """Whether a connection from this host's pod reaches the other's. Nothing listens there, so it is refused."""
+        return self.run(sys.executable, "-c", CONNECT, self.pod, other.pod).strip() == "refused"
 
     def pings(self, other: "Host") -> bool:
-        """Whether the other's pod answers ours, also to packets that do not fit through the tunnel in one piece."""
-        ask = ["nsenter", f"--net=/proc/{self.process.pid}/ns/net", "busybox", "ping", "-c", "1", "-I", self.pod]
+        """Whether the other host's pod replies to pings, including packets that the tunnel must fragment."""
+        ping = ["nsenter", f"--net=/proc/{self.process.pid}/ns/net", "busybox", "ping", "-c", "1", "-I", self.pod]
         return (
-            subprocess.run([*ask, "-s", "1460", "-W", str(2 * PATIENCE), other.pod], capture_output=True).returncode
+            subprocess.run(
+                [*ping, "-s", "1460", "-W", str(2 * TIMEOUT_FACTOR), other.pod], capture_output=True
+            ).returncode
             == 0
         )
 
     def sends(self, other: "Host", size: int) -> bool:
         """Whether ``size`` bytes arrive."""
-        there = ["nsenter", f"--net=/proc/{other.process.pid}/ns/net", sys.executable, "-c", TAKE, other.pod]
-        with subprocess.Popen(there, stdout=subprocess.PIPE, text=True) as listener:
+        command = ["nsenter", f"--net=/proc/{other.process.pid}/ns/net", sys.executable, "-c", RECEIVE, other.pod]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as listener:
             assert listener.stdout is not None and listener.stdout.readline()
-            self.run(sys.executable, "-c", GIVE, self.pod, other.pod, str(size), str(5 * PATIENCE))
+            self.run(sys.executable, "-c", SEND, self.pod, other.pod, str(size), str(5 * TIMEOUT_FACTOR))
             return int(listener.stdout.readline()) == size
 
 
@@ -108,31 +110,31 @@ def host(address: str, pod_cidr: str) -> Iterator[Host]:
     process = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec sleep 600"], stdout=subprocess.PIPE)
     assert process.stdout is not None
     process.stdout.readline()
-    made = Host(process, address, pod_cidr)
+    instance = Host(process, address, pod_cidr)
     try:
-        made.run("ip", "link", "set", "lo", "up")
-        made.run("ip", "address", "add", f"{made.pod}/32", "dev", "lo")
-        yield made
+        instance.run("ip", "link", "set", "lo", "up")
+        instance.run("ip", "address", "add", f"{instance.pod}/32", "dev", "lo")
+        yield instance
     finally:
         process.kill()
         process.wait()
 
 
-def plug(switch: Host, one: Host, name: str, address: str, gateway: str = "") -> None:
-    """Connect a machine with the switch."""
-    switch.run("ip", "link", "add", name, "type", "veth", "peer", "name", name, "netns", str(one.process.pid))
+def plug(switch: Host, member: Host, name: str, address: str, gateway: str = "") -> None:
+    """Connect a host to the switch."""
+    switch.run("ip", "link", "add", name, "type", "veth", "peer", "name", name, "netns", str(member.process.pid))
     switch.run("ip", "link", "set", name, "master", "bridge", "up")
-    one.run("ip", "address", "add", f"{address}/24", "dev", name)
-    one.run("ip", "link", "set", name, "up")
+    member.run("ip", "address", "add", f"{address}/24", "dev", name)
+    member.run("ip", "link", "set", name, "up")
     if gateway:
-        one.run("ip", "route", "add", "default", "via", gateway)
+        member.run("ip", "route", "add", "default", "via", gateway)
 
 
 @pytest.fixture
 def hosts() -> Iterator[dict[str, Host]]:
     """``a`` and ``b`` on one link, ``c`` behind ``router``."""
-    with connected() as found:
-        yield found
+    with connected() as by_name:
+        yield by_name
 
 
 @contextmanager
@@ -144,7 +146,7 @@ def connected() -> Iterator[dict[str, Host]]:
             switch.run("ip", "link", "add", "bridge", "type", "bridge")
             switch.run("ip", "link", "set", "bridge", "up")
         router = stack.enter_context(host("192.0.2.1", "10.1.9.0/24"))
-        found = {
+        by_name = {
             "a": stack.enter_context(host("192.0.2.10", "10.1.1.0/24")),
             "b": stack.enter_context(host("192.0.2.11", "10.1.2.0/24")),
             "c": stack.enter_context(host("203.0.113.12", "10.1.3.0/24")),
@@ -152,21 +154,21 @@ def connected() -> Iterator[dict[str, Host]]:
         plug(near, router, "to-near", "192.0.2.1")
         plug(far, router, "to-far", "203.0.113.1")
         router.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-        plug(near, found["a"], "to-a", "192.0.2.10", "192.0.2.1")
-        plug(near, found["b"], "to-b", "192.0.2.11", "192.0.2.1")
-        plug(far, found["c"], "to-c", "203.0.113.12", "203.0.113.1")
-        yield found
+        plug(near, by_name["a"], "to-a", "192.0.2.10", "192.0.2.1")
+        plug(near, by_name["b"], "to-b", "192.0.2.11", "192.0.2.1")
+        plug(far, by_name["c"], "to-c", "203.0.113.12", "203.0.113.1")
+        yield by_name
 
 
-def test_pods_of_all_machines_reach_each_other(hosts: dict[str, Host]) -> None:
+def test_pods_of_all_hosts_reach_each_other(hosts: dict[str, Host]) -> None:
     a, b, c = hosts.values()
-    everyone = (a, b, c)
+    all_hosts = (a, b, c)
     assert not a.reaches(b)
-    for one in everyone:
-        one.match(*(other for other in everyone if other is not one))
-    for one in everyone:
-        for other in everyone:
-            assert one is other or one.reaches(other), f"{one.machine} does not reach {other.machine}"
+    for current in all_hosts:
+        current.match(*(other for other in all_hosts if other is not current))
+    for current in all_hosts:
+        for other in all_hosts:
+            assert current is other or current.reaches(other), f"{current.machine} does not reach {other.machine}"
     assert a.sends(c, 1 << 20), "large packets do not fit through the tunnel"
     assert "via 192.0.2.11" in a.run("ip", "route", "show", b.machine.pod_cidr)
     assert "vxlan" in a.run("ip", "-d", "link", "show", "type", "vxlan")
@@ -177,18 +179,18 @@ def test_pods_of_all_machines_reach_each_other(hosts: dict[str, Host]) -> None:
     assert a.run("ip", "route", "show", "proto", "76") == ""
 
 
-def test_routes_follow_a_machine_whose_address_changes(hosts: dict[str, Host]) -> None:
-    a, b, c = everyone = tuple(hosts.values())
+def test_routes_follow_a_host_whose_address_changes(hosts: dict[str, Host]) -> None:
+    a, b, c = all_hosts = tuple(hosts.values())
     for address in ("192.0.2.10", "192.0.2.20"):
         a.run("sh", "-c", f"ip address flush to-a; ip address add {address}/24 dev to-a")
         a.run("ip", "route", "replace", "default", "via", "192.0.2.1")
         a.machine = replace(a.machine, address=address)
-        for one in everyone:
-            one.match(*(other for other in everyone if other is not one))
+        for current in all_hosts:
+            current.match(*(other for other in all_hosts if other is not current))
         assert a.reaches(b) and a.reaches(c)
 
 
-def test_the_route_to_a_bridge_of_this_machine_is_never_replaced(hosts: dict[str, Host]) -> None:
+def test_the_route_to_a_local_bridge_is_never_replaced(hosts: dict[str, Host]) -> None:
     a, b, _ = hosts.values()
     a.run("sh", "-c", "ip link add pods up type bridge; ip address add 10.1.2.1/24 dev pods")
     before = a.run("ip", "route", "show", b.machine.pod_cidr)
@@ -197,7 +199,7 @@ def test_the_route_to_a_bridge_of_this_machine_is_never_replaced(hosts: dict[str
         assert a.run("ip", "route", "show", b.machine.pod_cidr).split()[:5] == before.split()[:5] != []
 
 
-def test_an_unreachable_machine_does_not_prevent_routes_to_the_others(hosts: dict[str, Host]) -> None:
+def test_an_unreachable_host_does_not_prevent_routes_to_the_others(hosts: dict[str, Host]) -> None:
     a, b, c = hosts.values()
     a.run("ip", "route", "del", "default")
     with pytest.raises(AssertionError, match="the routes do not match"):
@@ -206,34 +208,36 @@ def test_an_unreachable_machine_does_not_prevent_routes_to_the_others(hosts: dic
     assert a.reaches(b)
 
 
-def test_all_traffic_between_machines_is_encrypted(hosts: dict[str, Host], tmp_path: Path) -> None:
+def test_all_traffic_between_hosts_is_encrypted(hosts: dict[str, Host], tmp_path: Path) -> None:
     if not has_wireguard():
         pytest.skip("the kernel has no WireGuard: make test-guest GUEST_TESTS=tests/unit/proxy/test_machines.py has")
-    a, b, c = everyone = tuple(hosts.values())
-    for one in everyone:
-        one.encrypt(tmp_path)
-        heard = "add table inet plain; add chain inet plain heard { type filter hook prerouting priority -300; }"
-        one.run("nft", f'{heard}; add rule inet plain heard iifname "to-*" ip saddr 10.1.0.0/16 counter')
-    for one in everyone:
-        one.match(*(other for other in everyone if other is not one))
-    for one in everyone:
-        for other in everyone:
-            assert one is other or one.pings(other), f"{one.machine} does not reach {other.machine}"
+    a, b, c = all_hosts = tuple(hosts.values())
+    for current in all_hosts:
+        current.encrypt(tmp_path)
+        setup = "add table inet plain; add chain inet plain heard { type filter hook prerouting priority -300; }"
+        current.run("nft", f'{setup}; add rule inet plain heard iifname "to-*" ip saddr 10.1.0.0/16 counter')
+    for current in all_hosts:
+        current.match(*(other for other in all_hosts if other is not current))
+    for current in all_hosts:
+        for other in all_hosts:
+            assert current is other or current.pings(other), f"{current.machine} does not reach {other.machine}"
     assert a.sends(c, 1 << 20), "large packets do not fit through the tunnel"
-    b.encrypt(tmp_path)  # the machine is made anew, with another key
+    b.encrypt(tmp_path)  # the host is recreated with another key
     b.run("sh", "-c", "ip link del $(ip -br link show type wireguard | cut -d' ' -f1)")
     a.match(b, c)
     b.match(a)
     assert a.pings(b) and a.pings(c) and not b.pings(c)
     a.match(c)  # without b
     assert a.pings(c) and not a.pings(b)
-    for one in everyone:
-        assert "counter packets 0" in one.run("nft", "list", "table", "inet", "plain"), "something was not encrypted"
+    for current in all_hosts:
+        assert "counter packets 0" in current.run("nft", "list", "table", "inet", "plain"), (
+            "something was not encrypted"
+        )
     a.match()
     assert a.run("ip", "link", "show", "type", "wireguard") == "" == a.run("ip", "route", "show", "proto", "76")
 
 
-def test_the_nodes_of_one_machine_share_its_key_and_those_without_are_left_out() -> None:
+def test_nodes_on_one_host_share_its_key_and_those_without_a_key_are_skipped() -> None:
     nodes = [
         ("key:51820", "192.0.2.5", "10.1.4.0/24"),
         ("key:51820", "192.0.2.5", "10.1.3.0/24"),
@@ -244,37 +248,37 @@ def test_the_nodes_of_one_machine_share_its_key_and_those_without_are_left_out()
 
 
 def node(name: str, address: str, pod_cidr: str, machine: str = "") -> Node:
-    made = Node(metadata={"name": name}, spec={"podCIDR": pod_cidr})
-    made.status.addresses.add(type="InternalIP", address=address)
+    obj = Node(metadata={"name": name}, spec={"podCIDR": pod_cidr})
+    obj.status.addresses.add(type="InternalIP", address=address)
     if machine:
-        made.metadata.annotations[MACHINE] = machine
-    return made
+        obj.metadata.annotations[MACHINE] = machine
+    return obj
 
 
-def test_nodes_are_split_into_those_of_this_machine_and_of_others() -> None:
+def test_nodes_are_split_into_local_and_remote() -> None:
     nodes = [
         node("here", "127.0.0.1", "10.1.0.0/24"),
         node("here-2", "10.1.1.1", "10.1.1.0/24", machine="127.0.0.1"),
         node("there-2", "10.1.3.1", "10.1.3.0/24", machine="192.0.2.5"),
         node("new", "192.0.2.6", ""),
     ]
-    mine, others = split(nodes, lambda address: address == "127.0.0.1")
-    assert [each.pod_cidr for each in mine] == ["10.1.0.0/24", "10.1.1.0/24"]
+    local, others = split(nodes, lambda address: address == "127.0.0.1")
+    assert [entry.pod_cidr for entry in local] == ["10.1.0.0/24", "10.1.1.0/24"]
     assert others == [Machine("192.0.2.5", "10.1.3.0/24")]
 
 
-def test_a_machine_knows_its_nodes_while_they_have_its_old_address() -> None:
+def test_a_host_recognizes_its_nodes_while_they_have_its_old_address() -> None:
     nodes = [
         node("here", "192.0.2.4", "10.1.0.0/24"),
         node("here-2", "10.1.1.1", "10.1.1.0/24", machine="192.0.2.4"),
         node("there", "192.0.2.5", "10.1.3.0/24"),
     ]
-    mine, others = split(nodes, lambda address: address == "192.0.2.44", "here")
-    assert [each.pod_cidr for each in mine] == ["10.1.0.0/24", "10.1.1.0/24"]
+    local, others = split(nodes, lambda address: address == "192.0.2.44", "here")
+    assert [entry.pod_cidr for entry in local] == ["10.1.0.0/24", "10.1.1.0/24"]
     assert others == [Machine("192.0.2.5", "10.1.3.0/24")]
 
 
-def test_only_the_addresses_of_a_lost_machine_move() -> None:
+def test_only_the_addresses_of_a_lost_host_move() -> None:
     addresses = [f"192.0.2.{number}" for number in range(100, 200)]
     machines = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
     before = {address: owner_of(address, machines) for address in addresses}

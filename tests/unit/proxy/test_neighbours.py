@@ -1,4 +1,4 @@
-"""Which machines count as lost, from whom each of them hears."""
+"""Failure detection: which hosts count as lost, based on the heartbeats that each one receives."""
 
 import socket
 
@@ -10,7 +10,7 @@ A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 LATER = SILENCE_S + 1
 
 
-def test_a_machine_is_lost_when_nobody_hears_it_any_more() -> None:
+def test_a_host_is_lost_when_no_peer_receives_its_heartbeats() -> None:
     a = FailureDetector()
     assert a.view(A, 0).lost == frozenset(), "nobody else has ever spoken"
     a.hear(B, [A, C], 0)
@@ -25,14 +25,14 @@ def test_a_machine_is_lost_when_nobody_hears_it_any_more() -> None:
     assert a.view(A, 3 * LATER).lost == {B}
 
 
-def test_a_machine_that_others_do_not_hear_is_the_lost_one() -> None:
+def test_a_host_whose_heartbeats_reach_no_peer_considers_itself_lost() -> None:
     b = FailureDetector()
     b.hear(A, [C], 0)
     b.hear(C, [A], 0)
     assert b.view(B, 0).lost == {B}
 
 
-def test_a_machine_that_hears_nobody_is_lost_and_soon_silent() -> None:
+def test_a_host_that_receives_no_heartbeats_is_lost_and_soon_silent() -> None:
     b = FailureDetector()
     b.hear(A, [], 0)
     assert b.view(B, 0) == View(lost=frozenset({A}), deaf=frozenset({A})), "it may just have started"
@@ -44,7 +44,7 @@ def test_a_machine_that_hears_nobody_is_lost_and_soon_silent() -> None:
 
 
 @pytest.mark.parametrize(("last_word_of_c", "is_cut_off"), [(100.5, True), (50, False)])
-def test_a_machine_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: float, is_cut_off: bool) -> None:
+def test_a_host_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: float, is_cut_off: bool) -> None:
     a = FailureDetector()
     a.hear(B, [A], 100)
     a.hear(C, [A], last_word_of_c)
@@ -52,14 +52,14 @@ def test_a_machine_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: 
     assert (view.silent, view.is_cut_off) == ({B, C}, is_cut_off)
 
 
-def test_a_machine_that_left_or_never_spoke_is_not_silent() -> None:
+def test_a_host_that_left_or_never_sent_a_heartbeat_is_not_silent() -> None:
     a = FailureDetector()
     a.slept(0)
     a.leave(B)
     assert a.view(A, LATER, [B, C]) == View(lost=frozenset({B, C})), "their pods may answer all the same"
 
 
-def test_a_leaving_machine_is_lost_at_once_and_a_paused_one_loses_no_others() -> None:
+def test_a_leaving_host_is_lost_at_once_and_a_paused_one_loses_no_others() -> None:
     a = FailureDetector()
     a.hear(B, [A], 0)
     a.hear(C, [A], 0)
@@ -69,7 +69,7 @@ def test_a_leaving_machine_is_lost_at_once_and_a_paused_one_loses_no_others() ->
     assert a.view(A, 100).lost == {C}
 
 
-def test_a_machine_that_was_never_heard_is_lost_once_it_had_time_to_speak() -> None:
+def test_a_host_that_never_sent_a_heartbeat_is_lost_after_the_timeout() -> None:
     a = FailureDetector()
     assert a.view(A, LATER, [A, B]).lost == frozenset(), "a does not listen yet"
     a.slept(0)

@@ -1,4 +1,4 @@
-"""externalTrafficPolicy Local: a client's address reaches the pod; load balancers learn which machines have pods."""
+"""externalTrafficPolicy Local: pods see the client's address, and load balancers learn which hosts have pods."""
 
 import json
 import os
@@ -26,7 +26,7 @@ endpoints { addresses: "10.244.0.2" nodeName: "a" }
 endpoints { addresses: "10.244.0.3" nodeName: "a" }
 endpoints { addresses: "10.244.1.2" nodeName: "b" }
 """
-KEEP = """
+APPLY = """
 import json, sys
 from proxy.balancer import Backend
 from proxy.kerneltable import KernelTable
@@ -60,7 +60,7 @@ while True:
             with line:
                 line.sendall(f"{ready.getsockname()[0]} {client[0]}".encode())
 """
-ASK = """
+CONNECT = """
 import socket, sys
 for _ in range(int(sys.argv[3])):
     try:
@@ -69,7 +69,7 @@ for _ in range(int(sys.argv[3])):
     except OSError as err:
         print(type(err).__name__)
 """
-ASK_BY_DATAGRAM = """
+SEND_DATAGRAM = """
 import socket, sys
 with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as box:
     box.settimeout(5)
@@ -79,16 +79,16 @@ with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as box:
 """
 
 
-def test_clients_on_a_machine_use_all_pods_and_others_only_those_of_the_machine() -> None:
+def test_local_clients_use_all_pods_and_external_clients_only_local_pods() -> None:
     web, slices = text_format.Parse(WEB, Service()), [text_format.Parse(SLICE, EndpointSlice())]
     inside = plan_listeners(web, slices, node="a", outside=False)
-    assert {len(each.backends) for each in inside} == {3}
+    assert {len(listener.backends) for listener in inside} == {3}
     outside = plan_outside(web, slices, None, {"a"})
-    assert {each.role: [pod.address for pod in each.backends] for each in outside} == {
+    assert {listener.role: [pod.address for pod in listener.backends] for listener in outside} == {
         "LoadBalancer": ["10.244.0.2", "10.244.0.3"],
         "NodePort": ["10.244.0.2", "10.244.0.3"],
     }
-    assert [each.backends for each in plan_outside(web, slices, None, {"c"})] == [(), ()]
+    assert [listener.backends for listener in plan_outside(web, slices, None, {"c"})] == [(), ()]
     web.spec.externalTrafficPolicy = "Cluster"
     assert plan_outside(web, slices, None, {"a"}) == []
 
@@ -118,7 +118,7 @@ class Host:
         return subprocess.run(self.enter(*command), check=True, capture_output=True, text=True).stdout
 
     def ask(self, address: str, port: int, times: int = 1) -> list[str]:
-        return self.run(sys.executable, "-c", ASK, address, str(port), str(times)).splitlines()
+        return self.run(sys.executable, "-c", CONNECT, address, str(port), str(times)).splitlines()
 
 
 @contextmanager
@@ -133,41 +133,41 @@ def running(*command: str) -> Iterator["subprocess.Popen[str]"]:
 
 @pytest.fixture
 def hosts() -> Iterator[tuple[Host, Host, Host]]:
-    """A client, a machine, and the machine's pods."""
+    """A client, a host, and the host's pods."""
     with ExitStack() as stack:
         start = ("unshare", "--net", "sh", "-c", "ip link set lo up; echo; exec sleep 600")
-        client, machine, pods = (Host(stack.enter_context(running(*start))) for _ in range(3))
+        client, host, pods = (Host(stack.enter_context(running(*start))) for _ in range(3))
         for name, other, own, address in (
             ("client", client, "192.0.2.1/24", "192.0.2.7/24"),
             ("pods", pods, "10.244.0.1/24", "10.244.0.2/24"),
         ):
             peer = ("peer", "name", "eth0", "netns", str(other.process.pid))
-            machine.run("ip", "link", "add", name, "type", "veth", *peer)
-            machine.run("ip", "address", "add", own, "dev", name)
-            machine.run("ip", "link", "set", name, "up")
+            host.run("ip", "link", "add", name, "type", "veth", *peer)
+            host.run("ip", "address", "add", own, "dev", name)
+            host.run("ip", "link", "set", name, "up")
             other.run("ip", "address", "add", address, "dev", "eth0")
             other.run("ip", "link", "set", "eth0", "up")
             other.run("ip", "route", "add", "default", "via", own.partition("/")[0])
         pods.run("ip", "address", "add", "10.244.0.3/24", "dev", "eth0")
-        machine.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
+        host.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
         stack.enter_context(running(*pods.enter(sys.executable, "-c", SERVE, "10.244.0.2", "10.244.0.3")))
-        yield client, machine, pods
+        yield client, host, pods
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes network namespaces: run it as root")
-def test_the_kernel_leads_clients_from_outside_to_pods_with_their_own_address(hosts: tuple[Host, Host, Host]) -> None:
-    client, machine, pods = hosts
+def test_the_kernel_forwards_external_clients_to_pods_with_their_source_address(hosts: tuple[Host, Host, Host]) -> None:
+    client, host, pods = hosts
     both = ["10.244.0.2", "10.244.0.3"]
-    wanted = [
+    desired = [
         (both, [], 0),
         (both, [], 60),
         (both[:1], ["198.51.100.0/24"], 0),
         ([], [], 0),
         (both, ["192.0.2.0/24"], 0),
     ]
-    machine.run("nft", "add table inet knarr_outside_test")  # as a killed proxy of an older version leaves it
-    machine.run(sys.executable, "-c", KEEP, json.dumps(wanted))
-    assert "numgen inc mod 2" in machine.run("nft", "list", "ruleset")
+    host.run("nft", "add table inet knarr_outside_test")  # as a killed proxy of an older version leaves it
+    host.run(sys.executable, "-c", APPLY, json.dumps(desired))
+    assert "numgen inc mod 2" in host.run("nft", "list", "ruleset")
     seen = [f"{pod} 192.0.2.7" for pod in both]
     assert sorted(client.ask("192.0.2.1", 30080, 4)) == sorted(seen * 2)
     assert len(set(client.ask("192.0.2.1", 30081, 4))) == 1, "a client with affinity keeps its pod"
@@ -175,28 +175,28 @@ def test_the_kernel_leads_clients_from_outside_to_pods_with_their_own_address(ho
     assert client.ask("192.0.2.1", 30083) == ["TimeoutError"], "no pod here"
     assert client.ask("192.0.2.1", 30084)[0] in seen
     assert pods.ask("10.244.0.1", 30080) == ["ConnectionRefusedError"], "pods of the machine use the proxy"
-    for pod in both:  # the client's port stays, and so would the kernel's connection
-        machine.run(sys.executable, "-c", KEEP, json.dumps([([pod], [], 0)]))
-        answer = client.run(sys.executable, "-c", ASK_BY_DATAGRAM, "192.0.2.1", "30080")
-        assert answer.strip() == f"{pod} 192.0.2.7"
-    machine.run(sys.executable, "-c", KEEP, "[]")
+    for pod in both:  # the client reuses its port, so a stale conntrack entry would match
+        host.run(sys.executable, "-c", APPLY, json.dumps([([pod], [], 0)]))
+        response = client.run(sys.executable, "-c", SEND_DATAGRAM, "192.0.2.1", "30080")
+        assert response.strip() == f"{pod} 192.0.2.7"
+    host.run(sys.executable, "-c", APPLY, "[]")
     assert client.ask("192.0.2.1", 30080) == ["ConnectionRefusedError"]
-    assert "knarr" not in machine.run("nft", "list", "ruleset")
+    assert "knarr" not in host.run("nft", "list", "ruleset")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes network namespaces: run it as root")
-def test_pods_of_another_runtime_leave_the_cluster_with_the_address_of_the_machine(
+def test_pods_of_another_runtime_are_masqueraded_when_they_leave_the_cluster(
     hosts: tuple[Host, Host, Host],
 ) -> None:
-    server, machine, pods = hosts
+    server, host, pods = hosts
     with running(*server.enter(sys.executable, "-c", SERVE, "192.0.2.7")):
         for near, seen in (("10.244.0.0/16", "192.0.2.1"), ("192.0.2.0/24", "10.244.0.2")):
-            machine.run(sys.executable, "-c", KEEP, "[]", near)
+            host.run(sys.executable, "-c", APPLY, "[]", near)
             assert pods.ask("192.0.2.7", 8080) == [f"192.0.2.7 {seen}"]
 
 
 def test_load_balancers_count_ready_pods_only() -> None:
-    """Though pods that terminate still serve while there is no other."""
+    """This holds although terminating pods still serve while there are no others."""
     web, pods = text_format.Parse(WEB, Service()), text_format.Parse(SLICE, EndpointSlice())
     assert count_ready(web, [pods], None, {"a"}) == 2
     for endpoint in pods.endpoints:

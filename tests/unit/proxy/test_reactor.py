@@ -1,4 +1,4 @@
-"""The loop of the data path."""
+"""The event loop of the data path."""
 
 import os
 import select
@@ -8,8 +8,8 @@ from contextlib import ExitStack, closing
 from proxy.reactor import Reactor
 
 
-def test_no_event_of_a_closed_socket_reaches_the_next_with_its_number():
-    """Two sockets are ready. The first handler closes the other socket, and opens one that gets its number."""
+def test_no_event_of_a_closed_socket_reaches_a_new_socket_with_the_same_descriptor():
+    """Two sockets are ready. The first handler closes the other socket and opens one that reuses its descriptor."""
     events = []
     with ExitStack() as stack:
         reactor = stack.enter_context(closing(Reactor()))

@@ -23,17 +23,17 @@ ONE = endpoint_slice('endpoints { addresses: "10.244.0.2" } ports { name: "" por
 PLAIN = 'clusterIP: "10.96.0.1" ports { port: 80 }'
 
 
-def ways(listeners):
-    return [(each.role, each.address, each.port) for each in listeners]
+def frontends(listeners):
+    return [(listener.role, listener.address, listener.port) for listener in listeners]
 
 
 def targets(listeners):
-    return [[f"{b.address}:{b.port}" for b in each.backends] for each in listeners]
+    return [[f"{b.address}:{b.port}" for b in listener.backends] for listener in listeners]
 
 
-def test_cluster_ip_leads_to_the_slice():
+def test_cluster_ip_routes_to_the_slice():
     (listener,) = plan_listeners(service(PLAIN), [ONE])
-    assert ways([listener]) == [("ClusterIP", "10.96.0.1", 80)]
+    assert frontends([listener]) == [("ClusterIP", "10.96.0.1", 80)]
     assert listener.backends == (Backend("10.244.0.2", 8080),)
     assert (listener.namespace, listener.service, listener.protocol) == ("default", "web", "TCP")
 
@@ -54,7 +54,7 @@ def test_services_without_an_address_have_no_listeners(text):
     assert plan_listeners(service(text), [ONE]) == []
 
 
-def test_services_that_others_serve_have_no_listeners():
+def test_services_of_another_proxy_have_no_listeners():
     web = service(PLAIN)
     web.metadata.labels["service.kubernetes.io/service-proxy-name"] = "another"
     assert plan_listeners(web, [ONE]) == []
@@ -77,13 +77,13 @@ def test_a_load_balancer_has_a_listener_for_each_of_its_addresses():
     web.status.loadBalancer.ingress.add(ip="10.98.0.2", ipMode="Proxy")  # KEP-1860: not ours to intercept
     web.status.loadBalancer.ingress.add(hostname="lb.example.org")
     listeners = plan_listeners(web, [ONE])
-    assert ways(listeners) == [
+    assert frontends(listeners) == [
         ("ClusterIP", "10.96.0.1", 80),
         ("ExternalIP", "192.0.2.7", 80),
         ("LoadBalancer", "10.98.0.1", 80),
         ("NodePort", "0.0.0.0", 30080),
     ]
-    assert [each.sources for each in listeners] == [(), (), ("10.0.0.0/8",), ()]
+    assert [listener.sources for listener in listeners] == [(), (), ("10.0.0.0/8",), ()]
 
 
 @pytest.mark.parametrize(
@@ -99,27 +99,27 @@ def test_invalid_source_ranges_never_open_a_load_balancer(ranges, expected):
     web = service('type: "LoadBalancer" ports { port: 80 }')
     web.spec.loadBalancerSourceRanges.extend(ranges)
     web.status.loadBalancer.ingress.add(ip="10.98.0.1")
-    assert [each.sources for each in plan_listeners(web, [ONE])] == [expected]
+    assert [listener.sources for listener in plan_listeners(web, [ONE])] == [expected]
     web.spec.ClearField("loadBalancerSourceRanges")
     web.metadata.annotations["service.beta.kubernetes.io/load-balancer-source-ranges"] = ",".join(ranges)
     assert [listener.sources for listener in plan_listeners(web, [ONE])] == [expected]
 
 
 def test_node_port_number_of_a_plain_cluster_ip_is_ignored():
-    assert ways(plan_listeners(service('clusterIP: "10.96.0.1" ports { port: 80 nodePort: 30080 }'), [ONE])) == [
+    assert frontends(plan_listeners(service('clusterIP: "10.96.0.1" ports { port: 80 nodePort: 30080 }'), [ONE])) == [
         ("ClusterIP", "10.96.0.1", 80)
     ]
 
 
-def test_ingress_of_a_service_that_is_no_load_balancer_any_more_is_ignored():
+def test_ingress_of_a_former_load_balancer_is_ignored():
     web = service('type: "NodePort" clusterIP: "10.96.0.1" ports { port: 80 nodePort: 30080 }')
     web.status.loadBalancer.ingress.add(ip="10.98.0.1")
-    assert [role for role, _, _ in ways(plan_listeners(web, [ONE]))] == ["ClusterIP", "NodePort"]
+    assert [role for role, _, _ in frontends(plan_listeners(web, [ONE]))] == ["ClusterIP", "NodePort"]
 
 
 def test_each_address_is_listed_once():
     web = service('clusterIP: "10.96.0.1" externalIPs: "10.96.0.1" ports { port: 80 }')
-    assert ways(plan_listeners(web, [ONE])) == [("ClusterIP", "10.96.0.1", 80)]
+    assert frontends(plan_listeners(web, [ONE])) == [("ClusterIP", "10.96.0.1", 80)]
 
 
 def test_ports_are_matched_by_name_and_protocol():
@@ -133,11 +133,11 @@ def test_ports_are_matched_by_name_and_protocol():
     )
     listeners = plan_listeners(web, [both])
     assert targets(listeners) == [["10.244.0.2:8080"], ["10.244.0.2:5353"], []]
-    assert [each.protocol for each in listeners] == ["TCP", "UDP", "TCP"]
+    assert [listener.protocol for listener in listeners] == ["TCP", "UDP", "TCP"]
 
 
 def test_named_target_port_may_differ_between_slices():
-    """Two versions of a pod give one port name different numbers; each slice tells its own."""
+    """Two versions of a pod give one port name different numbers; each slice has its own."""
     slices = [
         endpoint_slice('endpoints { addresses: "10.244.0.2" } ports { port: 8080 }'),
         endpoint_slice('endpoints { addresses: "10.244.0.3" } ports { port: 9090 }'),
@@ -146,18 +146,18 @@ def test_named_target_port_may_differ_between_slices():
 
 
 READY = 'endpoints { addresses: "10.244.0.2" conditions { ready: true serving: true terminating: false } }'
-UNSAID = 'endpoints { addresses: "10.244.0.3" }'
-LEAVING = 'endpoints { addresses: "10.244.0.4" conditions { ready: false serving: true terminating: true } }'
-SICK = 'endpoints { addresses: "10.244.0.5" conditions { ready: false serving: false terminating: false } }'
-GONE = 'endpoints { addresses: "10.244.0.6" conditions { ready: false serving: false terminating: true } }'
+NO_CONDITIONS = 'endpoints { addresses: "10.244.0.3" }'
+TERMINATING = 'endpoints { addresses: "10.244.0.4" conditions { ready: false serving: true terminating: true } }'
+UNREADY = 'endpoints { addresses: "10.244.0.5" conditions { ready: false serving: false terminating: false } }'
+STOPPED = 'endpoints { addresses: "10.244.0.6" conditions { ready: false serving: false terminating: true } }'
 
 
 @pytest.mark.parametrize(
     ("endpoints", "expected"),
     [
-        ([READY, UNSAID, LEAVING, SICK, GONE], ["2", "3"]),
-        ([LEAVING, SICK, GONE], ["4"]),
-        ([SICK, GONE], []),
+        ([READY, NO_CONDITIONS, TERMINATING, UNREADY, STOPPED], ["2", "3"]),
+        ([TERMINATING, UNREADY, STOPPED], ["4"]),
+        ([UNREADY, STOPPED], []),
         ([], []),
     ],
 )
@@ -168,57 +168,57 @@ def test_conditions_decide_which_endpoints_are_backends(endpoints, expected):
     ]
 
 
-def test_impossible_port_of_an_endpoint_is_left_out():
+def test_an_invalid_endpoint_port_is_skipped():
     text = 'endpoints { addresses: "10.244.0.2" } ports { port: 70000 } ports { port: 8080 } ports { }'
     assert targets(plan_listeners(service(PLAIN), [endpoint_slice(text)])) == [["10.244.0.2:8080"]]
 
 
 def test_publish_not_ready_addresses_makes_unready_pods_backends():
-    text = " ".join([READY, SICK, "ports { port: 8080 }"])
+    text = " ".join([READY, UNREADY, "ports { port: 8080 }"])
     web = service(PLAIN + " publishNotReadyAddresses: true")
     assert targets(plan_listeners(web, [endpoint_slice(text)])) == [["10.244.0.2:8080", "10.244.0.5:8080"]]
 
 
-def test_traffic_policies_keep_to_the_node():
+def test_local_traffic_policies_use_only_endpoints_on_the_node():
     text = (
         'endpoints { addresses: "10.244.0.2" nodeName: "a" } endpoints { addresses: "10.244.1.2" nodeName: "b" } '
         "ports { port: 8080 }"
     )
     ports = 'type: "NodePort" clusterIP: "10.96.0.1" ports { port: 80 nodePort: 30080 } '
-    everywhere, here = ["10.244.0.2:8080", "10.244.1.2:8080"], ["10.244.1.2:8080"]
+    everywhere, local = ["10.244.0.2:8080", "10.244.1.2:8080"], ["10.244.1.2:8080"]
     for policy, expected in (
         ("", [everywhere, everywhere]),
-        ('externalTrafficPolicy: "Local"', [everywhere, here]),
-        ('internalTrafficPolicy: "Local"', [here, everywhere]),
+        ('externalTrafficPolicy: "Local"', [everywhere, local]),
+        ('internalTrafficPolicy: "Local"', [local, everywhere]),
     ):
         assert targets(plan_listeners(service(ports + policy), [endpoint_slice(text)], node="b")) == expected
 
 
-def test_pods_nearby_are_preferred():
-    """Where each endpoint says for whom it is, and one is for us."""
+def test_topology_hints_prefer_nearby_pods():
+    """Hints apply only if every endpoint has them and one matches this node or zone."""
     one, other, third = (
         f'endpoints {{ addresses: "10.244.{number}.2" '
         f'hints {{ forNodes {{ name: "{node}" }} forZones {{ name: "{zone}" }} }} }} '
         for number, node, zone in ((0, "a", "north"), (1, "b", "north"), (2, "c", "south"))
     )
-    silent = 'endpoints { addresses: "10.244.3.2" } '
+    unhinted = 'endpoints { addresses: "10.244.3.2" } '
     for text, node, zone, expected in (
         (one + other + third, "b", "north", "1"),
         (one + other + third, "d", "north", "01"),
         (one + other + third, "d", "west", "012"),
         (one + other + third, "d", "", "012"),
-        (one + other + silent, "b", "north", "013"),
+        (one + other + unhinted, "b", "north", "013"),
         (one.replace("forNodes", "forZones") + third, "c", "south", "2"),
     ):
         place = Place(node, zone)
         slices = [endpoint_slice(text + "ports { port: 8080 }")]
-        found = targets(plan_listeners(service(PLAIN), slices, node=node, place=place))
-        assert found == [[f"10.244.{number}.2:8080" for number in expected]]
+        actual = targets(plan_listeners(service(PLAIN), slices, node=node, place=place))
+        assert actual == [[f"10.244.{number}.2:8080" for number in expected]]
     (local,) = plan_listeners(service(PLAIN + ' internalTrafficPolicy: "Local"'), slices, node="b", place=place)
     assert local.backends == ()  # the policy decides alone
 
 
-def test_dual_stack_addresses_lead_to_their_own_family():
+def test_dual_stack_addresses_route_to_their_own_family():
     web = service('clusterIP: "10.96.0.1" clusterIPs: "10.96.0.1" clusterIPs: "fd00::1" ports { port: 80 }')
     six = endpoint_slice('addressType: "IPv6" endpoints { addresses: "fd01::2" } ports { port: 8080 }')
     names = endpoint_slice('addressType: "FQDN" endpoints { addresses: "example.org" } ports { port: 8080 }')

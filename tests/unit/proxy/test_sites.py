@@ -1,4 +1,4 @@
-"""Machines that are several nodes: each node's pods get the backends that Kubernetes chooses for it."""
+"""Hosts that run several nodes: each node's pods get the backends that Kubernetes chooses for that node."""
 
 import random
 
@@ -13,7 +13,7 @@ from proxy.executors import kernel_supports
 from proxy.multinode import LocalNode, plan_local_listeners
 from proxy.services import Listener
 
-SITES = [
+NODES = [
     LocalNode("a", "north", "10.244.0.0/24"),
     LocalNode("b", "south", "10.244.1.0/24"),
     LocalNode("c", "south", "10.244.2.0/24"),
@@ -30,13 +30,13 @@ def slices(*endpoints: tuple[str, str], hints: str = "") -> list[EndpointSlice]:
     return [text_format.Parse(text, EndpointSlice())]
 
 
-def plan(text: str, endpoints: list[EndpointSlice], sites: list[LocalNode] = SITES) -> Listener:
+def plan(text: str, endpoints: list[EndpointSlice], sites: list[LocalNode] = NODES) -> Listener:
     web = text_format.Parse(f'spec {{ clusterIP: "10.96.0.1" ports {{ port: 80 }} {text} }}', Service())
     (listener,) = plan_local_listeners(web, endpoints, None, sites)
     return listener
 
 
-def reached(listener: Listener, client: str) -> set[str]:
+def backends_for(listener: Listener, client: str) -> set[str]:
     """The backends that a client gets."""
     balancer = Balancer(lambda: 0.0, random.Random(1))
     balancer.update(listener.backends)
@@ -62,11 +62,11 @@ def test_pods_of_each_node_get_their_own_backends(
     text: str, endpoints: list[EndpointSlice], expected: list[str]
 ) -> None:
     listener = plan(text, endpoints)
-    assert [reached(listener, f"10.244.{number}.9") for number in range(3)] == [set(nodes) for nodes in expected]
+    assert [backends_for(listener, f"10.244.{number}.9") for number in range(3)] == [set(nodes) for nodes in expected]
     everywhere = {endpoint.nodeName for endpoint in endpoints[0].endpoints}
-    assert reached(listener, "10.96.0.1") == everywhere  # the machine itself is on all of its nodes
+    assert backends_for(listener, "10.96.0.1") == everywhere  # the host itself belongs to all of its nodes
     is_same = len({*expected}) == 1
-    assert kernel_supports(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot tell the clients' nodes
+    assert kernel_supports(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot identify a client's node
 
 
 def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,5 +76,5 @@ def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.Monkey
     real = module.plan_listeners
     monkeypatch.setattr(module, "plan_listeners", lambda *args, **more: planned.append(1) or real(*args, **more))
     hollow = [LocalNode(f"hollow-{number}") for number in range(1000)]
-    assert reached(plan(LOCAL, slices(("a", "")), [SITES[0], *hollow]), "10.244.0.9") == {"a"}
+    assert backends_for(plan(LOCAL, slices(("a", "")), [NODES[0], *hollow]), "10.244.0.9") == {"a"}
     assert len(planned) == 2

@@ -1,4 +1,4 @@
-"""The data path's corners, on real loopback sockets: time-outs, limits, exhaustion."""
+"""Edge cases of the TCP data path on real loopback sockets: timeouts, limits and resource exhaustion."""
 
 import errno
 import os
@@ -32,7 +32,7 @@ class Running:
         stack.callback(self._wake.close)
 
     def listen(self, *backends):
-        """A listener that spreads over the addresses of these sockets; its address."""
+        """Create a listener that balances over the addresses of these sockets, and return its address."""
         sock = tcp.listen("127.0.0.1", 0)
         balancer = Balancer(time.monotonic, random.Random(1))
         balancer.update([Backend(*backend.getsockname()) for backend in backends])
@@ -72,7 +72,7 @@ def accept(stack, server):
     return stack.enter_context(server.accept()[0])
 
 
-def test_backend_that_does_not_answer_is_given_up_for_another(stack, monkeypatch):
+def test_a_backend_that_times_out_is_replaced_by_another(stack, monkeypatch):
     monkeypatch.setattr(tcp, "CONNECT_TIMEOUT_S", 0.1)
     silent, good = backend(stack, backlog=0), backend(stack)
     connect(stack, silent.getsockname())  # its backlog is full: the kernel drops further SYNs
@@ -178,7 +178,7 @@ def test_a_busy_direction_is_queued_only_once(stack, monkeypatch):
     assert len(turns) == 1
 
 
-def test_ended_connections_leave_no_state_behind(stack):
+def test_closed_connections_leave_no_state_behind(stack):
     server = backend(stack)
     running = Running(stack)
     address = running.listen(server)

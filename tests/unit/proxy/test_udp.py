@@ -1,4 +1,4 @@
-"""The UDP data path's limits, on real loopback sockets, without a loop: its handlers are called by hand."""
+"""Limits of the UDP data path, on real loopback sockets. There is no loop: the test calls the handlers directly."""
 
 import random
 import socket
@@ -43,14 +43,14 @@ def test_a_service_with_many_clients_leaves_room_for_another(stack, path):
         stack.callback(listener.close)
         services.append((address, listener, pod))
 
-    def ask(service, text):
+    def send(service, text):
         address, listener, pod = service
         udp(stack).sendto(text, address)
         listener.on_events(0)
         assert pod.recv(100) == text
 
     for _ in range(6):
-        ask(services[0], b"crowd")
+        send(services[0], b"crowd")
     for _ in range(3):
-        ask(services[1], b"few")
+        send(services[1], b"few")
     assert path.flows == 4

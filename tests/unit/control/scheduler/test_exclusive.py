@@ -44,7 +44,7 @@ def test_a_pod_that_is_being_bound_holds_the_claim(cache, pod):
     assert not cache.nodes_using("default/data")
 
 
-def test_only_a_more_important_pod_preempts_the_holder(cache, pod):
+def test_only_a_higher_priority_pod_preempts_the_holder(cache, pod):
     assert plan_preemption(*arguments(cache, pod(volumes=VOLUMES, priority=5))) is None
     plan = plan_preemption(*arguments(cache, pod(volumes=VOLUMES, priority=6)))
     assert (plan.node, [victim.key for victim in plan.victims]) == ("b", ["default/holder"])

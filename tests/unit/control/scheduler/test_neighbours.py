@@ -1,4 +1,4 @@
-"""Pods that want others near, far, or evenly spread."""
+"""Inter-pod affinity, anti-affinity and topology spread constraints."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -14,7 +14,7 @@ from protos.k8s import core_v1_pb2 as core
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 NODES = [{HOST: "a1", ZONE: "a"}, {HOST: "a2", ZONE: "a"}, {HOST: "b1", ZONE: "b"}]
 A1, A2, B1 = NODES
-SPACES = {"default": {"team": "blue"}, "other": {"team": "red"}}
+NAMESPACES = {"default": {"team": "blue"}, "other": {"team": "red"}}
 
 
 def pod(app: str, namespace: str = "default", spread: Sequence[Any] = (), **affinity: Any) -> core.Pod:
@@ -37,37 +37,39 @@ def required(*terms: Any) -> dict[str, Any]:
     return {"requiredDuringSchedulingIgnoredDuringExecution": list(terms)}
 
 
-def asked(wanting: core.Pod, *placed: tuple[core.Pod, dict[str, str]]) -> Neighbours:
+def constraints_for(incoming: core.Pod, *placed: tuple[core.Pod, dict[str, str]]) -> Neighbours:
     others = [Placed(other, Host(labels)) for other, labels in placed]
-    return neighbours_of(wanting, others, [Host(labels) for labels in NODES], lambda name: SPACES[name])
+    return neighbours_of(incoming, others, [Host(labels) for labels in NODES], lambda name: NAMESPACES[name])
 
 
 def fitting(neighbours: Neighbours) -> list[str]:
     return [labels[HOST] for labels in NODES if not neighbours.refusal(labels)]
 
 
-def test_affinity_is_where_all_terms_are_met() -> None:
+def test_affinity_requires_all_terms_to_be_met() -> None:
     web = pod("web", podAffinity=required(term("store", ZONE)))
-    assert fitting(asked(web, (pod("store"), A1))) == ["a1", "a2"]
-    assert asked(web).refusal(A1) == "node(s) didn't match pod affinity rules"
+    assert fitting(constraints_for(web, (pod("store"), A1))) == ["a1", "a2"]
+    assert constraints_for(web).refusal(A1) == "node(s) didn't match pod affinity rules"
     both = pod("web", podAffinity=required(term("store"), term("cache")))
-    assert fitting(asked(both, (pod("store"), A1), (pod("cache"), A1))) == []  # no one pod is both
+    assert (
+        fitting(constraints_for(both, (pod("store"), A1), (pod("cache"), A1))) == []
+    )  # no single pod matches both terms
 
 
-def test_the_first_of_a_group_that_stays_together_may_go_anywhere() -> None:
+def test_the_first_pod_of_a_self_affine_group_may_go_anywhere() -> None:
     web = pod("web", podAffinity=required(term("web")))
-    assert fitting(asked(web)) == ["a1", "a2", "b1"]
-    assert fitting(asked(web, (web, B1))) == ["b1"]
+    assert fitting(constraints_for(web)) == ["a1", "a2", "b1"]
+    assert fitting(constraints_for(web, (web, B1))) == ["b1"]
 
 
 def test_anti_affinity_holds_both_ways() -> None:
     store = pod("store", podAntiAffinity=required(term("store"), term("noisy", ZONE)))
-    neighbours = asked(store, (store, A2), (pod("noisy"), B1))
+    neighbours = constraints_for(store, (store, A2), (pod("noisy"), B1))
     assert fitting(neighbours) == ["a1"]
     assert neighbours.refusal(A2) == "node(s) didn't match pod anti-affinity rules"
-    kept_away = asked(pod("noisy"), (store, A2))
-    assert fitting(kept_away) == ["b1"]
-    assert kept_away.refusal(A1) == "node(s) didn't satisfy existing pods anti-affinity rules"
+    repelled = constraints_for(pod("noisy"), (store, A2))
+    assert fitting(repelled) == ["b1"]
+    assert repelled.refusal(A1) == "node(s) didn't satisfy existing pods anti-affinity rules"
 
 
 @pytest.mark.parametrize(
@@ -80,17 +82,17 @@ def test_anti_affinity_holds_both_ways() -> None:
         ({"namespaceSelector": {"matchLabels": {"team": "blue"}}}, ["a1", "a2", "b1"]),
     ],
 )
-def test_a_term_is_about_its_own_namespace_unless_it_names_others(more: Any, free: list[str]) -> None:
+def test_a_term_applies_to_its_own_namespace_unless_it_names_others(more: Any, free: list[str]) -> None:
     alone = pod("web", podAntiAffinity=required(term("web", **more)))
-    assert fitting(asked(alone, (pod("web", "other"), A1))) == free
+    assert fitting(constraints_for(alone, (pod("web", "other"), A1))) == free
 
 
-def test_preferences_are_points() -> None:
+def test_preferred_terms_contribute_to_the_score() -> None:
     near = {"weight": 50, "podAffinityTerm": term("store", ZONE)}
     far = {"weight": 20, "podAffinityTerm": term("web")}
     preferred = "preferredDuringSchedulingIgnoredDuringExecution"
     web = pod("web", podAffinity={preferred: [near]}, podAntiAffinity={preferred: [far]})
-    neighbours = asked(web, (pod("store"), A1), (web, A1))
+    neighbours = constraints_for(web, (pod("store"), A1), (web, A1))
     assert [neighbours.score(labels) for labels in NODES] == [30, 50, 0]
 
 
@@ -100,26 +102,32 @@ def spread(key: str, skew: int = 1, when: str = "DoNotSchedule", **more: Any) ->
 
 
 def test_topology_spread_keeps_the_skew() -> None:
-    """The example of Kubernetes' page: three pods over two zones, the fourth goes to the emptier one."""
+    """The example from the Kubernetes documentation: with three pods in two zones, the fourth goes to the emptier."""
     web = pod("web", spread=[spread(ZONE)])
-    neighbours = asked(web, (web, A1), (web, A2), (web, B1))
+    neighbours = constraints_for(web, (web, A1), (web, A2), (web, B1))
     assert fitting(neighbours) == ["b1"]
     assert neighbours.refusal(A1) == "node(s) didn't match pod topology spread constraints"
-    assert fitting(asked(pod("web", spread=[spread(ZONE), spread(HOST)]), (web, A1), (web, A2), (web, B1))) == ["b1"]
+    assert fitting(
+        constraints_for(pod("web", spread=[spread(ZONE), spread(HOST)]), (web, A1), (web, A2), (web, B1))
+    ) == ["b1"]
     assert neighbours.refusal({HOST: "c1"}) != ""  # a node without the label
-    assert fitting(asked(pod("web", spread=[spread(ZONE, 2)]), (web, A1), (web, A2), (web, B1))) == ["a1", "a2", "b1"]
+    assert fitting(constraints_for(pod("web", spread=[spread(ZONE, 2)]), (web, A1), (web, A2), (web, B1))) == [
+        "a1",
+        "a2",
+        "b1",
+    ]
 
 
-def test_spread_counts_its_own_pods_only_and_wants_its_domains() -> None:
+def test_spread_counts_only_matching_pods_and_respects_min_domains() -> None:
     web = pod("web", spread=[spread(ZONE)])
-    assert len(fitting(asked(web, (pod("web", "other"), A1), (pod("store"), A1)))) == 3
+    assert len(fitting(constraints_for(web, (pod("web", "other"), A1), (pod("store"), A1)))) == 3
     many = pod("web", spread=[spread(ZONE, minDomains=3)])
-    assert fitting(asked(many, (web, A1), (web, B1))) == []
+    assert fitting(constraints_for(many, (web, A1), (web, B1))) == []
 
 
-def test_spread_that_is_only_wished_for_scores() -> None:
+def test_schedule_anyway_spread_only_affects_the_score() -> None:
     web = pod("web", spread=[spread(ZONE, when="ScheduleAnyway")])
-    neighbours = asked(web, (web, A1), (web, A2), (web, B1))
+    neighbours = constraints_for(web, (web, A1), (web, A2), (web, B1))
     assert fitting(neighbours) == ["a1", "a2", "b1"]
     assert neighbours.score(B1) > neighbours.score(A1)
 
@@ -159,7 +167,7 @@ def test_spread_counts_only_eligible_nodes(
     assert "".join(zone for zone in "ab" if not neighbours.refusal({ZONE: zone})) == expected
 
 
-def test_most_pods_do_not_mind() -> None:
+def test_pods_without_constraints_do_not_depend_on_others() -> None:
     assert not depends_on_others(pod("web"))
     assert depends_on_others(pod("web", spread=[spread(ZONE)]))
-    assert asked(pod("web"), (pod("store"), A1)) == NO_NEIGHBOURS
+    assert constraints_for(pod("web"), (pod("store"), A1)) == NO_NEIGHBOURS

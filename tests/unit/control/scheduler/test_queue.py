@@ -18,7 +18,7 @@ def test_priority_then_age() -> None:
     assert keys(queue, 4.0) == ["important", "old", "new"]
 
 
-def test_refused_pod_rests_until_a_change_that_could_help_and_its_back_off() -> None:
+def test_unschedulable_pod_waits_for_a_relevant_change_and_its_backoff() -> None:
     queue = Queue()
     queue.add("p", 0, 0.0)
     assert keys(queue, 0.0) == ["p"]
@@ -44,7 +44,7 @@ def test_back_off_doubles_to_ten_seconds() -> None:
     assert waits == [1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
 
 
-def test_change_during_the_try_is_not_lost() -> None:
+def test_change_during_a_scheduling_attempt_is_not_lost() -> None:
     queue = Queue()
     queue.add("p", 0, 0.0)
     queue.pop(0.0)
@@ -54,7 +54,7 @@ def test_change_during_the_try_is_not_lost() -> None:
     assert keys(queue, 2.0) == ["p"]
 
 
-def test_every_pod_is_tried_again_some_day() -> None:
+def test_every_pod_is_eventually_retried() -> None:
     queue = Queue()
     queue.add("p", 0, 0.0)
     queue.pop(0.0)

@@ -13,7 +13,7 @@ from knarr.streams.websocket.frames import encode_frame, mask
 
 
 @given(sizes=st.lists(st.tuples(st.integers(1, 65535), st.integers(1, 65535)), max_size=5), cut=st.integers(1, 9))
-def test_resize_messages_may_be_cut_and_joined(sizes: list[tuple[int, int]], cut: int) -> None:
+def test_resize_messages_may_be_split_and_concatenated(sizes: list[tuple[int, int]], cut: int) -> None:
     text = " ".join(json.dumps({"Width": w, "Height": h}) for w, h in sizes).encode()
     reader = SizeReader()
     pieces = [text[i : i + cut] for i in range(0, len(text), cut)]
@@ -38,19 +38,19 @@ def test_frame_lengths_have_three_forms(size: int, head: bytes) -> None:
     assert encode_frame(2, bytes(size)) == head + bytes(size)
 
 
-def test_the_clients_order_of_protocols_counts() -> None:
+def test_the_clients_protocol_order_takes_precedence() -> None:
     assert choose(["x", "v4.channel.k8s.io", "v5.channel.k8s.io"], ["v5.channel.k8s.io", "v4.channel.k8s.io"]) == (
         "v4.channel.k8s.io"
     )
     assert choose(["x"], ["y"]) is None
 
 
-def test_old_protocols_tell_success_by_silence() -> None:
+def test_old_protocols_report_success_with_an_empty_message() -> None:
     assert status.encode(status.exited(0), 1) == b""
     assert b"exit status 4" in status.encode(status.exited(4), 1)
     assert json.loads(status.encode(status.exited(4), 4))["details"]["causes"][0]["message"] == "4"
 
 
 @pytest.mark.parametrize("message", [b"", b"0***"])
-def test_a_text_message_that_is_no_base64_is_skipped(message: bytes) -> None:
+def test_a_text_message_that_is_not_base64_is_skipped(message: bytes) -> None:
     assert ChannelProtocol(4, text=True).decode(message) is None

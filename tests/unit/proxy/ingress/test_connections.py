@@ -1,4 +1,4 @@
-"""Clients and backends that behave oddly: nobody gets what is meant for another, and nothing stays behind."""
+"""Misbehaving clients and backends: no client gets another's response, and no state is leaked."""
 
 import asyncio
 import contextlib
@@ -24,11 +24,11 @@ SWITCHING_GET = b"GET / HTTP/1.1\r\nHost: a.test\r\nConnection: upgrade\r\nUpgra
 SWITCH = b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n"
 MEGABYTE = 1 << 20
 SMALL = struct.pack("i", 4096)
-"""A socket's buffer: so that little is on its way, and the proxy has to wait."""
+"""A small socket buffer, so that little data is in flight and the proxy has to wait."""
 
 
 class Site:
-    """A state for ``a.test`` with one backend, which ``respond`` is."""
+    """A server for ``a.test`` with one backend, implemented by ``respond``."""
 
     def __init__(self, state: ServerState, port: int) -> None:
         self.state, self.port = state, port
@@ -40,12 +40,12 @@ class Site:
         return await asyncio.open_connection(sock=sock, limit=1 << 12)
 
     async def talk(self, said: bytes) -> bytes:
-        """Everything that is answered up to the connection's end."""
+        """Send a raw request and return everything received until the connection closes."""
         reader, writer = await self.open()
         writer.write(said)
-        answer = await reader.read()
+        response = await reader.read()
         writer.close()
-        return answer
+        return response
 
 
 @contextlib.asynccontextmanager
@@ -63,34 +63,34 @@ async def site(respond: Respond) -> AsyncIterator[Site]:
         async with await loop.create_server(lambda: ClientConnection(state, Listener("test")), sock=listening):
             yield Site(state, listening.getsockname()[1])
             await state.drain(0)
-            for _ in range(3):  # the transports tell it in the loop's next turns
+            for _ in range(3):  # the transports report closing in the next loop iterations
                 await asyncio.sleep(0)
             assert not state.clients
-            assert [slot.open for each in state.balancers.values() for slot in each.slots()] == [0]
+            assert [slot.open for balancer in state.balancers.values() for slot in balancer.slots()] == [0]
 
 
-def saying(*answers: bytes, asked: list[bytes] | None = None) -> Respond:
-    """Gives every request of a connection the next answer. ``asked``: gets the requests' heads."""
-    left = iter(answers)
+def replying(*responses: bytes, asked: list[bytes] | None = None) -> Respond:
+    """Reply to each request with the next response, and append the request heads to ``asked``."""
+    remaining = iter(responses)
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
             head = await reader.readuntil(b"\r\n\r\n")
             if asked is not None:
                 asked.append(head)
-            writer.write(next(left))
+            writer.write(next(remaining))
 
     return respond
 
 
 async def test_the_connection_header_cannot_remove_the_framing_of_a_body() -> None:
-    asked: list[bytes] = []
-    async with site(saying(OK, asked=asked)) as at:
-        said = (
+    requests: list[bytes] = []
+    async with site(replying(OK, asked=requests)) as proxy:
+        request = (
             b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: 2\r\nConnection: close, content-length, host\r\n\r\nab"
         )
-        assert (await at.talk(said)).endswith(b"ok")
-    assert b"Content-Length: 2\r\n" in asked[0] and b"Host: a.test\r\n" in asked[0]
+        assert (await proxy.talk(request)).endswith(b"ok")
+    assert b"Content-Length: 2\r\n" in requests[0] and b"Host: a.test\r\n" in requests[0]
 
 
 @pytest.mark.parametrize(("method", "status"), [(b"GET", 204), (b"GET", 304), (b"HEAD", 200)])
@@ -102,20 +102,20 @@ async def test_a_body_that_must_not_be_sent_reaches_no_other_client(method: byte
             writer.write(b"body\n")  # as late as it can be
         writer.write(OK)
 
-    async with site(respond) as at:
-        first = await at.talk(LAST_GET.replace(b"GET /", method + b" /none"))
+    async with site(respond) as proxy:
+        first = await proxy.talk(LAST_GET.replace(b"GET /", method + b" /none"))
         assert first.startswith(b"HTTP/1.1 %d" % status) and (b"Content-Length" in first) == (status != 204)
-        assert (await at.talk(LAST_GET)).endswith(b"ok")
+        assert (await proxy.talk(LAST_GET)).endswith(b"ok")
 
 
 async def test_a_response_has_one_framing_header() -> None:
     chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
     counted = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: content-length\r\n\r\nok"
-    async with site(saying(chunked, chunked, counted)) as at:
-        ask = b"GET / HTTP/1.%d\r\nHost: a.test\r\nConnection: close\r\n\r\n"
-        assert (await at.talk(ask % 1)).lower().count(b"transfer-encoding") == 1
-        assert (await at.talk(ask % 0)).lower().count(b"transfer-encoding") == 0
-        assert b"Content-Length: 2" in await at.talk(ask % 1)
+    async with site(replying(chunked, chunked, counted)) as proxy:
+        request = b"GET / HTTP/1.%d\r\nHost: a.test\r\nConnection: close\r\n\r\n"
+        assert (await proxy.talk(request % 1)).lower().count(b"transfer-encoding") == 1
+        assert (await proxy.talk(request % 0)).lower().count(b"transfer-encoding") == 0
+        assert b"Content-Length: 2" in await proxy.talk(request % 1)
 
 
 @pytest.mark.parametrize(
@@ -127,20 +127,20 @@ async def test_a_response_has_one_framing_header() -> None:
     ],
 )
 async def test_ambiguous_requests_are_refused(said: bytes) -> None:
-    async with site(saying(OK)) as at:
-        assert b"HTTP/1.1 400 " in await at.talk(said)
+    async with site(replying(OK)) as proxy:
+        assert b"HTTP/1.1 400 " in await proxy.talk(said)
 
 
 async def test_the_host_of_an_absolute_url_replaces_the_host_header() -> None:
-    asked: list[bytes] = []
-    async with site(saying(OK, asked=asked)) as at:
+    requests: list[bytes] = []
+    async with site(replying(OK, asked=requests)) as proxy:
         tail = b" HTTP/1.1\r\nHost: b.test\r\nConnection: close\r\n\r\n"
-        assert (await at.talk(b"GET http://a.test/x?y" + tail)).endswith(b"ok")
-        assert b"404" in await at.talk(b"GET http://c.test/x" + tail.replace(b"b.test", b"a.test"))
-    assert asked[0].startswith(b"GET /x?y HTTP/1.1\r\nHost: a.test\r\n")
+        assert (await proxy.talk(b"GET http://a.test/x?y" + tail)).endswith(b"ok")
+        assert b"404" in await proxy.talk(b"GET http://c.test/x" + tail.replace(b"b.test", b"a.test"))
+    assert requests[0].startswith(b"GET /x?y HTTP/1.1\r\nHost: a.test\r\n")
 
 
-async def test_the_body_of_a_request_that_would_switch_protocols_is_no_request() -> None:
+async def test_the_body_of_an_upgrade_request_is_not_parsed_as_a_request() -> None:
     bodies: list[bytes] = []
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -148,60 +148,64 @@ async def test_the_body_of_a_request_that_would_switch_protocols_is_no_request()
         bodies.append(await reader.readexactly(len(GET)))
         writer.write(OK)
 
-    async with site(respond) as at:
+    async with site(respond) as proxy:
         head = b"POST / HTTP/1.1\r\nHost: a.test\r\nConnection: Upgrade, close\r\nUpgrade: x\r\n"
-        answer = await at.talk(head + b"Content-Length: %d\r\n\r\n" % len(GET) + GET)
-    assert answer.endswith(b"ok") and bodies == [GET]
+        response = await proxy.talk(head + b"Content-Length: %d\r\n\r\n" % len(GET) + GET)
+    assert response.endswith(b"ok") and bodies == [GET]
 
 
 async def test_connect_opens_no_tunnel() -> None:
-    async with site(saying(OK)) as at:
-        assert b"HTTP/1.1 501 " in await at.talk(b"CONNECT a.test:80 HTTP/1.1\r\nHost: a.test\r\n\r\n" + GET)
+    async with site(replying(OK)) as proxy:
+        assert b"HTTP/1.1 501 " in await proxy.talk(b"CONNECT a.test:80 HTTP/1.1\r\nHost: a.test\r\n\r\n" + GET)
 
 
-async def test_an_unasked_switch_of_protocols_is_an_error() -> None:
-    async with site(saying(SWITCH)) as at:
-        assert b"HTTP/1.1 502 " in await at.talk(LAST_GET)
+async def test_an_unsolicited_protocol_switch_is_an_error() -> None:
+    async with site(replying(SWITCH)) as proxy:
+        assert b"HTTP/1.1 502 " in await proxy.talk(LAST_GET)
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
 async def test_a_surplus_response_reaches_no_client(method: bytes) -> None:
-    async with site(saying(OK.replace(b"ok", b"") * (method == b"HEAD") + OK + OK, OK.replace(b"ok", b"me"))) as at:
-        reader, writer = await at.open()
+    async with site(
+        replying(OK.replace(b"ok", b"") * (method == b"HEAD") + OK + OK, OK.replace(b"ok", b"me"))
+    ) as proxy:
+        reader, writer = await proxy.open()
         writer.write(GET.replace(b"GET", method))
         head = await reader.readuntil(b"\r\n\r\n")
         body = b"" if method == b"HEAD" else await reader.readexactly(2)
         writer.write(LAST_GET)
-        answer = await reader.read()
+        response = await reader.read()
         assert (head[:15], body) == (b"HTTP/1.1 200 OK", b"" if method == b"HEAD" else b"ok")
         assert (
-            answer.startswith(b"HTTP/1.1 200 OK") and answer.count(b"HTTP/1.1") == 1 and answer.endswith(b"\r\n\r\nme")
+            response.startswith(b"HTTP/1.1 200 OK")
+            and response.count(b"HTTP/1.1") == 1
+            and response.endswith(b"\r\n\r\nme")
         )
         writer.close()
 
 
-async def test_the_refusal_of_a_head_request_has_no_body() -> None:
-    async with site(saying(OK)) as at:
+async def test_the_error_response_to_a_head_request_has_no_body() -> None:
+    async with site(replying(OK)) as proxy:
         wrong = b"HEAD / HTTP/1.1\r\nHost: b.test\r\n\r\n"
-        answer = await at.talk(wrong + LAST_GET)
-    first, second, body = answer.split(b"\r\n\r\n")
+        response = await proxy.talk(wrong + LAST_GET)
+    first, second, body = response.split(b"\r\n\r\n")
     assert (first[:12], second[:12], body) == (b"HTTP/1.1 404", b"HTTP/1.1 200", b"ok")
 
 
-async def test_requests_before_a_malformed_one_are_answered_first() -> None:
-    async with site(saying(OK)) as at:
-        answer = await at.talk(GET + b"nonsense\r\n\r\n")
-    assert [part[:3] for part in answer.split(b"HTTP/1.1 ")] == [b"", b"200", b"400"]
+async def test_requests_before_a_malformed_one_get_their_responses_first() -> None:
+    async with site(replying(OK)) as proxy:
+        response = await proxy.talk(GET + b"nonsense\r\n\r\n")
+    assert [part[:3] for part in response.split(b"HTTP/1.1 ")] == [b"", b"200", b"400"]
 
 
 async def test_requests_after_connection_close_reach_no_backend() -> None:
-    asked: list[bytes] = []
-    async with site(saying(OK, OK, asked=asked)) as at:
-        assert (await at.talk(LAST_GET + GET)).endswith(b"ok")
-    assert len(asked) == 1
+    requests: list[bytes] = []
+    async with site(replying(OK, OK, asked=requests)) as proxy:
+        assert (await proxy.talk(LAST_GET + GET)).endswith(b"ok")
+    assert len(requests) == 1
 
 
-async def test_a_switch_that_comes_after_another_request_is_waited_for() -> None:
+async def test_a_pipelined_upgrade_waits_for_the_earlier_request() -> None:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
         while b"Upgrade: x" not in head:
@@ -210,49 +214,49 @@ async def test_a_switch_that_comes_after_another_request_is_waited_for() -> None
         writer.write(SWITCH)
         writer.write((await reader.readexactly(len(GET))).lower())
 
-    async with site(respond) as at:
-        assert (await at.talk(GET + SWITCHING_GET + GET)).endswith(b"\r\n\r\n" + GET.lower())
+    async with site(respond) as proxy:
+        assert (await proxy.talk(GET + SWITCHING_GET + GET)).endswith(b"\r\n\r\n" + GET.lower())
 
 
-async def test_a_client_that_sends_much_is_answered_early_and_let_go() -> None:
+async def test_an_early_response_to_a_large_upload_closes_the_connection() -> None:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        await asyncio.sleep(0.1)  # until nothing more fits between us
+        await asyncio.sleep(0.1)  # until the buffers are full
         writer.write(OK)
         await asyncio.Event().wait()
 
-    async with site(respond) as at:
-        reader, writer = await at.open()
+    async with site(respond) as proxy:
+        reader, writer = await proxy.open()
         writer.write(b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: %d\r\n\r\n" % (40 * MEGABYTE))
         writer.write(bytes(40 * MEGABYTE))
-        answer = await reader.readuntil(b"ok")
-        assert b"connection: close\r\n" in answer  # who awaits the answer before the body might never send that
+        response = await reader.readuntil(b"ok")
+        assert b"connection: close\r\n" in response  # a client that awaits the response might never send the body
         await writer.drain()
         assert await reader.read() == b""
         writer.close()
 
 
-async def test_a_connection_to_a_backend_goes_on_after_a_slow_reader() -> None:
+async def test_a_backend_connection_is_reusable_after_a_slow_reader() -> None:
     size = 100_000  # more than is written without a pause, and less than is read at once
-    answer = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size + bytes(size)
-    async with site(saying(answer, OK)) as at:
-        _, slow = await at.open()
+    response = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size + bytes(size)
+    async with site(replying(response, OK)) as proxy:
+        _, slow = await proxy.open()
         slow.write(GET)
-        slot = at.state.balancers["web"].slots()[0]
-        while True:  # until it is answered, as far as the backend is concerned
+        slot = proxy.state.balancers["web"].slots()[0]
+        while True:  # until the backend has finished its response
             await asyncio.sleep(0.01)
             if slot.total and not slot.open:
                 break
-        assert (await at.talk(LAST_GET)).endswith(b"ok")
+        assert (await proxy.talk(LAST_GET)).endswith(b"ok")
         slow.transport.abort()
 
 
-async def test_a_client_that_asks_much_and_reads_nothing_does_not_fill_the_memory() -> None:
+async def test_a_pipelining_client_that_reads_nothing_does_not_fill_the_memory() -> None:
     sent = 0
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal sent
-        if b"/first" in await reader.readuntil(b"\r\n\r\n"):  # the proxy takes it whole
+        if b"/first" in await reader.readuntil(b"\r\n\r\n"):  # the proxy buffers all of it
             writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\nConnection: close\r\n\r\n" + bytes(100_000))
             return
         writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
@@ -261,8 +265,8 @@ async def test_a_client_that_asks_much_and_reads_nothing_does_not_fill_the_memor
             sent += MEGABYTE
             await writer.drain()
 
-    async with site(respond) as at:
-        _, writer = await at.open()
+    async with site(respond) as proxy:
+        _, writer = await proxy.open()
         writer.write(GET.replace(b"/", b"/first", 1) + GET)
         before = -1
         while before != sent or not sent:
@@ -278,8 +282,8 @@ async def test_pipelined_requests_are_not_buffered_without_limit(first: bytes) -
         await reader.readuntil(b"\r\n\r\n")
         await asyncio.Event().wait()
 
-    async with site(respond) as at:
-        _, writer = await at.open()
+    async with site(respond) as proxy:
+        _, writer = await proxy.open()
         writer.write(first + b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: %d\r\n\r\n" % (40 * MEGABYTE))
         writer.write(bytes(40 * MEGABYTE))
         before = -1
@@ -291,8 +295,8 @@ async def test_pipelined_requests_are_not_buffered_without_limit(first: bytes) -
 
 
 async def test_an_endless_head_is_refused() -> None:
-    async with site(saying(OK)) as at:
-        reader, writer = await at.open()
+    async with site(replying(OK)) as proxy:
+        reader, writer = await proxy.open()
         writer.write(b"GET / HTTP/1.1\r\nX: ")
         for _ in range(64):
             writer.write(b"x" * (1 << 14))
@@ -307,18 +311,18 @@ async def test_connections_have_tcp_keepalive() -> None:
         writer.write(SWITCH)
         await reader.read()
 
-    async with site(respond) as at:
-        reader, writer = await at.open()
+    async with site(respond) as proxy:
+        reader, writer = await proxy.open()
         writer.write(SWITCHING_GET)
         await reader.readuntil(b"\r\n\r\n")
-        (client,) = at.state.clients
+        (client,) = proxy.state.clients
         ends = (client.transport, client._tunnel)
         assert all(end.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) for end in ends)
         writer.close()
 
 
-# A backend's possible answers to request NUMBER, with its body: "END" closes the connection.
-ANSWERS = {
+# A backend's possible responses to request NUMBER, with its body: "END" closes the connection.
+RESPONSES = {
     "counted": b"HTTP/1.1 200 OK\r\nX: NUMBER\r\nContent-Length: SIZE\r\n\r\nBODY",
     "last": b"HTTP/1.1 200 OK\r\nX: NUMBER\r\nConnection: close\r\nContent-Length: SIZE\r\n\r\nBODYEND",
     "closing": b"HTTP/1.1 200 OK\r\nX: NUMBER\r\nContent-Length: SIZE\r\n\r\nBODYEND",
@@ -336,9 +340,9 @@ def body_of(number: int) -> bytes:
     return b"%d," % number * (1, 50, 20_000)[number % 3]
 
 
-async def send_in_pieces(chance: random.Random, writer: asyncio.StreamWriter, data: bytes) -> None:
+async def send_in_pieces(rng: random.Random, writer: asyncio.StreamWriter, data: bytes) -> None:
     while data:
-        size = chance.choice((1, 20, 1000, 70_000, len(data)))
+        size = rng.choice((1, 20, 1000, 70_000, len(data)))
         writer.write(data[:size])
         await writer.drain()
         data = data[size:]
@@ -354,10 +358,10 @@ class Stream(io.BytesIO):
         """A response closes what it is read from."""
 
 
-def check_answers(asked: list[tuple[str, str]], answers: Stream) -> None:
-    """Whether each request got its own answer, or an error; one that broke off ends the connection."""
+def check_responses(asked: list[tuple[str, str]], responses: Stream) -> None:
+    """Assert that each request got its own response or an error. A truncated response closes the connection."""
     for number, (method, kind) in enumerate(asked):
-        response = http.client.HTTPResponse(answers, method=method)  # type: ignore[arg-type]
+        response = http.client.HTTPResponse(responses, method=method)  # type: ignore[arg-type]
         response.begin()
         if kind in ("silent", "nonsense"):
             assert response.status == 502 and response.read().startswith(b"the backend of web" * (method != "HEAD"))
@@ -368,12 +372,12 @@ def check_answers(asked: list[tuple[str, str]], answers: Stream) -> None:
                 response.read()
             break
         assert response.read() == body_of(number) * (method != "HEAD")
-    assert answers.read() == b""
+    assert responses.read() == b""
 
 
 @pytest.mark.parametrize("seed", range(20))
-async def test_every_request_gets_its_own_answer(seed: int) -> None:
-    chance = random.Random(seed)
+async def test_every_request_gets_its_own_response(seed: int) -> None:
+    rng = random.Random(seed)
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
@@ -383,32 +387,32 @@ async def test_every_request_gets_its_own_answer(seed: int) -> None:
                 await reader.readexactly(1000)
             _, number, kind = target.split("/")
             body = body_of(int(number))
-            answer = ANSWERS[kind].replace(b"NUMBER", number.encode()).replace(b"SIZE", b"%d" % len(body))
-            if method == "HEAD" and b"BODY" in answer:
-                answer = answer[: answer.index(b"\r\n\r\n", answer.index(b"X:")) + 4] + b"END" * answer.endswith(b"END")
-            answer = answer.replace(b"CHUNK", b"%x" % len(body)).replace(b"BODY", body)
-            await send_in_pieces(chance, writer, answer.removesuffix(b"END"))
-            if answer.endswith(b"END"):
+            response = RESPONSES[kind].replace(b"NUMBER", number.encode()).replace(b"SIZE", b"%d" % len(body))
+            if method == "HEAD" and b"BODY" in response:
+                response = response[
+                    : response.index(b"\r\n\r\n", response.index(b"X:")) + 4
+                ] + b"END" * response.endswith(b"END")
+            response = response.replace(b"CHUNK", b"%x" % len(body)).replace(b"BODY", body)
+            await send_in_pieces(rng, writer, response.removesuffix(b"END"))
+            if response.endswith(b"END"):
                 break
 
-    async def converse(at: Site) -> None:
-        asked = [
-            (chance.choice(("GET", "HEAD", "POST")), chance.choice([*ANSWERS])) for _ in range(chance.randint(1, 8))
-        ]
-        said = b""
-        for number, (method, kind) in enumerate(asked):
-            last = "Connection: close\r\n" * (number == len(asked) - 1)
+    async def converse(proxy: Site) -> None:
+        requests = [(rng.choice(("GET", "HEAD", "POST")), rng.choice([*RESPONSES])) for _ in range(rng.randint(1, 8))]
+        data = b""
+        for number, (method, kind) in enumerate(requests):
+            last = "Connection: close\r\n" * (number == len(requests) - 1)
             length = "Content-Length: 1000\r\n" * (method == "POST")
-            said += f"{method} /{number}/{kind} HTTP/1.1\r\nHost: a.test\r\n{last}{length}\r\n".encode()
-            said += bytes(1000) * (method == "POST")
-        reader, writer = await at.open()
-        sending = asyncio.create_task(send_in_pieces(chance, writer, said))
-        if chance.random() < 0.2:  # some leave in the middle of it
-            await reader.read(chance.randrange(1000))
+            data += f"{method} /{number}/{kind} HTTP/1.1\r\nHost: a.test\r\n{last}{length}\r\n".encode()
+            data += bytes(1000) * (method == "POST")
+        reader, writer = await proxy.open()
+        sending = asyncio.create_task(send_in_pieces(rng, writer, data))
+        if rng.random() < 0.2:  # some clients disconnect early
+            await reader.read(rng.randrange(1000))
         else:
-            check_answers(asked, Stream(await reader.read()))
+            check_responses(requests, Stream(await reader.read()))
         sending.cancel()
         writer.transport.abort()
 
-    async with site(respond) as at:
-        await asyncio.gather(*(converse(at) for _ in range(5)))
+    async with site(respond) as proxy:
+        await asyncio.gather(*(converse(proxy) for _ in range(5)))

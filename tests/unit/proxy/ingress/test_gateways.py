@@ -72,8 +72,8 @@ def chosen(cluster: Cluster, target: str = "/", host: str = "any", method: str =
     """The name of the Service that gets a request, or the status of the proxy's own response."""
     request = Request(method.encode(), target.encode(), [header(name, value) for name, value in headers.items()])
     router = Router(cluster.plan()["routers"]["default/main-knarr:80"]["hosts"])
-    found = router.route(host, target.partition("?")[0], request)
-    return "404" if found is None else found.pick().target.removeprefix("default/").partition(":")[0] or "500"
+    matched = router.route(host, target.partition("?")[0], request)
+    return "404" if matched is None else matched.pick().target.removeprefix("default/").partition(":")[0] or "500"
 
 
 def test_matches_have_the_specified_precedence_in_any_order() -> None:
@@ -151,7 +151,7 @@ def test_a_service_that_the_gateway_does_not_own_is_not_served() -> None:
 
 
 def variants(value: Any) -> Iterator[Any]:
-    """``value`` with one part left out, or replaced by a value of another type."""
+    """Variants of ``value`` with one part omitted or replaced by a value of another type."""
     yield from (None, 7, "x", [], {}, [7])
     for key in value if isinstance(value, dict) else range(len(value)) if isinstance(value, list) else ():
         without = copy.copy(value)
@@ -163,7 +163,7 @@ def variants(value: Any) -> Iterator[Any]:
             yield changed
 
 
-def test_no_spec_stops_the_proxy_whatever_the_schema_of_the_crd() -> None:
+def test_no_spec_crashes_the_proxy_regardless_of_the_crd_schema() -> None:
     filters = [modifier("Request", set=equal(a="b"), remove=["c"]), rewrite(hostname="h", prefix="/v1")]
     rule = to("a", path("/x", headers=equal(v="1")), filters=filters, timeouts={"request": "1s"})
     selector = {"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "a", "operator": "In", "values": ["b"]}]}
@@ -209,7 +209,7 @@ async def echo(request: web.BaseRequest) -> web.StreamResponse:
 
 @contextlib.asynccontextmanager
 async def serving(*manifests: Any, sources: Any = ()) -> AsyncIterator[tuple[aiohttp.ClientSession, int]]:
-    """Serve the Gateway's port 80 at a free port. All Services lead to ``echo``."""
+    """Serve the Gateway's port 80 on a free port. All Services route to ``echo``."""
     plan, port, (ours, theirs) = Cluster(*manifests).plan(), free_port(), socket.socketpair()
     async with RawTestServer(echo) as upstream, aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
         for target in plan["targets"].values():
@@ -292,7 +292,7 @@ async def test_a_timeout_ends_a_request_but_not_a_websocket() -> None:
     ]
     async with serving(gateway(), route("r", *rules)) as (session, _):
         assert [(await session.get(target)).status for target in ("/silent", "/")] == [504, 200]
-        for _ in range(30):  # on a busy machine, the handshake itself can time out
+        for _ in range(30):  # on a busy host, the handshake itself can time out
             with contextlib.suppress(aiohttp.WSServerHandshakeError):
                 websocket = await session.ws_connect("/socket")
                 break

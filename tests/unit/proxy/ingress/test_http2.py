@@ -1,4 +1,4 @@
-"""HTTP/2, to clients and to backends, by real clients and servers: gRPC, curl."""
+"""HTTP/2 to clients and to backends, tested with real clients and servers: gRPC and curl."""
 
 import asyncio
 import contextlib
@@ -34,9 +34,9 @@ class Echo(grpc.GenericRpcHandler):
         return kind.get(details.method)
 
     async def one(self, request: bytes, context: Any) -> bytes:
-        said = dict(context.invocation_metadata())
+        metadata = dict(context.invocation_metadata())
         await context.send_initial_metadata([("first", "1")])
-        context.set_trailing_metadata([("last", said.get("mine", ""))])
+        context.set_trailing_metadata([("last", metadata.get("mine", ""))])
         if request == b"wrong":
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "not this: ü")
         return request[::-1]
@@ -64,18 +64,18 @@ async def ingress(port: int, protocol: str = "") -> AsyncIterator[int]:
     running = asyncio.create_task(serve(theirs))
     _, writer = await asyncio.open_connection(sock=ours)
     with socket.create_server(("127.0.0.1", 0)) as free:
-        at = free.getsockname()[1]
-    plan = http_plan(at, [port] * bool(port), protocol=protocol)
+        listen_port = free.getsockname()[1]
+    plan = http_plan(listen_port, [port] * bool(port), protocol=protocol)
     writer.write(json.dumps(plan).encode() + b"\n")
     while True:
         try:
-            _, probe = await asyncio.open_connection("127.0.0.1", at)
+            _, probe = await asyncio.open_connection("127.0.0.1", listen_port)
         except ConnectionRefusedError:
             await asyncio.sleep(0.01)
         else:
             probe.close()
             break
-    yield at
+    yield listen_port
     writer.close()
     await running
 
@@ -110,7 +110,7 @@ async def test_grpc_goes_through_with_metadata_streams_and_deadlines() -> None:
         assert unknown.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
         both = channel.stream_stream("/echo/Both")()
-        for word in (b"one", b"two" * 100_000):  # the answer to the first comes before the second is sent
+        for word in (b"one", b"two" * 100_000):  # each response arrives before the next message is sent
             await both.write(word)
             assert await both.read() == word.upper()
         await both.done_writing()
@@ -122,15 +122,15 @@ async def test_grpc_goes_through_with_metadata_streams_and_deadlines() -> None:
         async with asyncio.timeout(5):
             await echo.cancelled.wait()
 
-        sizes = [len(each) async for each in channel.unary_stream("/echo/Many")(b"30")]
+        sizes = [len(message) async for message in channel.unary_stream("/echo/Many")(b"30")]
         assert sizes == [100_000] * 30
-        answers = await asyncio.gather(*(channel.unary_unary("/echo/One")(b"%d" % n) for n in range(300)))
-        assert answers == [b"%d" % n for n in range(300)] or [a[::-1] for a in answers] == [
+        responses = await asyncio.gather(*(channel.unary_unary("/echo/One")(b"%d" % n) for n in range(300)))
+        assert responses == [b"%d" % n for n in range(300)] or [a[::-1] for a in responses] == [
             b"%d" % n for n in range(300)
         ]
 
 
-async def test_a_grpc_client_is_told_why_there_is_no_backend() -> None:
+async def test_a_grpc_client_gets_the_reason_when_there_is_no_backend() -> None:
     async with ingress(0, "h2c") as at, grpc.aio.insecure_channel(f"127.0.0.1:{at}") as channel:
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await channel.unary_unary("/echo/One")(b"")
@@ -144,8 +144,8 @@ async def test_a_grpc_client_is_told_why_there_is_no_backend() -> None:
 async def web_server() -> AsyncIterator[int]:
     async def echo(request: web.Request) -> web.StreamResponse:
         body = await request.read()
-        said = {"path": request.raw_path, "host": request.host, "cookie": request.headers.get("Cookie", "")}
-        return web.json_response({**said, "size": len(body), "length": request.headers.get("Content-Length")})
+        fields = {"path": request.raw_path, "host": request.host, "cookie": request.headers.get("Cookie", "")}
+        return web.json_response({**fields, "size": len(body), "length": request.headers.get("Content-Length")})
 
     app = web.Application(client_max_size=1 << 30)
     app.router.add_route("*", "/{path:.*}", echo)
@@ -163,22 +163,22 @@ async def curl(*arguments: str, said: bytes = b"") -> bytes:
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-async def test_each_version_of_http_reaches_each_other() -> None:
+async def test_every_http_version_is_proxied_to_every_other() -> None:
     async with web_server() as port, ingress(port) as at:
         url, version = f"http://127.0.0.1:{at}/a%20b?c", ["-w", "%{http_version} %{http_code}"]
         for known, body in ((b"", b""), (b"--data-binary", bytes(3_000_000))):
             flags = [known.decode(), "@-"] if known else []
-            answer = await curl(url, "--http2-prior-knowledge", *flags, *version, said=body)
-            said, _, end = answer.partition(b"}")
-            assert (end, json.loads(said + b"}")["size"]) == (b"2 200", len(body))
+            output = await curl(url, "--http2-prior-knowledge", *flags, *version, said=body)
+            json_part, _, end = output.partition(b"}")
+            assert (end, json.loads(json_part + b"}")["size"]) == (b"2 200", len(body))
         unsized = await curl(url, "--http2-prior-knowledge", "-T", "-", *version, said=b"abc")
         assert json.loads(unsized.partition(b"}")[0] + b"}") == {
             "path": "/a%20b?c", "host": f"127.0.0.1:{at}", "cookie": "", "size": 3, "length": None,
         }  # fmt: skip
         # A backend that speaks HTTP/2 is another ingress.
         async with ingress(at, "h2c") as first:
-            answer = await curl(f"http://127.0.0.1:{first}/x", "--http1.1", "--data-binary", "@-", *version, said=b"ab")
-            assert answer.endswith(b"}1.1 200") and json.loads(answer.partition(b"}")[0] + b"}")["size"] == 2
+            output = await curl(f"http://127.0.0.1:{first}/x", "--http1.1", "--data-binary", "@-", *version, said=b"ab")
+            assert output.endswith(b"}1.1 200") and json.loads(output.partition(b"}")[0] + b"}")["size"] == 2
             assert (await curl(f"http://127.0.0.1:{first}/x", "--http1.1", "-I")).startswith(b"HTTP/1.1 200")
             assert (await curl(f"http://127.0.0.1:{first}/x", "--http2-prior-knowledge", "-I")).startswith(
                 b"HTTP/2 200"
@@ -192,7 +192,7 @@ async def backend(respond: Any) -> AsyncIterator[int]:
 
 
 class Raw:
-    """A client that sends what it likes."""
+    """A client that sends arbitrary frames."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -231,17 +231,17 @@ async def test_requests_that_are_ambiguous_in_http1_reach_no_backend(more: list[
         client.ask(1, *more, end=True)
         kind, stream, code = await client.until(frames.RST_STREAM, frames.HEADERS)
         assert (kind, stream, code[-1]) == (frames.RST_STREAM, 1, frames.ErrorCode.PROTOCOL_ERROR)
-        client.ask(3, end=True)  # the connection goes on
+        client.ask(3, end=True)  # the connection stays usable
         assert (await client.until(frames.HEADERS))[1] == 3
         client.writer.close()
 
 
 @pytest.mark.parametrize("body", [b"abc", b"a"])
 async def test_a_body_must_match_its_content_length(body: bytes) -> None:
-    asked = []
+    received = []
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        asked.append(await reader.read())
+        received.append(await reader.read())
         writer.close()
 
     async with backend(respond) as port, ingress(port) as at:
@@ -250,14 +250,14 @@ async def test_a_body_must_match_its_content_length(body: bytes) -> None:
         client.writer.write(frames.frame(frames.DATA, frames.END_STREAM, 1, body))
         assert (await client.until(frames.RST_STREAM, frames.HEADERS))[:2] == (frames.RST_STREAM, 1)
         client.writer.close()
-    assert not asked or body not in asked[0]
+    assert not received or body not in received[0]
 
 
-async def test_a_client_that_breaks_the_protocol_is_sent_away() -> None:
+async def test_a_client_that_violates_the_protocol_is_disconnected() -> None:
     async with web_server() as port, ingress(port) as at:
-        for said in (frames.frame(frames.DATA, 0, 5, b"x"), frames.frame(frames.SETTINGS, 0, 1, b""), b"\xff" * 9):
+        for data in (frames.frame(frames.DATA, 0, 5, b"x"), frames.frame(frames.SETTINGS, 0, 1, b""), b"\xff" * 9):
             client = Raw(*await asyncio.open_connection("127.0.0.1", at))
-            client.writer.write(said)
+            client.writer.write(data)
             assert (await client.until(frames.GOAWAY))[1] == 0
             assert await client.reader.read() == b""
             client.writer.close()
@@ -292,6 +292,6 @@ async def test_a_client_that_reads_nothing_does_not_fill_the_memory() -> None:
             before = sent
             await asyncio.sleep(0.2)
         assert before < 16 << 20
-        client.ask(3, end=True)  # other requests go on
+        client.ask(3, end=True)  # other requests still work
         assert (await client.until(frames.HEADERS))[1] == 3
         client.writer.close()

@@ -73,9 +73,11 @@ class Directory:
         return self.services.get(key)
 
     def slices(self, key: str) -> list[Any]:
-        found = [{"addresses": ["10.244.0.2"]}, {"addresses": ["10.244.0.3"], "conditions": {"ready": False}}]
+        endpoints = [{"addresses": ["10.244.0.2"]}, {"addresses": ["10.244.0.3"], "conditions": {"ready": False}}]
         ports = [{"name": "http", "port": 8080}]
-        slice_ = make("EndpointSlice", "web", "discovery.k8s.io/v1", addressType="IPv4", endpoints=found, ports=ports)
+        slice_ = make(
+            "EndpointSlice", "web", "discovery.k8s.io/v1", addressType="IPv4", endpoints=endpoints, ports=ports
+        )
         return [slice_] if key == "default/web" else []
 
     def resolve(self, name: str) -> list[str]:
@@ -91,8 +93,8 @@ CLASSES = {
 }
 
 
-def test_ingresses_of_ours_are_served_the_older_first() -> None:
-    found = plan(
+def test_ingresses_of_our_class_are_served_oldest_first() -> None:
+    planned = plan(
         [
             ingress("young", 2, rules=[rule("A.test", "gone", 80)], defaultBackend=backend("web", 81)),
             ingress("old", 1, rules=[rule("a.test", "web", "http", "Exact"), rule("", "web", 80)]),
@@ -103,17 +105,17 @@ def test_ingresses_of_ours_are_served_the_older_first() -> None:
         Directory(),
     )
     requests = [("a.test", "/a"), ("b.test", "/a"), ("a.test", "/a/b"), ("a.test", "/b")]
-    assert [outcome(found, *request) for request in requests] == [
+    assert [outcome(planned, *request) for request in requests] == [
         "web:http /a",
         "web:80 /a",
         "gone:80 /a/b",
         "web:81 /b",
     ]
-    backends = {name: target["backends"] for name, target in found["targets"].items()}
+    backends = {name: target["backends"] for name, target in planned["targets"].items()}
     ready = [["10.244.0.2", 8080]]
     assert backends == {"default/web:http": ready, "default/web:80": ready, "default/gone:80": [], "default/web:81": []}
-    routers = found["routers"]
-    assert [(entry["address"], entry["port"], routers[entry["router"]]["tls"]) for entry in found["listeners"]] == [
+    routers = planned["routers"]
+    assert [(entry["address"], entry["port"], routers[entry["router"]]["tls"]) for entry in planned["listeners"]] == [
         ("10.96.0.9", 80, False),
         ("10.98.0.1", 80, False),
         ("10.96.0.9", 443, True),
@@ -132,7 +134,7 @@ def test_the_most_specific_route_wins() -> None:
         rule("bar.foo.com", "later", 1, "Exact"),
         rule("bar.foo.com", "longer", 1, path="/a/b"),
     ]
-    found = plan([ingress("one", rules=rules)], CLASSES, {}, Directory())
+    planned = plan([ingress("one", rules=rules)], CLASSES, {}, Directory())
     expected = {
         ("BAR.foo.com:8080", "/a"): "exact",
         ("bar.foo.com", "/a/"): "prefix",
@@ -141,7 +143,7 @@ def test_the_most_specific_route_wins() -> None:
         ("x.foo.com", "/a/b"): "wild",
         **{(host, "/a/b"): "any" for host in ("foo.com", "y.x.foo.com", "[::1]:80", "")},
     }
-    assert {request: outcome(found, *request).partition(":")[0] for request in expected} == expected
+    assert {request: outcome(planned, *request).partition(":")[0] for request in expected} == expected
 
 
 def test_source_ranges_of_the_service_apply_to_its_load_balancer_address() -> None:
@@ -152,23 +154,23 @@ def test_source_ranges_of_the_service_apply_to_its_load_balancer_address() -> No
 
 
 def test_annotations_redirect_and_rewrite_all_paths_of_an_ingress() -> None:
-    noted = ingress("one", rules=[rule("a.test", "web", 80)])
-    noted.metadata.annotations["knarr.dev/rewrite-target"] = "v1"
+    rewriting = ingress("one", rules=[rule("a.test", "web", 80)])
+    rewriting.metadata.annotations["knarr.dev/rewrite-target"] = "v1"
     other = ingress("two", 1, rules=[rule("b.test", "web", 80)])
     other.metadata.annotations["knarr.dev/ssl-redirect"] = "true"
-    found = plan([noted, other], CLASSES, {}, Directory())
-    assert outcome(found, "a.test", "/a/x") == "web:80 /v1/x"
-    assert outcome(found, "b.test:30080", "/a/x") == "308 https://b.test/a/x"
-    assert outcome(found, "b.test", "/a/x", port=443) == "web:80 /a/x"
+    planned = plan([rewriting, other], CLASSES, {}, Directory())
+    assert outcome(planned, "a.test", "/a/x") == "web:80 /v1/x"
+    assert outcome(planned, "b.test:30080", "/a/x") == "308 https://b.test/a/x"
+    assert outcome(planned, "b.test", "/a/x", port=443) == "web:80 /a/x"
 
 
-def annotated(name: str, path: str = "/a", host: str = "a.test", tls: Any = (), **notes: str) -> Any:
-    """An ingress with annotations of nginx's."""
-    made = ingress(name, rules=[rule(host, "web", 80)], tls=list(tls))
-    made.spec.rules[0].ingressRuleValue.http.paths[0].path = path
-    for key, value in notes.items():
-        made.metadata.annotations[f"nginx.ingress.kubernetes.io/{key.replace('_', '-')}"] = value
-    return made
+def annotated(name: str, path: str = "/a", host: str = "a.test", tls: Any = (), **annotations: str) -> Any:
+    """An Ingress with ingress-nginx annotations."""
+    obj = ingress(name, rules=[rule(host, "web", 80)], tls=list(tls))
+    obj.spec.rules[0].ingressRuleValue.http.paths[0].path = path
+    for key, value in annotations.items():
+        obj.metadata.annotations[f"nginx.ingress.kubernetes.io/{key.replace('_', '-')}"] = value
+    return obj
 
 
 @pytest.mark.parametrize(
@@ -187,11 +189,11 @@ def test_annotations_of_ingress_nginx_are_supported(options: Any, requested: str
     assert outcome(plan([annotated("a", **options)], CLASSES, {}, Directory()), "a.test", requested) == expected
 
 
-def test_backends_speak_what_their_port_or_the_ingress_says() -> None:
+def test_the_backend_protocol_comes_from_the_port_or_the_ingress() -> None:
     directory = Directory()
     ingresses = [annotated("a"), annotated("b", backend_protocol="GRPCS"), annotated("c", backend_protocol="?")]
-    found = plan(ingresses, CLASSES, {}, directory)
-    assert {name: target["protocol"] for name, target in found["targets"].items()} == {
+    planned = plan(ingresses, CLASSES, {}, directory)
+    assert {name: target["protocol"] for name, target in planned["targets"].items()} == {
         "default/web:80": "",
         "default/web:80 (h2)": "h2",
     }
@@ -203,8 +205,8 @@ def test_certificates_come_from_the_ingress_namespace() -> None:
     data = {"tls.crt": "Qw==", "tls.key": "Sw=="}
     secrets = {"default/cert": make("Secret", "cert", data=data), "other/far": make("Secret", "far", data=data)}
     tls = [{"hosts": ["a.test"], "secretName": "cert"}, {"hosts": ["b.test"], "secretName": "far"}]
-    found = plan([ingress("one", tls=tls, rules=[rule("a.test", "web", 80)])], CLASSES, secrets, Directory())
-    assert found["routers"]["kube-system/ingress:443"]["certificates"] == [["a.test", "C\nK"]]
+    planned = plan([ingress("one", tls=tls, rules=[rule("a.test", "web", 80)])], CLASSES, secrets, Directory())
+    assert planned["routers"]["kube-system/ingress:443"]["certificates"] == [["a.test", "C\nK"]]
 
 
 def test_nothing_is_served_without_ingresses_or_when_the_service_has_pods() -> None:
@@ -217,18 +219,18 @@ def test_nothing_is_served_without_ingresses_or_when_the_service_has_pods() -> N
 @pytest.mark.parametrize(
     ("external", "backends"), [("shop.example", [["shop.example", 81]]), ("127.0.0.1", []), ("169.254.0.7", [])]
 )
-def test_an_external_name_is_a_backend_unless_it_is_for_the_machine_only(external: str, backends: Any) -> None:
+def test_an_external_name_is_a_backend_unless_it_is_loopback_or_link_local(external: str, backends: Any) -> None:
     directory = Directory()
     directory.services["default/far"] = make("Service", "far", spec={"type": "ExternalName", "externalName": external})
     planned = plan([ingress("one", rules=[rule("a.test", "far", 81)])], CLASSES, {}, directory)
     assert planned["targets"]["default/far:81"]["backends"] == backends
 
 
-def test_pods_of_a_silent_machine_get_no_requests_while_others_are_left() -> None:
+def test_pods_of_an_unresponsive_host_get_no_requests_while_others_remain() -> None:
     directory = Directory()
     pods = directory.slices("default/web")
     pods[0].endpoints.add(addresses=["10.244.1.2"], nodeName="b")
     directory.slices = lambda key: pods  # type: ignore[method-assign]
-    for directory.silent, left in ((("b",), 1), (("b", "10.244.0.2"), 2)):
+    for directory.silent, count in ((("b",), 1), (("b", "10.244.0.2"), 2)):
         planned = plan([ingress("one", rules=[rule("a.test", "web", 80)])], CLASSES, {}, directory)
-        assert planned["targets"]["default/web:80"]["backends"] == [["10.244.0.2", 8080], ["10.244.1.2", 8080]][:left]
+        assert planned["targets"]["default/web:80"]["backends"] == [["10.244.0.2", 8080], ["10.244.1.2", 8080]][:count]

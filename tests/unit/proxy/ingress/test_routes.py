@@ -1,4 +1,4 @@
-"""Hosts and paths mean what the tables of Kubernetes' page "Ingress" say."""
+"""Host and path matching follows the tables on the Kubernetes page "Ingress"."""
 
 from urllib.parse import unquote
 

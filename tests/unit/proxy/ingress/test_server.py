@@ -19,7 +19,7 @@ from yarl import URL
 from proxy.ingress.ingresses import REDIRECT_TO_TLS
 from proxy.ingress.server import serve
 
-Tell = Callable[..., Awaitable[None]]
+SendPlan = Callable[..., Awaitable[None]]
 PREFIX = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/v1"}}}
 GROUPS = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceWithGroups", "template": "/$2"}}}
 
@@ -32,7 +32,7 @@ def free_port() -> int:
 
 @asynccontextmanager
 async def backend(handler: Any) -> AsyncIterator[int]:
-    """A server of its own on a free port."""
+    """Run a backend server on a free port."""
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", handler)
     runner = web.AppRunner(app)
@@ -44,17 +44,17 @@ async def backend(handler: Any) -> AsyncIterator[int]:
 
 
 async def echo(request: web.Request) -> web.StreamResponse:
-    """Answer with the request as JSON, and with its body backwards."""
-    said = {"path": request.raw_path, "method": request.method, "headers": dict(request.headers)}
+    """Respond with the request as JSON, and with its reversed body in a header."""
+    fields = {"path": request.raw_path, "method": request.method, "headers": dict(request.headers)}
     headers = {"X-Body": (await request.read())[::-1].decode(), "Connection": "X-Hop", "X-Hop": "1"}
-    response = web.json_response(said, status=203, headers=headers)
+    response = web.json_response(fields, status=203, headers=headers)
     response.headers.add("Set-Cookie", "a=1")
     response.headers.add("Set-Cookie", "b=2")
     return response
 
 
-async def listens(port: int) -> None:
-    """Wait until somebody does."""
+async def wait_until_listening(port: int) -> None:
+    """Wait until the port accepts connections."""
     while True:
         try:
             _, probe = await asyncio.open_connection("127.0.0.1", port)
@@ -65,14 +65,14 @@ async def listens(port: int) -> None:
 
 
 @pytest.fixture
-async def server() -> AsyncIterator[tuple[int, Tell]]:
-    """A server's port, and how to tell it its targets: ``tell(ports...)``."""
+async def server() -> AsyncIterator[tuple[int, SendPlan]]:
+    """A server's port, and a function that sends the server a plan with the given backend ports."""
     ours, theirs = socket.socketpair()
     running = asyncio.create_task(serve(theirs))
     _, writer = await asyncio.open_connection(sock=ours)
     port = free_port()
 
-    async def tell(*backends: int, tls: int = 0, certificates: Any = ()) -> None:
+    async def send_plan(*backends: int, tls: int = 0, certificates: Any = ()) -> None:
         routes = [route("a.test"), route("*.b.test")]
         routes.append(route("d.test", "/shop(/|$)(.*)", GROUPS, path_type="RegularExpressionPrefix"))
         plan = http_plan(port, backends, [*routes, route("c.test", "/shop", REDIRECT_TO_TLS)])
@@ -82,48 +82,50 @@ async def server() -> AsyncIterator[tuple[int, Tell]]:
             plan["routers"]["secure"] = secure["routers"]["test"]
             plan["listeners"].append({**secure["listeners"][0], "router": "secure"})
         writer.write(json.dumps(plan).encode() + b"\n")
-        await listens(tls or port)
+        await wait_until_listening(tls or port)
 
-    yield port, tell
+    yield port, send_plan
     writer.close()
     await running
 
 
-async def test_a_request_arrives_as_it_was_sent_but_for_what_a_proxy_must_change(server: tuple[int, Tell]) -> None:
-    port, tell = server
+async def test_a_request_is_forwarded_unchanged_except_for_proxy_headers(server: tuple[int, SendPlan]) -> None:
+    port, send_plan = server
     async with backend(echo) as at, aiohttp.ClientSession() as client:
-        await tell(at)
+        await send_plan(at)
         url = f"http://127.0.0.1:{port}/x%2Fy/../z?q=%20a"
         sent = {"Host": "a.test", "X-Forwarded-For": "1.2.3.4", "Connection": "X-Mine", "X-Mine": "1", "Cookie": "c=1"}
-        async with client.post(URL(url, encoded=True), data=b"abc", headers=sent) as answer:
-            said = await answer.json()
-            assert (answer.status, answer.headers["X-Body"], "X-Hop" in answer.headers) == (203, "cba", False)
-            assert answer.headers.getall("Set-Cookie") == ["a=1", "b=2"]
-    headers = said["headers"]
-    assert (said["method"], said["path"], headers["Host"]) == ("POST", "/x%2Fy/../z?q=%20a", "a.test")
+        async with client.post(URL(url, encoded=True), data=b"abc", headers=sent) as response:
+            received = await response.json()
+            assert (response.status, response.headers["X-Body"], "X-Hop" in response.headers) == (203, "cba", False)
+            assert response.headers.getall("Set-Cookie") == ["a=1", "b=2"]
+    headers = received["headers"]
+    assert (received["method"], received["path"], headers["Host"]) == ("POST", "/x%2Fy/../z?q=%20a", "a.test")
     assert (headers["X-Forwarded-For"], headers["X-Forwarded-Proto"], headers["Cookie"]) == ("127.0.0.1", "http", "c=1")
     assert "X-Mine" not in headers
 
 
-async def test_requests_are_redirected_to_tls_and_their_paths_replaced(server: tuple[int, Tell]) -> None:
-    port, tell = server
+async def test_requests_are_redirected_to_tls_and_their_paths_replaced(server: tuple[int, SendPlan]) -> None:
+    port, send_plan = server
     tls, pem = free_port(), certificate("c.test")
     async with backend(echo) as at, aiohttp.ClientSession() as client:
-        await tell(at, tls=tls, certificates=[[["c.test"], pem]])
+        await send_plan(at, tls=tls, certificates=[[["c.test"], pem]])
         plain = f"http://127.0.0.1:{port}/shop/a%20b?c=d"
         async with client.get(
             URL(plain, encoded=True), headers={"Host": f"c.test:{port}"}, allow_redirects=False
-        ) as answer:
-            assert (answer.status, answer.headers["Location"]) == (308, "https://c.test/shop/a%20b?c=d")
-        there = URL(f"https://127.0.0.1:{tls}/shop/a%20b?c=d", encoded=True)
-        async with client.get(there, headers={"Host": "c.test"}, ssl=trusting(pem), server_hostname="c.test") as answer:
-            assert (await answer.json())["path"] == "/v1/a%20b?c=d"
-        for _ in range(3):  # also when the head is known
-            async with client.get(URL(plain, encoded=True), headers={"Host": "d.test"}) as answer:
-                assert (await answer.json())["path"] == "/a%20b?c=d"
+        ) as response:
+            assert (response.status, response.headers["Location"]) == (308, "https://c.test/shop/a%20b?c=d")
+        secure_url = URL(f"https://127.0.0.1:{tls}/shop/a%20b?c=d", encoded=True)
+        async with client.get(
+            secure_url, headers={"Host": "c.test"}, ssl=trusting(pem), server_hostname="c.test"
+        ) as response:
+            assert (await response.json())["path"] == "/v1/a%20b?c=d"
+        for _ in range(3):  # also once the head is cached
+            async with client.get(URL(plain, encoded=True), headers={"Host": "d.test"}) as response:
+                assert (await response.json())["path"] == "/a%20b?c=d"
 
 
-async def test_bodies_are_streamed_both_ways(server: tuple[int, Tell]) -> None:
+async def test_bodies_are_streamed_both_ways(server: tuple[int, SendPlan]) -> None:
     async def mirror(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)
@@ -131,48 +133,48 @@ async def test_bodies_are_streamed_both_ways(server: tuple[int, Tell]) -> None:
             await response.write(chunk.upper())
         return response
 
-    port, tell = server
+    port, send_plan = server
     received = asyncio.Event()
 
     async def parts() -> AsyncIterator[bytes]:
         yield b"first"
-        await received.wait()  # the answer begins before the request has ended
+        await received.wait()  # the response begins before the request has ended
         yield b"last"
 
     async with backend(mirror) as at, aiohttp.ClientSession(headers={"Host": "x.b.test"}) as client:
-        await tell(at)
-        async with client.post(f"http://127.0.0.1:{port}/", data=parts()) as answer:
-            assert await answer.content.readany() == b"FIRST"
+        await send_plan(at)
+        async with client.post(f"http://127.0.0.1:{port}/", data=parts()) as response:
+            assert await response.content.readany() == b"FIRST"
             received.set()
-            assert await answer.content.read() == b"LAST"
+            assert await response.content.read() == b"LAST"
 
 
-async def test_a_backend_that_refuses_is_replaced_and_errors_say_why(server: tuple[int, Tell]) -> None:
-    port, tell = server
+async def test_a_refusing_backend_is_skipped_and_errors_give_the_reason(server: tuple[int, SendPlan]) -> None:
+    port, send_plan = server
 
-    async def ask(host: str = "a.test") -> tuple[int, str]:
-        async with client.get(f"http://127.0.0.1:{port}/", headers={"Host": host}) as answer:
-            return answer.status, await answer.text()
+    async def get(host: str = "a.test") -> tuple[int, str]:
+        async with client.get(f"http://127.0.0.1:{port}/", headers={"Host": host}) as response:
+            return response.status, await response.text()
 
     async def until(status: int) -> str:
-        """A plan may take a moment."""
+        """A new plan may take a moment to apply."""
         while True:
-            found, text = await ask()
-            if found == status:
+            actual, text = await get()
+            if actual == status:
                 return text
             await asyncio.sleep(0.01)
 
     async with backend(echo) as at, aiohttp.ClientSession() as client:
-        await tell(free_port(), at)
-        assert [(await ask())[0] for _ in range(4)] == [203] * 4
-        assert await ask("c.test") == (404, "no route matches c.test/\n")
-        await tell(free_port())
+        await send_plan(free_port(), at)
+        assert [(await get())[0] for _ in range(4)] == [203] * 4
+        assert await get("c.test") == (404, "no route matches c.test/\n")
+        await send_plan(free_port())
         assert await until(502) == "no backend of web responds\n"
-        await tell()
+        await send_plan()
         assert await until(503) == "web has no ready endpoints\n"
 
 
-async def test_web_sockets_pass_through(server: tuple[int, Tell]) -> None:
+async def test_web_sockets_pass_through(server: tuple[int, SendPlan]) -> None:
     async def shout(request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse(protocols=("loud",))
         await socket.prepare(request)
@@ -185,47 +187,47 @@ async def test_web_sockets_pass_through(server: tuple[int, Tell]) -> None:
                 await socket.send_bytes(message.data[::-1])
         return socket
 
-    port, tell = server
+    port, send_plan = server
     async with backend(shout) as at, aiohttp.ClientSession(headers={"Host": "a.test"}) as client:
-        await tell(at)
-        async with client.ws_connect(f"http://127.0.0.1:{port}/", protocols=("quiet", "loud")) as joined:
-            assert joined.protocol == "loud"
-            await joined.send_str("hello")
-            assert await joined.receive_str() == "HELLO"
-            await joined.send_bytes(b"abc")
-            assert await joined.receive_bytes() == b"cba"
-            await joined.send_str("end")
-            assert (await joined.receive()).type is aiohttp.WSMsgType.CLOSE and joined.close_code == 4001
+        await send_plan(at)
+        async with client.ws_connect(f"http://127.0.0.1:{port}/", protocols=("quiet", "loud")) as websocket:
+            assert websocket.protocol == "loud"
+            await websocket.send_str("hello")
+            assert await websocket.receive_str() == "HELLO"
+            await websocket.send_bytes(b"abc")
+            assert await websocket.receive_bytes() == b"cba"
+            await websocket.send_str("end")
+            assert (await websocket.receive()).type is aiohttp.WSMsgType.CLOSE and websocket.close_code == 4001
 
 
 def trusting(pem: str) -> ssl.SSLContext:
     return ssl.create_default_context(cadata=pem[: pem.index("-----BEGIN PRIVATE")])
 
 
-async def test_each_host_has_its_certificate(server: tuple[int, Tell]) -> None:
-    _, tell = server
+async def test_each_host_has_its_certificate(server: tuple[int, SendPlan]) -> None:
+    _, send_plan = server
     tls, one, other = free_port(), certificate("a.test"), certificate("x.b.test")
     rest = certificate("else.test")
     async with backend(echo) as at, aiohttp.ClientSession() as client:
         named = [[["a.test"], one], [["*.b.test"], other], [["bad.test"], "no PEM"]]
-        await tell(at, tls=tls, certificates=[[[], rest], *named])
+        await send_plan(at, tls=tls, certificates=[[[], rest], *named])
         for host, pem in (("a.test", one), ("x.b.test", other)):
             trust = trusting(pem)
             url = f"https://127.0.0.1:{tls}/"
-            async with client.get(url, headers={"Host": host}, ssl=trust, server_hostname=host) as answer:
-                assert (await answer.json())["headers"]["X-Forwarded-Proto"] == "https"
+            async with client.get(url, headers={"Host": host}, ssl=trust, server_hostname=host) as response:
+                assert (await response.json())["headers"]["X-Forwarded-Proto"] == "https"
         with pytest.raises(aiohttp.ClientConnectorCertificateError, match=r"certificate is not valid for 'c.test'"):
             await client.get(f"https://127.0.0.1:{tls}/", ssl=trusting(rest), server_hostname="c.test")
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
-async def test_clients_with_tls_choose_the_version(server: tuple[int, Tell]) -> None:
-    _, tell = server
+async def test_clients_with_tls_choose_the_version(server: tuple[int, SendPlan]) -> None:
+    _, send_plan = server
     tls = free_port()
     async with backend(echo) as at:
-        await tell(at, tls=tls, certificates=[[["a.test"], certificate("a.test")]])
+        await send_plan(at, tls=tls, certificates=[[["a.test"], certificate("a.test")]])
         for flag, version in (("--http2", b"2"), ("--http1.1", b"1.1")):
-            there = ("--connect-to", f"a.test:443:127.0.0.1:{tls}", "https://a.test/")
+            target = ("--connect-to", f"a.test:443:127.0.0.1:{tls}", "https://a.test/")
             command = (
                 "curl",
                 "-sSk",
@@ -236,14 +238,14 @@ async def test_clients_with_tls_choose_the_version(server: tuple[int, Tell]) -> 
                 "/dev/null",
                 "-w",
                 "%{http_version} %{http_code}",
-                *there,
+                *target,
             )
             program = await asyncio.create_subprocess_exec(*command, stdout=-1)
             assert (await program.communicate())[0] == version + b" 203"
 
 
 async def test_backends_may_speak_tls() -> None:
-    """HTTP/1.1 and HTTP/2, which a second server speaks, with a certificate that names no address."""
+    """HTTP/1.1 and HTTP/2, served by a second server whose certificate names no address."""
     async with contextlib.AsyncExitStack() as stack:
         at = await stack.enter_async_context(backend(echo))
         tls, ports = free_port(), {"https": free_port(), "h2": free_port()}
@@ -261,60 +263,62 @@ async def test_backends_may_speak_tls() -> None:
         for protocol, port in ports.items():
             await start(port, False, tls, protocol)
         for port in (tls, *ports.values()):
-            await listens(port)
+            await wait_until_listening(port)
         async with aiohttp.ClientSession() as client:
             for port in ports.values():
-                async with client.post(f"http://127.0.0.1:{port}/x", data=b"abc") as answer:
-                    assert (answer.status, answer.headers["X-Body"]) == (203, "cba")
+                async with client.post(f"http://127.0.0.1:{port}/x", data=b"abc") as response:
+                    assert (response.status, response.headers["X-Body"]) == (203, "cba")
 
 
-async def talk(port: int, *parts: bytes, host: bytes = b"Host: a.test\r\n") -> bytes:
-    """Send raw HTTP, ``HOST`` in it replaced, and return everything up to the connection's end."""
+async def exchange(port: int, *parts: bytes, host: bytes = b"Host: a.test\r\n") -> bytes:
+    """Send raw HTTP, with ``HOST`` replaced, and return everything received until the connection closes."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     for part in parts:
         writer.write(part.replace(b"HOST", host))
         await writer.drain()
     async with asyncio.timeout(10):
-        answer = await reader.read()
+        response = await reader.read()
     writer.close()
-    return answer
+    return response
 
 
 @asynccontextmanager
-async def raw_backend(*answers: bytes) -> AsyncIterator[tuple[int, list[bytes]]]:
-    """Gives each request the next of ``answers``; one that ends in b"END" closes the connection. Its port, and what it
-    was asked."""
-    asked: list[bytes] = []
-    left = iter(answers)
+async def raw_backend(*responses: bytes) -> AsyncIterator[tuple[int, list[bytes]]]:
+    """Reply to each request with the next of ``responses``; one that ends in b"END" closes the connection.
+
+    Yields the port and the received request heads.
+    """
+    requests: list[bytes] = []
+    remaining = iter(responses)
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
             while True:
-                asked.append(await reader.readuntil(b"\r\n\r\n"))
-                answer = next(left)
-                writer.write(answer.removesuffix(b"END"))
-                if answer.endswith(b"END"):
+                requests.append(await reader.readuntil(b"\r\n\r\n"))
+                response = next(remaining)
+                writer.write(response.removesuffix(b"END"))
+                if response.endswith(b"END"):
                     break
         writer.close()
 
     server = await asyncio.start_server(respond, "127.0.0.1", 0)
     async with server:
-        yield server.sockets[0].getsockname()[1], asked
+        yield server.sockets[0].getsockname()[1], requests
 
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
 
-async def test_requests_that_come_early_are_answered_in_order(server: tuple[int, Tell]) -> None:
-    port, tell = server
-    async with raw_backend(OK + b"ab", OK + b"cd", OK + b"ef") as (at, asked):
-        await tell(at)
+async def test_pipelined_requests_get_responses_in_order(server: tuple[int, SendPlan]) -> None:
+    port, send_plan = server
+    async with raw_backend(OK + b"ab", OK + b"cd", OK + b"ef") as (at, requests):
+        await send_plan(at)
         get = b"GET /%d HTTP/1.1\r\nHOST\r\n"
         last = b"GET /3 HTTP/1.1\r\nHOSTConnection: close\r\n\r\n"
-        answer = await talk(port, get % 1 + get % 2 + last)
-    assert [each.split()[1] for each in asked] == [b"/1", b"/2", b"/3"]
-    assert [part[-2:] for part in answer.split(b"HTTP/1.1 200 OK")[1:]] == [b"ab", b"cd", b"ef"]
+        response = await exchange(port, get % 1 + get % 2 + last)
+    assert [head.split()[1] for head in requests] == [b"/1", b"/2", b"/3"]
+    assert [part[-2:] for part in response.split(b"HTTP/1.1 200 OK")[1:]] == [b"ab", b"cd", b"ef"]
 
 
 @pytest.mark.parametrize(
@@ -330,30 +334,30 @@ async def test_requests_that_come_early_are_answered_in_order(server: tuple[int,
     ],
 )
 async def test_every_kind_of_response_ends_where_it_should(
-    server: tuple[int, Tell], request_line: bytes, answer: bytes, expected: bytes
+    server: tuple[int, SendPlan], request_line: bytes, answer: bytes, expected: bytes
 ) -> None:
-    port, tell = server
+    port, send_plan = server
     async with raw_backend(answer) as (at, _):
-        await tell(at)
-        assert expected in await talk(port, request_line + b"\r\nHOSTConnection: close\r\n\r\n")
+        await send_plan(at)
+        assert expected in await exchange(port, request_line + b"\r\nHOSTConnection: close\r\n\r\n")
 
 
-async def test_the_client_notices_a_truncated_response(server: tuple[int, Tell]) -> None:
-    port, tell = server
+async def test_the_client_notices_a_truncated_response(server: tuple[int, SendPlan]) -> None:
+    port, send_plan = server
     async with raw_backend(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalfEND") as (at, _):
-        await tell(at)
-        answer = await talk(port, b"GET / HTTP/1.1\r\nHOST\r\n")  # the connection ends, though the client would go on
-    assert answer.endswith(b"\r\n\r\nhalf")
+        await send_plan(at)
+        response = await exchange(port, b"GET / HTTP/1.1\r\nHOST\r\n")  # closed, although the client keeps it alive
+    assert response.endswith(b"\r\n\r\nhalf")
 
 
-async def test_a_connection_that_the_backend_closed_meanwhile_costs_no_request(server: tuple[int, Tell]) -> None:
-    port, tell = server
-    # The second request comes by the connection of the first, which is closed upon it: it is sent again by another.
-    async with raw_backend(OK + b"ab", b"END", OK + b"cd") as (at, asked):
-        await tell(at)
+async def test_a_request_is_retried_if_the_backend_closed_the_idle_connection(server: tuple[int, SendPlan]) -> None:
+    port, send_plan = server
+    # The backend closes the reused connection on the second request, which is then retried on a new one.
+    async with raw_backend(OK + b"ab", b"END", OK + b"cd") as (at, requests):
+        await send_plan(at)
         request = b"GET / HTTP/1.1\r\nHOSTConnection: close\r\n\r\n"
-        assert [(await talk(port, request))[-2:] for _ in range(2)] == [b"ab", b"cd"]
-        assert len(asked) == 3
+        assert [(await exchange(port, request))[-2:] for _ in range(2)] == [b"ab", b"cd"]
+        assert len(requests) == 3
 
 
 @pytest.mark.parametrize(
@@ -367,16 +371,16 @@ async def test_a_connection_that_the_backend_closed_meanwhile_costs_no_request(s
     ],
 )
 async def test_requests_that_backends_could_misread_are_refused(
-    server: tuple[int, Tell], said: bytes, status: int
+    server: tuple[int, SendPlan], said: bytes, status: int
 ) -> None:
-    port, tell = server
-    async with raw_backend() as (at, asked):
-        await tell(at)
-        assert (await talk(port, said)).startswith(b"HTTP/1.1 %d " % status)
-        assert asked == []
+    port, send_plan = server
+    async with raw_backend() as (at, requests):
+        await send_plan(at)
+        assert (await exchange(port, said)).startswith(b"HTTP/1.1 %d " % status)
+        assert requests == []
 
 
-async def test_a_slow_reader_does_not_fill_the_memory(server: tuple[int, Tell]) -> None:
+async def test_a_slow_reader_does_not_fill_the_memory(server: tuple[int, SendPlan]) -> None:
     size = 256 << 20
 
     async def pour(request: web.Request) -> web.StreamResponse:
@@ -387,43 +391,43 @@ async def test_a_slow_reader_does_not_fill_the_memory(server: tuple[int, Tell]) 
             sent.append(1)
         return response
 
-    port, tell = server
+    port, send_plan = server
     sent: list[int] = []
     async with backend(pour) as at:
-        await tell(at)
+        await send_plan(at)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
         await reader.readuntil(b"\r\n\r\n")
         before = -1
-        while before != len(sent):  # until nothing moves any more
+        while before != len(sent):  # until the transfer stalls
             before = len(sent)
             await asyncio.sleep(0.3)
         assert before < 100
-        left = size
-        while left:
-            left -= len(await reader.read(1 << 20))
+        remaining = size
+        while remaining:
+            remaining -= len(await reader.read(1 << 20))
         writer.close()
 
 
 async def test_a_running_request_outlives_a_killed_control_process() -> None:
-    """One that has not read what we told it: its end resets the channel."""
-    answering = asyncio.Event()
+    """The control process exits with unread messages, which resets the channel."""
+    may_respond = asyncio.Event()
 
     async def slowly(request: web.Request) -> web.Response:
-        await answering.wait()
+        await may_respond.wait()
         return web.Response(text="done")
 
     ours, theirs = socket.socketpair()
     running, port = asyncio.create_task(serve(theirs)), free_port()
     async with backend(slowly) as at:
         ours.sendall(json.dumps(http_plan(port, [at])).encode() + b"\n")
-        await listens(port)
+        await wait_until_listening(port)
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        await asyncio.to_thread(ours.recv, 1, socket.MSG_PEEK)  # it tells of the backend's first connection
+        await asyncio.to_thread(ours.recv, 1, socket.MSG_PEEK)  # the server reports the backend's first connection
         ours.close()
         await asyncio.sleep(0.1)
-        answering.set()
+        may_respond.set()
         assert (await reader.readuntil(b"done")).startswith(b"HTTP/1.1 200 ")
         writer.close()
         await running

@@ -15,22 +15,22 @@ from proxy.workers import CpuMonitor
 async def backend_of(port: int) -> bytes:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
-    answer = await reader.read()
+    response = await reader.read()
     writer.close()
-    return answer
+    return response
 
 
 async def listeners(port: int, count: int) -> None:
-    """Wait until so many sockets listen on the port."""
-    wanted = f"0100007F:{port:04X} 00000000:0000 0A"
+    """Wait until ``count`` sockets listen on the port."""
+    entry = f"0100007F:{port:04X} 00000000:0000 0A"
     for _ in range(600):
-        if Path("/proc/net/tcp").read_text().count(wanted) == count:
+        if Path("/proc/net/tcp").read_text().count(entry) == count:
             return
         await asyncio.sleep(0.05)
     raise TimeoutError
 
 
-async def test_further_processes_start_under_load_and_end_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     idle = 0.1
     monkeypatch.setattr(CpuMonitor, "idle", lambda _: idle)
     port, woken = free_port(), asyncio.Event()
@@ -43,18 +43,18 @@ async def test_further_processes_start_under_load_and_end_when_idle(monkeypatch:
         workers.heard(workers.all[0], "load 0.9")
         assert woken.is_set()
         workers.tell(plan)
-        assert len(workers.all) == 1  # clients and backends need the other processor
+        assert len(workers.all) == 1  # clients and backends need the other CPU
         idle = 1.0
         workers.heard(workers.all[0], "load 0.9")
         workers.tell(plan)
         await listeners(port, 2)
         assert all([b" 503 " in await backend_of(port) for _ in range(10)])
-        for each in workers.all:
-            workers.heard(each, "load 0.95")
+        for worker in workers.all:
+            workers.heard(worker, "load 0.95")
         workers.tell(plan)
-        assert len(workers.all) == 2  # there is no third processor
-        for each in workers.all:
-            workers.heard(each, "load 0.01")
+        assert len(workers.all) == 2  # there is no third CPU
+        for worker in workers.all:
+            workers.heard(worker, "load 0.01")
         workers.tell(plan)
         await listeners(port, 1)
         assert b" 503 " in await backend_of(port)

@@ -1,4 +1,4 @@
-"""Policies mean what Kubernetes' reference says: judged one connection at a time, straight from the objects."""
+"""Network policies, compared connection by connection with a naive model of the Kubernetes reference."""
 
 from ipaddress import ip_address, ip_network
 
@@ -9,12 +9,12 @@ from control.api.codec import from_json
 from proxy import ranges
 from proxy.policy.isolation import isolate
 
-SPACES = {"a": {"team": "x"}, "b": {"team": "y"}}
-NAMED = {"http": [80, 81], "dns": [53]}  # a port's name means another number on each kind of pod
+NAMESPACE_LABELS = {"a": {"team": "x"}, "b": {"team": "y"}}
+NAMED = {"http": [80, 81], "dns": [53]}  # a named port has a different number on each kind of pod
 PORTS = [53, 80, 81, 8080]
 
 
-def make_pod(number, space, app, kind):
+def make_pod(number, namespace, app, kind):
     ports = [
         {"name": "http", "containerPort": NAMED["http"][kind]},
         {"name": "dns", "containerPort": 53, "protocol": "UDP"},
@@ -22,7 +22,7 @@ def make_pod(number, space, app, kind):
     return {
         "apiVersion": "v1",
         "kind": "Pod",
-        "metadata": {"name": f"p{number}", "namespace": space, "labels": {"app": app}},
+        "metadata": {"name": f"p{number}", "namespace": namespace, "labels": {"app": app}},
         "spec": {"containers": [{"name": "c", "image": "i", "ports": ports}]},
         "status": {"phase": "Running", "podIP": f"10.244.0.{number + 2}"},
     }
@@ -31,13 +31,13 @@ def make_pod(number, space, app, kind):
 PODS = [
     make_pod(number, space, app, kind)
     for number, (space, app, kind) in enumerate(
-        (space, app, kind) for space in SPACES for app in ("web", "db") for kind in (0, 1)
+        (space, app, kind) for space in NAMESPACE_LABELS for app in ("web", "db") for kind in (0, 1)
     )
 ]
 OUTSIDE = ["192.0.2.7", "192.0.2.200"]
 NAMESPACES = [
-    {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": found}}
-    for name, found in SPACES.items()
+    {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": namespace_labels}}
+    for name, namespace_labels in NAMESPACE_LABELS.items()
 ]
 
 labels = st.sampled_from([{}, {"matchLabels": {"app": "web"}}, {"matchLabels": {"app": "db"}}])
@@ -81,7 +81,7 @@ policies = st.lists(
             "metadata": {"name": "p", "namespace": space},
             "spec": {"podSelector": selector, "policyTypes": types, "ingress": ingress, "egress": egress},
         },
-        st.sampled_from(list(SPACES)),
+        st.sampled_from(list(NAMESPACE_LABELS)),
         labels,
         st.sampled_from([["Ingress"], ["Egress"], ["Ingress", "Egress"]]),
         rules("from"),
@@ -91,49 +91,53 @@ policies = st.lists(
 )
 
 
-def selects(selector, found):
-    return selector.get("matchLabels", {}).items() <= found.items()
+def selects(selector, actual):
+    return selector.get("matchLabels", {}).items() <= actual.items()
 
 
-def is_peer(peer, address, pod, space):
+def is_peer(peer, address, pod, namespace):
     if "ipBlock" in peer:
         block = peer["ipBlock"]
         inside = [ip_address(address) in ip_network(cidr) for cidr in (block["cidr"], *block.get("except", []))]
         return inside[0] and not any(inside[1:])
     if pod is None:
         return False
-    where = pod["metadata"]["namespace"]
-    in_space = selects(peer["namespaceSelector"], SPACES[where]) if "namespaceSelector" in peer else where == space
+    pod_namespace = pod["metadata"]["namespace"]
+    in_space = (
+        selects(peer["namespaceSelector"], NAMESPACE_LABELS[pod_namespace])
+        if "namespaceSelector" in peer
+        else pod_namespace == namespace
+    )
     return in_space and selects(peer.get("podSelector", {}), pod["metadata"]["labels"])
 
 
 def is_port(port, protocol, number, pod):
     if port["protocol"] != protocol:
         return False
-    wanted = port.get("port", number)
-    if isinstance(wanted, str):
+    rule_port = port.get("port", number)
+    if isinstance(rule_port, str):
         declared = pod["spec"]["containers"][0]["ports"] if pod else []
         return any(
-            d["name"] == wanted and (d.get("protocol", "TCP"), d["containerPort"]) == (protocol, number)
+            d["name"] == rule_port and (d.get("protocol", "TCP"), d["containerPort"]) == (protocol, number)
             for d in declared
         )
-    return wanted <= number <= port.get("endPort", wanted)
+    return rule_port <= number <= port.get("endPort", rule_port)
 
 
-def allows(found, type_, side, pod, other_address, other, target, protocol, number):
-    """Whether policies let ``pod`` talk: as the receiver from, or as the sender to, the other."""
-    mine = [
-        p for p in found
+def allows(all_policies, type_, side, pod, other_address, other, target, protocol, number):
+    """Whether the policies allow ``pod`` to receive from, or send to, the other party."""
+    selecting = [
+        p for p in all_policies
         if pod and p["metadata"]["namespace"] == pod["metadata"]["namespace"]
         and selects(p["spec"]["podSelector"], pod["metadata"]["labels"]) and type_ in p["spec"]["policyTypes"]
     ]  # fmt: skip
-    return not mine or any(
+    return not selecting or any(
         (
             not rule.get(side)
             or any(is_peer(p, other_address, other, policy["metadata"]["namespace"]) for p in rule[side])
         )
         and (not rule.get("ports") or any(is_port(port, protocol, number, target) for port in rule["ports"]))
-        for policy in mine
+        for policy in selecting
         for rule in policy["spec"][type_.lower()]
     )
 
@@ -141,18 +145,18 @@ def allows(found, type_, side, pod, other_address, other, target, protocol, numb
 @settings(max_examples=200, deadline=None)
 @given(policies)
 def test_the_blocked_clients_are_those_of_the_reference_model(found):
-    isolation = isolate(*([from_json(each) for each in objects] for objects in (found, PODS, NAMESPACES)), [])
+    isolation = isolate(*([from_json(obj) for obj in objects] for objects in (found, PODS, NAMESPACES)), [])
     by_address = {pod["status"]["podIP"]: pod for pod in PODS}
     for target in PODS:
         address = target["status"]["podIP"]
         for protocol, number in [*(("TCP", port) for port in PORTS), ("UDP", 53)]:
-            shut = isolation.denied_clients(ranges.number(address), protocol, number)
+            denied = isolation.denied_clients(ranges.number(address), protocol, number)
             for client in [*by_address, *OUTSIDE]:
                 sender = by_address.get(client)
                 open_ = allows(found, "Ingress", "from", target, client, sender, target, protocol, number) and allows(
                     found, "Egress", "to", sender, address, target, target, protocol, number
                 )
-                assert ranges.contains(shut, ranges.number(client)) is not open_, (client, address, protocol, number)
+                assert ranges.contains(denied, ranges.number(client)) is not open_, (client, address, protocol, number)
 
 
 def test_an_isolated_pod_reaches_its_own_additional_node_but_no_other():
@@ -175,8 +179,8 @@ def test_an_isolated_pod_reaches_its_own_additional_node_but_no_other():
     def is_open(client, server):
         return not ranges.contains(isolation.denied_clients(ranges.number(server), "TCP", 80), ranges.number(client))
 
-    assert [is_open("10.244.0.2", each) for each in ("10.244.0.254", "10.244.1.254", "10.244.0.3")] == [1, 0, 0]
-    assert [is_open(each, "10.244.0.2") for each in ("10.244.0.254", "10.244.0.1", "10.244.0.3")] == [1, 1, 0]
+    assert [is_open("10.244.0.2", server) for server in ("10.244.0.254", "10.244.1.254", "10.244.0.3")] == [1, 0, 0]
+    assert [is_open(client, "10.244.0.2") for client in ("10.244.0.254", "10.244.0.1", "10.244.0.3")] == [1, 1, 0]
 
 
 def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
@@ -198,9 +202,15 @@ def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
             },
         }
     )
-    web, over, of_host = (from_json(pod) for pod in PODS[:3])
-    over.status.phase, of_host.spec.hostNetwork, of_host.status.podIP = "Succeeded", True, "192.0.2.1"
-    isolation = isolate([deny], [web, over, of_host], map(from_json, NAMESPACES), [node], ranges.network("127.0.0.0/8"))
+    web, finished, host_network = (from_json(pod) for pod in PODS[:3])
+    finished.status.phase, host_network.spec.hostNetwork, host_network.status.podIP = "Succeeded", True, "192.0.2.1"
+    isolation = isolate(
+        [deny], [web, finished, host_network], map(from_json, NAMESPACES), [node], ranges.network("127.0.0.0/8")
+    )
     assert set(isolation.ingress) == {ranges.number("10.244.0.2")}
-    shut = isolation.denied_clients(ranges.number("10.244.0.2"), "TCP", 80)
-    assert [ranges.contains(shut, ranges.number(each)) for each in ("192.0.2.1", "127.0.0.1", "192.0.2.7")] == [0, 0, 1]
+    denied = isolation.denied_clients(ranges.number("10.244.0.2"), "TCP", 80)
+    assert [ranges.contains(denied, ranges.number(client)) for client in ("192.0.2.1", "127.0.0.1", "192.0.2.7")] == [
+        0,
+        0,
+        1,
+    ]

@@ -21,7 +21,7 @@ def test_a_node_port_is_filtered_only_at_addresses_of_nodes(server: str, port: i
     assert is_forbidden(connection, isolation, [closed]) == expected
 
 
-def test_a_service_is_closed_to_a_pod_that_may_send_to_everybody_too() -> None:
+def test_a_closed_service_is_forbidden_even_to_a_pod_with_unrestricted_egress() -> None:
     client, service = ranges.number(CLIENT), ranges.number("10.96.0.10")
     isolation = Isolation({}, {client: 0}, ((Opening(ranges.EVERYWHERE),),), hosts=())
     closed = Closed("10.96.0.10", "TCP", 80, ranges.addresses([CLIENT]))

@@ -1,4 +1,4 @@
-"""Ranges of addresses are sets: what sets of numbers do, they do."""
+"""Address ranges behave like sets of numbers."""
 
 from itertools import pairwise
 
@@ -11,8 +11,8 @@ SMALL = st.integers(0, 40)
 SETS = st.lists(st.tuples(SMALL, SMALL).map(sorted).map(tuple), max_size=6)
 
 
-def numbers(found):
-    return {number for first, last in found for number in range(first, min(last, 60) + 1)}
+def numbers(intervals):
+    return {number for first, last in intervals for number in range(first, min(last, 60) + 1)}
 
 
 @given(SETS, SETS)
