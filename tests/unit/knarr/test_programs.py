@@ -29,7 +29,7 @@ async def test_a_missing_program_raises_file_not_found() -> None:
 async def eventually(condition: Callable[[], bool]) -> None:
     """Return once ``condition`` is true."""
     async with asyncio.timeout(20):
-        while not condition():  # noqa: ASYNC110 (nobody tells)
+        while not condition():  # noqa: ASYNC110 (there is no event to wait for)
             await asyncio.sleep(0.01)
 
 

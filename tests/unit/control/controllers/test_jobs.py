@@ -116,17 +116,17 @@ class World:
 
 
 def test_a_job_runs_one_pod_and_completes() -> None:
-    world = World().settle()
-    assert world.counts() == (1, 0, 0) and world.job.status.startTime.seconds == NOW
-    (name,) = world.running()
-    assert world.pods[name].metadata.labels["batch.kubernetes.io/job-name"] == "pi"
-    world.now += 5
-    world.end(name)
-    world.settle()
-    assert world.counts() == (0, 1, 0)
-    assert world.conditions() == {"SuccessCriteriaMet": "CompletionsReached", "Complete": "CompletionsReached"}
-    assert world.job.status.completionTime.seconds == NOW + 5
-    assert not is_tracked(world.pods[name])
+    cluster = World().settle()
+    assert cluster.counts() == (1, 0, 0) and cluster.job.status.startTime.seconds == NOW
+    (name,) = cluster.running()
+    assert cluster.pods[name].metadata.labels["batch.kubernetes.io/job-name"] == "pi"
+    cluster.now += 5
+    cluster.end(name)
+    cluster.settle()
+    assert cluster.counts() == (0, 1, 0)
+    assert cluster.conditions() == {"SuccessCriteriaMet": "CompletionsReached", "Complete": "CompletionsReached"}
+    assert cluster.job.status.completionTime.seconds == NOW + 5
+    assert not is_tracked(cluster.pods[name])
 
 
 @settings(max_examples=60)
@@ -139,159 +139,159 @@ def test_a_job_runs_one_pod_and_completes() -> None:
 def test_every_pod_is_counted_once_despite_deletions_and_controller_crashes(
     parallelism: int, completions: int, mode: str, happenings: list[tuple[str, int, int]]
 ) -> None:
-    world = World(parallelism=parallelism, completions=completions, completionMode=mode, backoffLimit=1000)
+    cluster = World(parallelism=parallelism, completions=completions, completionMode=mode, backoffLimit=1000)
     succeeded = failed = 0
     for what, which, writes in chain(happenings, repeat(("end", 0, 4))):
-        world.now += 700  # longer than any back-off
-        world.step(writes)
-        running = world.running()
+        cluster.now += 700  # longer than any back-off
+        cluster.step(writes)
+        running = cluster.running()
         assert len(running) <= parallelism
         if succeeded == completions:
             break
         if running:
             name = running[which % len(running)]
             if what != "delete":
-                world.end(name, code=int(what == "fail"))
+                cluster.end(name, code=int(what == "fail"))
             if what == "delete" or which % 2:
-                world.delete(name)
+                cluster.delete(name)
             succeeded, failed = succeeded + (what == "end"), failed + (what != "end")
-    world.settle()
-    for name in [name for name, pod in world.pods.items() if not meta.pod_is_finished(pod)]:
-        world.end(name, code=143)
-    assert finished_condition(world.settle().job) == "Complete"
-    assert world.counts() == (0, completions, failed)
-    assert not any(map(is_tracked, world.pods.values()))
-    assert not world.job.status.uncountedTerminatedPods.ListFields()
+    cluster.settle()
+    for name in [name for name, pod in cluster.pods.items() if not meta.pod_is_finished(pod)]:
+        cluster.end(name, code=143)
+    assert finished_condition(cluster.settle().job) == "Complete"
+    assert cluster.counts() == (0, completions, failed)
+    assert not any(map(is_tracked, cluster.pods.values()))
+    assert not cluster.job.status.uncountedTerminatedPods.ListFields()
 
 
 def test_pods_without_a_number_of_completions_share_the_work() -> None:
     """The first success means that the work is done; the other pods exit on their own."""
-    world = World(parallelism=3).settle()
-    assert not world.job.spec.HasField("completions") and len(world.running()) == 3
-    world.end("p0")
-    world.settle()
-    assert world.running() == ["p1", "p2"] and not finished_condition(world.job)
-    world.end("p1")
-    world.end("p2")
-    assert world.settle().counts() == (0, 3, 0) and finished_condition(world.job) == "Complete"
+    cluster = World(parallelism=3).settle()
+    assert not cluster.job.spec.HasField("completions") and len(cluster.running()) == 3
+    cluster.end("p0")
+    cluster.settle()
+    assert cluster.running() == ["p1", "p2"] and not finished_condition(cluster.job)
+    cluster.end("p1")
+    cluster.end("p2")
+    assert cluster.settle().counts() == (0, 3, 0) and finished_condition(cluster.job) == "Complete"
 
 
 def test_each_index_succeeds_once() -> None:
-    world = World(completions=4, parallelism=2, completionMode="Indexed").settle()
-    pod = world.pods["p1"]
+    cluster = World(completions=4, parallelism=2, completionMode="Indexed").settle()
+    pod = cluster.pods["p1"]
     assert (pod.spec.hostname, pod.metadata.generateName, index_of(pod)) == ("pi-1", "pi-1-", 1)
     assert pod.metadata.labels[INDEX] == "1"
     (variable,) = pod.spec.containers[0].env
     assert variable.valueFrom.fieldRef.fieldPath == f"metadata.annotations['{INDEX}']"
-    world.end("p1")
-    assert world.settle().job.status.completedIndexes == "1"
-    assert [index_of(world.pods[name]) for name in world.running()] == [0, 2]
-    world.end("p0")
-    world.end("p2")
-    world.settle()
-    assert world.job.status.completedIndexes == "0-2"
-    world.end("p3")
-    assert world.settle().job.status.completedIndexes == "0-3" and finished_condition(world.job) == "Complete"
+    cluster.end("p1")
+    assert cluster.settle().job.status.completedIndexes == "1"
+    assert [index_of(cluster.pods[name]) for name in cluster.running()] == [0, 2]
+    cluster.end("p0")
+    cluster.end("p2")
+    cluster.settle()
+    assert cluster.job.status.completedIndexes == "0-2"
+    cluster.end("p3")
+    assert cluster.settle().job.status.completedIndexes == "0-3" and finished_condition(cluster.job) == "Complete"
 
 
 def test_failed_pods_are_replaced_with_backoff_until_the_limit() -> None:
-    world = World(backoffLimit=2)
+    cluster = World(backoffLimit=2)
     waits = []
     for _ in range(3):
-        world.settle()
-        world.end(world.running()[0], code=1)
-        world.settle()
-        waits.append(world.look_again_s)
-        assert not world.running()
-        world.now += world.look_again_s or 0
+        cluster.settle()
+        cluster.end(cluster.running()[0], code=1)
+        cluster.settle()
+        waits.append(cluster.look_again_s)
+        assert not cluster.running()
+        cluster.now += cluster.look_again_s or 0
     assert waits == [10, 20, None]
-    assert world.counts() == (0, 0, 3)
-    assert world.conditions() == {"FailureTarget": "BackoffLimitExceeded", "Failed": "BackoffLimitExceeded"}
-    assert not world.job.status.HasField("completionTime")
+    assert cluster.counts() == (0, 0, 3)
+    assert cluster.conditions() == {"FailureTarget": "BackoffLimitExceeded", "Failed": "BackoffLimitExceeded"}
+    assert not cluster.job.status.HasField("completionTime")
 
 
 def test_backoff_is_capped_at_ten_minutes_and_reset_by_a_success() -> None:
-    world = World(parallelism=20, completions=20).settle()
-    for name in world.running()[:12]:
-        world.end(name, code=1)
-    assert backoff_left(list(world.pods.values()), world.now) == 600
-    world.now += 1
-    world.end("p15")
-    assert backoff_left(list(world.pods.values()), world.now) == 0
+    cluster = World(parallelism=20, completions=20).settle()
+    for name in cluster.running()[:12]:
+        cluster.end(name, code=1)
+    assert backoff_left(list(cluster.pods.values()), cluster.now) == 600
+    cluster.now += 1
+    cluster.end("p15")
+    assert backoff_left(list(cluster.pods.values()), cluster.now) == 0
 
 
 def test_restarts_in_place_count_as_failures() -> None:
     pod = {"restartPolicy": "OnFailure", "containers": [{"name": "c", "image": "i"}]}
-    world = World(backoffLimit=3, template={"spec": pod}).settle()
-    state = world.pods["p0"].status.containerStatuses.add(name="c", restartCount=2)
-    assert world.settle().running()
+    cluster = World(backoffLimit=3, template={"spec": pod}).settle()
+    state = cluster.pods["p0"].status.containerStatuses.add(name="c", restartCount=2)
+    assert cluster.settle().running()
     state.restartCount = 3
-    world.settle()
-    assert world.conditions() == {"FailureTarget": "BackoffLimitExceeded"} and not world.running()
-    world.end("p0", code=137)
-    assert world.settle().counts() == (0, 0, 1) and finished_condition(world.job) == "Failed"
+    cluster.settle()
+    assert cluster.conditions() == {"FailureTarget": "BackoffLimitExceeded"} and not cluster.running()
+    cluster.end("p0", code=137)
+    assert cluster.settle().counts() == (0, 0, 1) and finished_condition(cluster.job) == "Failed"
 
 
 def test_a_deadline_fails_the_job_and_terminates_its_pods() -> None:
-    world = World(activeDeadlineSeconds=60, parallelism=2, completions=2).settle()
-    assert world.look_again_s == 60
-    world.now += 60
-    world.settle()
-    assert not world.running() and world.conditions() == {"FailureTarget": "DeadlineExceeded"}
-    assert world.job.status.terminating == 2
-    world.end("p0", code=143)
-    assert not finished_condition(world.settle().job)
-    world.end("p1", code=143)
-    assert world.settle().counts() == (0, 0, 2) and finished_condition(world.job) == "Failed"
+    cluster = World(activeDeadlineSeconds=60, parallelism=2, completions=2).settle()
+    assert cluster.look_again_s == 60
+    cluster.now += 60
+    cluster.settle()
+    assert not cluster.running() and cluster.conditions() == {"FailureTarget": "DeadlineExceeded"}
+    assert cluster.job.status.terminating == 2
+    cluster.end("p0", code=143)
+    assert not finished_condition(cluster.settle().job)
+    cluster.end("p1", code=143)
+    assert cluster.settle().counts() == (0, 0, 2) and finished_condition(cluster.job) == "Failed"
 
 
 def test_a_suspended_job_has_no_pods_and_its_deadline_is_reset() -> None:
-    world = World(suspend=True, activeDeadlineSeconds=60).settle()
-    assert not world.pods and not world.job.status.HasField("startTime")
-    assert world.conditions() == {"Suspended": "JobSuspended"}
-    world.job.spec.suspend = False
-    world.now += 1000
-    assert len(world.settle().running()) == 1 and not world.conditions()
-    world.job.spec.suspend = True
-    assert not world.settle().running() and not world.job.status.HasField("startTime")
-    world.end("p0", code=143)
-    world.now += 1000
-    world.job.spec.suspend = False
-    assert world.settle().counts() == (1, 0, 0), "what a suspension ends has not failed"
+    cluster = World(suspend=True, activeDeadlineSeconds=60).settle()
+    assert not cluster.pods and not cluster.job.status.HasField("startTime")
+    assert cluster.conditions() == {"Suspended": "JobSuspended"}
+    cluster.job.spec.suspend = False
+    cluster.now += 1000
+    assert len(cluster.settle().running()) == 1 and not cluster.conditions()
+    cluster.job.spec.suspend = True
+    assert not cluster.settle().running() and not cluster.job.status.HasField("startTime")
+    cluster.end("p0", code=143)
+    cluster.now += 1000
+    cluster.job.spec.suspend = False
+    assert cluster.settle().counts() == (1, 0, 0), "what a suspension ends has not failed"
 
 
 def test_parallelism_may_change() -> None:
-    world = World(parallelism=3, completions=9).settle()
-    world.job.spec.parallelism = 1
-    assert len(world.settle().running()) == 1
-    world.job.spec.parallelism = 5
-    assert len(world.settle().running()) == 5 and world.counts() == (5, 0, 0)
+    cluster = World(parallelism=3, completions=9).settle()
+    cluster.job.spec.parallelism = 1
+    assert len(cluster.settle().running()) == 1
+    cluster.job.spec.parallelism = 5
+    assert len(cluster.settle().running()) == 5 and cluster.counts() == (5, 0, 0)
 
 
 def test_a_limit_per_index_fails_one_index_and_runs_the_others() -> None:
-    world = World(completions=2, parallelism=2, completionMode="Indexed", backoffLimitPerIndex=1).settle()
-    world.end("p0", code=1)
-    world.settle()
-    assert world.running() == ["p1"] and is_tracked(world.pods["p0"]), "it knows how often its index has failed"
-    world.now += 10
-    world.settle()
-    assert world.pods["p2"].metadata.annotations[FAILURES] == "1" and not is_tracked(world.pods["p0"])
-    world.end("p2", code=1)
-    world.settle()
-    assert world.job.status.failedIndexes == "0" and world.running() == ["p1"]
-    world.end("p1")
-    assert world.settle().counts() == (0, 1, 2) and world.conditions()["Failed"] == "FailedIndexes"
+    cluster = World(completions=2, parallelism=2, completionMode="Indexed", backoffLimitPerIndex=1).settle()
+    cluster.end("p0", code=1)
+    cluster.settle()
+    assert cluster.running() == ["p1"] and is_tracked(cluster.pods["p0"]), "it knows how often its index has failed"
+    cluster.now += 10
+    cluster.settle()
+    assert cluster.pods["p2"].metadata.annotations[FAILURES] == "1" and not is_tracked(cluster.pods["p0"])
+    cluster.end("p2", code=1)
+    cluster.settle()
+    assert cluster.job.status.failedIndexes == "0" and cluster.running() == ["p1"]
+    cluster.end("p1")
+    assert cluster.settle().counts() == (0, 1, 2) and cluster.conditions()["Failed"] == "FailedIndexes"
 
 
 def test_too_many_failed_indexes_fail_the_job() -> None:
     limits = {"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}
-    world = World(completions=5, parallelism=5, completionMode="Indexed", **limits).settle()
-    world.end("p0", code=1)
-    assert len(world.settle().running()) == 4
-    world.end("p3", code=1)
-    assert not world.settle().running()
-    assert world.conditions() == {"FailureTarget": "MaxFailedIndexesExceeded"}
-    assert world.job.status.failedIndexes == "0,3"
+    cluster = World(completions=5, parallelism=5, completionMode="Indexed", **limits).settle()
+    cluster.end("p0", code=1)
+    assert len(cluster.settle().running()) == 4
+    cluster.end("p3", code=1)
+    assert not cluster.settle().running()
+    assert cluster.conditions() == {"FailureTarget": "MaxFailedIndexesExceeded"}
+    assert cluster.job.status.failedIndexes == "0,3"
 
 
 def rule(action: str, operator: str = "In", *codes: int) -> dict[str, Any]:
@@ -301,73 +301,73 @@ def rule(action: str, operator: str = "In", *codes: int) -> dict[str, Any]:
 def test_a_failure_policy_ignores_some_pods_and_fails_the_job_for_others() -> None:
     disrupted = {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget"}]}
     rules = [disrupted, rule("FailJob", "In", 42), rule("Ignore", "NotIn", 1, 42)]
-    world = World(backoffLimit=0, podFailurePolicy={"rules": rules}).settle()
-    world.pods["p0"].status.conditions.add(type="DisruptionTarget", status="True")
+    cluster = World(backoffLimit=0, podFailurePolicy={"rules": rules}).settle()
+    cluster.pods["p0"].status.conditions.add(type="DisruptionTarget", status="True")
     for code in (42, 7):
-        world.end(world.running()[0], code)
-        world.settle()
-        world.now += 600
-        assert len(world.settle().running()) == 1 and world.counts() == (1, 0, 0)
-    world.end("p2", 42)
-    world.settle()
-    assert world.counts() == (0, 0, 1) and world.conditions()["Failed"] == "PodFailurePolicy"
+        cluster.end(cluster.running()[0], code)
+        cluster.settle()
+        cluster.now += 600
+        assert len(cluster.settle().running()) == 1 and cluster.counts() == (1, 0, 0)
+    cluster.end("p2", 42)
+    cluster.settle()
+    assert cluster.counts() == (0, 0, 1) and cluster.conditions()["Failed"] == "PodFailurePolicy"
     message = "Container c for pod default/p2 failed with exit code 42 matching FailJob rule at index 1"
-    assert world.job.status.conditions[0].message == message
+    assert cluster.job.status.conditions[0].message == message
 
 
 def test_a_failure_policy_may_fail_an_index_immediately() -> None:
     policy = {"podFailurePolicy": {"rules": [rule("FailIndex", "In", 42)]}, "backoffLimitPerIndex": 3}
-    world = World(completions=2, parallelism=2, completionMode="Indexed", **policy).settle()
-    world.end("p1", 42)
-    assert world.settle().job.status.failedIndexes == "1" and world.running() == ["p0"]
+    cluster = World(completions=2, parallelism=2, completionMode="Indexed", **policy).settle()
+    cluster.end("p1", 42)
+    assert cluster.settle().job.status.failedIndexes == "1" and cluster.running() == ["p0"]
 
 
 @pytest.mark.parametrize(("policy", "replaced_at_once"), [("TerminatingOrFailed", True), ("Failed", False)])
 def test_a_deleted_pod_is_replaced_according_to_the_replacement_policy(policy: str, replaced_at_once: bool) -> None:
-    world = World(podReplacementPolicy=policy).settle()
-    world.delete("p0")
-    world.settle()
-    assert bool(world.running()) == replaced_at_once
-    assert (world.job.status.terminating, world.job.status.failed) == (1, replaced_at_once)
-    world.end("p0", code=143)
-    assert world.settle().counts() == (1, 0, 1)
+    cluster = World(podReplacementPolicy=policy).settle()
+    cluster.delete("p0")
+    cluster.settle()
+    assert bool(cluster.running()) == replaced_at_once
+    assert (cluster.job.status.terminating, cluster.job.status.failed) == (1, replaced_at_once)
+    cluster.end("p0", code=143)
+    assert cluster.settle().counts() == (1, 0, 1)
 
 
 def test_a_success_policy_completes_the_job_early() -> None:
     rules = [{"succeededIndexes": "0,2-3", "succeededCount": 2}]
-    world = World(completions=5, parallelism=5, completionMode="Indexed", successPolicy={"rules": rules}).settle()
+    cluster = World(completions=5, parallelism=5, completionMode="Indexed", successPolicy={"rules": rules}).settle()
     for name in ("p1", "p2"):
-        world.end(name)
-        assert not world.settle().conditions()
-    world.end("p0")
-    assert not world.settle().running()
+        cluster.end(name)
+        assert not cluster.settle().conditions()
+    cluster.end("p0")
+    assert not cluster.settle().running()
     for name in ("p3", "p4"):
-        world.end(name, code=143)
-    assert world.settle().counts() == (0, 3, 0)
-    assert world.conditions() == {"SuccessCriteriaMet": "SuccessPolicy", "Complete": "SuccessPolicy"}
+        cluster.end(name, code=143)
+    assert cluster.settle().counts() == (0, 3, 0)
+    assert cluster.conditions() == {"SuccessCriteriaMet": "SuccessPolicy", "Complete": "SuccessPolicy"}
 
 
 def test_reducing_completions_drops_higher_indexes() -> None:
-    world = World(completions=3, parallelism=3, completionMode="Indexed").settle()
-    world.end("p2")
-    world.settle()
-    world.job.spec.completions = world.job.spec.parallelism = 1
-    world.settle()
-    assert (world.running(), world.job.status.succeeded, world.job.status.completedIndexes) == (["p0"], 0, "")
+    cluster = World(completions=3, parallelism=3, completionMode="Indexed").settle()
+    cluster.end("p2")
+    cluster.settle()
+    cluster.job.spec.completions = cluster.job.spec.parallelism = 1
+    cluster.settle()
+    assert (cluster.running(), cluster.job.status.succeeded, cluster.job.status.completedIndexes) == (["p0"], 0, "")
 
 
 def test_a_deleted_job_releases_its_pods(now: float) -> None:
-    world = World(parallelism=2, completions=2).settle()
-    world.job.metadata.deletionTimestamp.seconds = int(now)
-    actions = reconcile(world.job, world.pods.values(), True, now)
+    cluster = World(parallelism=2, completions=2).settle()
+    cluster.job.metadata.deletionTimestamp.seconds = int(now)
+    actions = reconcile(cluster.job, cluster.pods.values(), True, now)
     assert len(actions.free) == 2 and not actions.create and not actions.delete
 
 
 def test_an_adopted_pod_gets_the_finalizer_before_anything_else(now: float) -> None:
     labels = {"metadata": {"labels": {"a": "b"}}, "spec": {"restartPolicy": "Never"}}
-    world = World(manualSelector=True, selector={"matchLabels": {"a": "b"}}, template=labels)
+    cluster = World(manualSelector=True, selector={"matchLabels": {"a": "b"}}, template=labels)
     orphan = core.Pod(metadata={"name": "o", "labels": {"a": "b"}})
-    actions = reconcile(world.job, [orphan], True, now)
+    actions = reconcile(cluster.job, [orphan], True, now)
     assert (actions.claim.adopt, actions.create, actions.delete) == ([orphan], (), ())
 
 
@@ -378,10 +378,10 @@ def test_nothing_is_done_while_expectations_are_unsatisfied(now: float) -> None:
 
 @pytest.mark.parametrize(("ttl", "left"), [({}, None), ({"ttlSecondsAfterFinished": 100}, 70)])
 def test_a_finished_job_expires(ttl: dict[str, int], left: float | None, now: float) -> None:
-    world = World(**ttl).settle()
-    assert expires_in(world.job, now) is None
-    world.end("p0")
-    assert expires_in(world.settle().job, now + 30) == left
+    cluster = World(**ttl).settle()
+    assert expires_in(cluster.job, now) is None
+    cluster.end("p0")
+    assert expires_in(cluster.settle().job, now + 30) == left
 
 
 def test_jobs_of_other_controllers_are_left_alone() -> None:

@@ -33,7 +33,7 @@ def claim_template(name: str = "www") -> dict[str, Any]:
     return {"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOnce"]}}
 
 
-class World:
+class FakeCluster:
     """A simulated cluster: ``follow`` removes deleted pods and makes the rest ready, unless their image is broken."""
 
     def __init__(self, owner: apps.StatefulSet) -> None:
@@ -114,158 +114,158 @@ def change(owner: apps.StatefulSet, image: str) -> None:
 
 
 def test_pods_start_in_order_with_name_labels_and_hostname() -> None:
-    world = World(stateful(ordinals={"start": 5}, volumeClaimTemplates=[claim_template()]))
-    assert [pod.metadata.name for pod in world.step().create] == ["web-5"]
-    assert not world.step().create  # not before the first one is ready
-    assert world.run() == ["+web-6", "+web-7"]
-    first = world.pods["web-5"]
+    cluster = FakeCluster(stateful(ordinals={"start": 5}, volumeClaimTemplates=[claim_template()]))
+    assert [pod.metadata.name for pod in cluster.step().create] == ["web-5"]
+    assert not cluster.step().create  # not before the first one is ready
+    assert cluster.run() == ["+web-6", "+web-7"]
+    first = cluster.pods["web-5"]
     assert first.metadata.labels == {
         "app": "web",
         "statefulset.kubernetes.io/pod-name": "web-5",
         "apps.kubernetes.io/pod-index": "5",
-        HASH_LABEL: world.owner.status.updateRevision,
+        HASH_LABEL: cluster.owner.status.updateRevision,
     }
     assert (first.spec.hostname, first.spec.subdomain, first.metadata.generateName) == ("web-5", "nginx", "")
     assert first.spec.volumes[0].volumeSource.persistentVolumeClaim.claimName == "www-web-5"
-    assert sorted(world.claims) == ["www-web-5", "www-web-6", "www-web-7"]
-    assert world.claims["www-web-5"].metadata.labels == {"app": "web"}
+    assert sorted(cluster.claims) == ["www-web-5", "www-web-6", "www-web-7"]
+    assert cluster.claims["www-web-5"].metadata.labels == {"app": "web"}
 
 
 def test_scaling_down_deletes_the_highest_ordinal_first_and_waits_for_it() -> None:
-    world = World(stateful())
-    world.run()
-    world.owner.spec.replicas = 1
-    assert [pod.metadata.name for pod in world.step().delete] == ["web-2"]
-    assert not world.step().delete
-    world.follow()
-    mark(world.pods["web-0"], ready=False)
-    assert not world.step().delete  # web-1 stays until web-0 is ready again
-    assert world.run() == ["-web-1"]
+    cluster = FakeCluster(stateful())
+    cluster.run()
+    cluster.owner.spec.replicas = 1
+    assert [pod.metadata.name for pod in cluster.step().delete] == ["web-2"]
+    assert not cluster.step().delete
+    cluster.follow()
+    mark(cluster.pods["web-0"], ready=False)
+    assert not cluster.step().delete  # web-1 stays until web-0 is ready again
+    assert cluster.run() == ["-web-1"]
 
 
 def test_scaling_down_waits_while_several_pods_are_unready() -> None:
     def remaining(*unready: int) -> int:
         """The number of pods, out of three, that remain after scaling to zero."""
-        world = World(stateful())
-        while len(world.pods) < 3 or not all(map(meta.pod_is_ready, world.pods.values())):
-            world.step()
-            world.follow()
+        cluster = FakeCluster(stateful())
+        while len(cluster.pods) < 3 or not all(map(meta.pod_is_ready, cluster.pods.values())):
+            cluster.step()
+            cluster.follow()
         for ordinal in unready:
-            mark(world.pods[f"web-{ordinal}"], ready=False)
-        world.owner.spec.replicas = 0
+            mark(cluster.pods[f"web-{ordinal}"], ready=False)
+        cluster.owner.spec.replicas = 0
         for _ in range(5):
-            for pod in world.step().delete:
-                del world.pods[pod.metadata.name]
-        return len(world.pods)
+            for pod in cluster.step().delete:
+                del cluster.pods[pod.metadata.name]
+        return len(cluster.pods)
 
     assert (remaining(), remaining(1), remaining(0, 1, 2), remaining(0, 1)) == (0, 0, 3, 2)
 
 
 def test_parallel_pod_management_waits_only_during_updates() -> None:
-    world = World(stateful(podManagementPolicy="Parallel"))
-    assert len(world.step().create) == 3
-    world.run()
-    change(world.owner, "app:2")
-    assert world.run() == ["-web-2", "+web-2", "-web-1", "+web-1", "-web-0", "+web-0"]
-    world.owner.spec.replicas = 0
-    assert len(world.step().delete) == 3
+    cluster = FakeCluster(stateful(podManagementPolicy="Parallel"))
+    assert len(cluster.step().create) == 3
+    cluster.run()
+    change(cluster.owner, "app:2")
+    assert cluster.run() == ["-web-2", "+web-2", "-web-1", "+web-1", "-web-0", "+web-0"]
+    cluster.owner.spec.replicas = 0
+    assert len(cluster.step().delete) == 3
 
 
 def test_a_rollout_goes_from_the_highest_down_to_the_partition() -> None:
-    world = World(stateful(updateStrategy={"rollingUpdate": {"partition": 2}}))
-    world.run()
-    first = world.owner.status.currentRevision
-    change(world.owner, "app:2")
-    assert world.run() == ["-web-2", "+web-2"]
-    status = world.owner.status
+    cluster = FakeCluster(stateful(updateStrategy={"rollingUpdate": {"partition": 2}}))
+    cluster.run()
+    first = cluster.owner.status.currentRevision
+    change(cluster.owner, "app:2")
+    assert cluster.run() == ["-web-2", "+web-2"]
+    status = cluster.owner.status
     assert (status.currentRevision, status.currentReplicas, status.updatedReplicas) == (first, 2, 1)
-    del world.pods["web-1"]  # below the partition: recreated from the old revision
-    world.run()
-    assert world.images == ["app:1", "app:1", "app:2"]
-    world.owner.spec.updateStrategy.rollingUpdate.partition = 0
-    assert world.run() == ["-web-1", "+web-1", "-web-0", "+web-0"]
-    assert world.owner.status.currentRevision == world.owner.status.updateRevision != first
+    del cluster.pods["web-1"]  # below the partition: recreated from the old revision
+    cluster.run()
+    assert cluster.images == ["app:1", "app:1", "app:2"]
+    cluster.owner.spec.updateStrategy.rollingUpdate.partition = 0
+    assert cluster.run() == ["-web-1", "+web-1", "-web-0", "+web-0"]
+    assert cluster.owner.status.currentRevision == cluster.owner.status.updateRevision != first
 
 
 def test_a_rollout_respects_max_unavailable() -> None:
-    world = World(stateful(replicas=5, updateStrategy={"rollingUpdate": {"maxUnavailable": "40%"}}))
-    world.run()
-    change(world.owner, "app:2")
-    assert [pod.metadata.name for pod in world.step().delete] == ["web-4", "web-3"]
+    cluster = FakeCluster(stateful(replicas=5, updateStrategy={"rollingUpdate": {"maxUnavailable": "40%"}}))
+    cluster.run()
+    change(cluster.owner, "app:2")
+    assert [pod.metadata.name for pod in cluster.step().delete] == ["web-4", "web-3"]
 
 
 def test_a_pod_that_fails_during_a_rollout_keeps_its_revision_until_its_turn() -> None:
-    world = World(stateful())
-    world.run()
-    change(world.owner, "app:2")
-    world.step()
-    world.follow()
-    del world.pods["web-0"]
-    world.step()
-    assert world.pods["web-0"].spec.containers[0].image == "app:1"
-    world.run()
-    assert world.images == ["app:2"] * 3
+    cluster = FakeCluster(stateful())
+    cluster.run()
+    change(cluster.owner, "app:2")
+    cluster.step()
+    cluster.follow()
+    del cluster.pods["web-0"]
+    cluster.step()
+    assert cluster.pods["web-0"].spec.containers[0].image == "app:1"
+    cluster.run()
+    assert cluster.images == ["app:2"] * 3
 
 
 def test_on_delete_updates_a_pod_only_when_it_is_deleted() -> None:
-    world = World(stateful(updateStrategy={"type": "OnDelete"}))
-    world.run()
-    change(world.owner, "app:2")
-    assert world.run() == []
-    del world.pods["web-1"]
-    assert world.run() == ["+web-1"]
-    assert world.images == ["app:1", "app:2", "app:1"]
+    cluster = FakeCluster(stateful(updateStrategy={"type": "OnDelete"}))
+    cluster.run()
+    change(cluster.owner, "app:2")
+    assert cluster.run() == []
+    del cluster.pods["web-1"]
+    assert cluster.run() == ["+web-1"]
+    assert cluster.images == ["app:1", "app:2", "app:1"]
 
 
 @pytest.mark.parametrize("cure", ["app:1", "app:3"])
 @pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])
 def test_a_stuck_rollout_recovers_with_another_template(policy: str, cure: str) -> None:
-    world = World(stateful(podManagementPolicy=policy))
-    world.run()
-    change(world.owner, "bad")
-    assert world.run(broken="bad") == ["-web-2", "+web-2"]
-    mark(world.pods["web-2"], ready=False)  # running, but never ready
-    change(world.owner, cure)
-    world.run(broken="bad")
-    assert world.images == [cure] * 3
+    cluster = FakeCluster(stateful(podManagementPolicy=policy))
+    cluster.run()
+    change(cluster.owner, "bad")
+    assert cluster.run(broken="bad") == ["-web-2", "+web-2"]
+    mark(cluster.pods["web-2"], ready=False)  # running, but never ready
+    change(cluster.owner, cure)
+    cluster.run(broken="bad")
+    assert cluster.images == [cure] * 3
 
 
 @pytest.mark.parametrize("policy", ["OrderedReady", "Parallel"])
 def test_a_broken_first_template_can_be_replaced_too(policy: str) -> None:
-    world = World(stateful("bad", podManagementPolicy=policy))
-    world.run(broken="bad")
-    change(world.owner, "app:1")
-    world.run(broken="bad")
-    assert world.images == ["app:1"] * 3
+    cluster = FakeCluster(stateful("bad", podManagementPolicy=policy))
+    cluster.run(broken="bad")
+    change(cluster.owner, "app:1")
+    cluster.run(broken="bad")
+    assert cluster.images == ["app:1"] * 3
 
 
 def test_a_rollout_waits_for_an_unready_pod() -> None:
-    world = World(stateful())
-    world.run()
-    mark(world.pods["web-0"], ready=False)
-    change(world.owner, "app:2")
-    assert not world.step().delete
+    cluster = FakeCluster(stateful())
+    cluster.run()
+    mark(cluster.pods["web-0"], ready=False)
+    change(cluster.owner, "app:2")
+    assert not cluster.step().delete
 
 
 def test_pods_are_available_after_min_ready_seconds() -> None:
-    world = World(stateful(minReadySeconds=30))
-    world.step()
-    world.follow()
-    actions = world.step()
+    cluster = FakeCluster(stateful(minReadySeconds=30))
+    cluster.step()
+    cluster.follow()
+    actions = cluster.step()
     assert not actions.create and actions.look_again_s == 20
     assert (actions.status.readyReplicas, actions.status.availableReplicas) == (1, 0)
 
 
 def test_a_finished_pod_is_replaced_and_a_name_conflict_is_waited_out() -> None:
-    world = World(stateful(replicas=1))
-    world.run()
-    world.pods["web-0"].status.phase = "Failed"
-    assert world.run() == ["-web-0", "+web-0"]
-    world.pods["web-0"].metadata.ownerReferences[0].uid = "a predecessor"
-    world.pods["web-0"].metadata.deletionTimestamp.seconds = int(NOW)
-    assert not world.step().create
-    world.follow()
-    assert [pod.metadata.name for pod in world.step().create] == ["web-0"]
+    cluster = FakeCluster(stateful(replicas=1))
+    cluster.run()
+    cluster.pods["web-0"].status.phase = "Failed"
+    assert cluster.run() == ["-web-0", "+web-0"]
+    cluster.pods["web-0"].metadata.ownerReferences[0].uid = "a predecessor"
+    cluster.pods["web-0"].metadata.deletionTimestamp.seconds = int(NOW)
+    assert not cluster.step().create
+    cluster.follow()
+    assert [pod.metadata.name for pod in cluster.step().create] == ["web-0"]
 
 
 @pytest.mark.parametrize(
@@ -281,44 +281,44 @@ def test_claim_owners_follow_the_retention_policy(
     deleted: str, scaled: str, stays: list[str], leaves: list[str]
 ) -> None:
     policy = {"whenDeleted": deleted, "whenScaled": scaled}
-    world = World(
+    cluster = FakeCluster(
         stateful(replicas=2, volumeClaimTemplates=[claim_template()], persistentVolumeClaimRetentionPolicy=policy)
     )
-    world.run()
-    world.owner.spec.replicas = 1
-    world.step()
+    cluster.run()
+    cluster.owner.spec.replicas = 1
+    cluster.step()
 
     def owners(name: str) -> list[str]:
-        return [owner.kind for owner in world.claims[name].metadata.ownerReferences]
+        return [owner.kind for owner in cluster.claims[name].metadata.ownerReferences]
 
     assert (owners("www-web-0"), owners("www-web-1")) == (stays, leaves)
-    world.run()
-    assert ("www-web-1" in world.claims) == (scaled == "Retain")
+    cluster.run()
+    assert ("www-web-1" in cluster.claims) == (scaled == "Retain")
 
 
 def test_a_pod_waits_until_the_claim_of_its_predecessor_is_garbage_collected() -> None:
     policy = {"whenScaled": "Delete"}
-    world = World(
+    cluster = FakeCluster(
         stateful(replicas=1, volumeClaimTemplates=[claim_template()], persistentVolumeClaimRetentionPolicy=policy)
     )
-    world.run()
-    world.owner.spec.replicas = 0
-    world.step()
-    del world.pods["web-0"]
-    world.owner.spec.replicas = 1
-    assert not world.step().create
-    world.follow()
-    assert world.run() == ["+web-0"]
+    cluster.run()
+    cluster.owner.spec.replicas = 0
+    cluster.step()
+    del cluster.pods["web-0"]
+    cluster.owner.spec.replicas = 1
+    assert not cluster.step().create
+    cluster.follow()
+    assert cluster.run() == ["+web-0"]
 
 
-EVENTS: dict[str, Callable[[World, int], None]] = {
-    "vanish": lambda world, n: void(world.pods.pop(f"web-{n}", None)),
-    "fail": lambda world, n: [mark(pod, False, "Failed") for pod in alive(world, n)] and None,
-    "stumble": lambda world, n: [mark(pod, False) for pod in alive(world, n)] and None,
-    "scale": lambda world, n: setattr(world.owner.spec, "replicas", n),
-    "change": lambda world, n: change(world.owner, f"app:{n}"),
-    "follow": lambda world, n: world.follow(),
-    "step": lambda world, n: void(world.step()),
+EVENTS: dict[str, Callable[[FakeCluster, int], None]] = {
+    "vanish": lambda cluster, n: void(cluster.pods.pop(f"web-{n}", None)),
+    "fail": lambda cluster, n: [mark(pod, False, "Failed") for pod in alive(cluster, n)] and None,
+    "stumble": lambda cluster, n: [mark(pod, False) for pod in alive(cluster, n)] and None,
+    "scale": lambda cluster, n: setattr(cluster.owner.spec, "replicas", n),
+    "change": lambda cluster, n: change(cluster.owner, f"app:{n}"),
+    "follow": lambda cluster, n: cluster.follow(),
+    "step": lambda cluster, n: void(cluster.step()),
 }
 
 
@@ -326,8 +326,8 @@ def void(_: object) -> None:
     pass
 
 
-def alive(world: World, ordinal: int) -> list[core.Pod]:
-    return [pod for pod in [world.pods.get(f"web-{ordinal}")] if pod is not None and not meta.is_deleting(pod)]
+def alive(cluster: FakeCluster, ordinal: int) -> list[core.Pod]:
+    return [pod for pod in [cluster.pods.get(f"web-{ordinal}")] if pod is not None and not meta.is_deleting(pod)]
 
 
 @settings(deadline=None, max_examples=50)
@@ -338,15 +338,15 @@ def alive(world: World, ordinal: int) -> list[core.Pod]:
 def test_order_is_preserved_and_the_set_converges_after_any_sequence_of_events(
     policy: str, events: list[tuple[str, int]]
 ) -> None:
-    world = World(stateful(podManagementPolicy=policy))
+    cluster = FakeCluster(stateful(podManagementPolicy=policy))
     for name, number in events:
-        EVENTS[name](world, number)
-        ready = {n for n, pod in world.pods.items() if not meta.is_deleting(pod) and meta.pod_is_ready(pod)}
-        actions = world.step()
+        EVENTS[name](cluster, number)
+        ready = {n for n, pod in cluster.pods.items() if not meta.is_deleting(pod) and meta.pod_is_ready(pod)}
+        actions = cluster.step()
         if policy == "OrderedReady":
             assert len(actions.create) + len(actions.delete) <= 1
             for pod in actions.create:
                 assert {f"web-{n}" for n in range(int(pod.metadata.name[4:]))} <= ready
-    world.run()
-    assert world.images == [world.owner.spec.template.spec.containers[0].image] * world.owner.spec.replicas
-    assert world.run() == []
+    cluster.run()
+    assert cluster.images == [cluster.owner.spec.template.spec.containers[0].image] * cluster.owner.spec.replicas
+    assert cluster.run() == []

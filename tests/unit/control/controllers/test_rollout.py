@@ -32,7 +32,7 @@ def deployment(image: str = "app:1", replicas: int = 3, **spec: Any) -> apps.Dep
     return obj
 
 
-class World:
+class FakeCluster:
     """A simulated cluster: actions apply to ReplicaSets immediately, and pods become ready on ``settle``."""
 
     def __init__(self) -> None:
@@ -81,14 +81,14 @@ class World:
         return counts
 
 
-def images(world: World) -> dict[str, int]:
-    return {rs.spec.template.spec.containers[0].image: rs.spec.replicas for rs in world.sets.values()}
+def images(cluster: FakeCluster) -> dict[str, int]:
+    return {rs.spec.template.spec.containers[0].image: rs.spec.replicas for rs in cluster.sets.values()}
 
 
 def test_first_rollout_creates_one_replica_set_with_a_hash() -> None:
-    world, web = World(), deployment()
-    world.run(web)
-    (rs,) = world.sets.values()
+    cluster, web = FakeCluster(), deployment()
+    cluster.run(web)
+    (rs,) = cluster.sets.values()
     template_hash = rs.metadata.labels[HASH_LABEL]
     assert rs.metadata.name == f"web-{template_hash}" and len(template_hash) == 10
     assert rs.spec.selector.matchLabels[HASH_LABEL] == rs.spec.template.metadata.labels[HASH_LABEL] == template_hash
@@ -98,80 +98,80 @@ def test_first_rollout_creates_one_replica_set_with_a_hash() -> None:
 
 
 def test_rolling_update_keeps_its_bounds() -> None:
-    world = World()
-    world.run(deployment(replicas=4))
-    counts = world.run(deployment("app:2", replicas=4))
-    assert images(world) == {"app:1": 0, "app:2": 4}
+    cluster = FakeCluster()
+    cluster.run(deployment(replicas=4))
+    counts = cluster.run(deployment("app:2", replicas=4))
+    assert images(cluster) == {"app:1": 0, "app:2": 4}
     assert max(total for total, _ in counts) == 5
     assert min(available for _, available in counts) >= 3
     revisions = {
-        rs.spec.template.spec.containers[0].image: rs.metadata.annotations[REVISION] for rs in world.sets.values()
+        rs.spec.template.spec.containers[0].image: rs.metadata.annotations[REVISION] for rs in cluster.sets.values()
     }
     assert revisions == {"app:1": "1", "app:2": "2"}
 
 
 def test_a_broken_rollout_stalls_and_reports_the_progress_deadline() -> None:
-    world = World()
-    world.run(deployment())
+    cluster = FakeCluster()
+    cluster.run(deployment())
     bad = deployment("app:bad")
-    world.run(bad, broken="app:bad")
-    assert images(world) == {"app:1": 3, "app:bad": 1}
-    late = reconcile(bad, world.sets.values(), NOW + 601)
+    cluster.run(bad, broken="app:bad")
+    assert images(cluster) == {"app:1": 3, "app:bad": 1}
+    late = reconcile(bad, cluster.sets.values(), NOW + 601)
     assert late.status is not None
     progressing = meta.find_condition(late.status.conditions, "Progressing")
     assert progressing is not None and progressing.reason == "ProgressDeadlineExceeded"
 
 
 def test_rollback_uses_the_old_replica_set_as_a_new_revision() -> None:
-    world = World()
-    world.run(deployment())
-    world.run(deployment("app:2"))
-    world.run(deployment())
-    assert images(world) == {"app:1": 3, "app:2": 0}
-    assert {rs.metadata.annotations[REVISION] for rs in world.sets.values()} == {"2", "3"}
+    cluster = FakeCluster()
+    cluster.run(deployment())
+    cluster.run(deployment("app:2"))
+    cluster.run(deployment())
+    assert images(cluster) == {"app:1": 3, "app:2": 0}
+    assert {rs.metadata.annotations[REVISION] for rs in cluster.sets.values()} == {"2", "3"}
 
 
 def test_an_equivalent_template_creates_no_new_replica_set() -> None:
     """The upstream apiserver stores what Go serializes, including zero values."""
-    world, web = World(), deployment()
+    cluster, web = FakeCluster(), deployment()
     web.spec.template.spec.containers[0].stdin = False
-    world.run(web)
-    world.run(deployment())
-    assert len(world.sets) == 1
+    cluster.run(web)
+    cluster.run(deployment())
+    assert len(cluster.sets) == 1
 
 
 def test_recreate_goes_through_zero() -> None:
-    world, recreate = World(), {"strategy": {"type": "Recreate"}}
-    world.run(deployment(**recreate))
-    counts = world.run(deployment("app:2", **recreate))
+    cluster, recreate = FakeCluster(), {"strategy": {"type": "Recreate"}}
+    cluster.run(deployment(**recreate))
+    counts = cluster.run(deployment("app:2", **recreate))
     assert (0, 0) in counts
-    assert images(world) == {"app:1": 0, "app:2": 3}
+    assert images(cluster) == {"app:1": 0, "app:2": 3}
 
 
 def test_paused_deployment_changes_nothing_but_its_size() -> None:
-    world = World()
-    world.run(deployment())
-    assert not world.step(deployment("app:2", paused=True)).create
-    world.run(deployment(replicas=5, paused=True))
-    assert images(world) == {"app:1": 5}
+    cluster = FakeCluster()
+    cluster.run(deployment())
+    assert not cluster.step(deployment("app:2", paused=True)).create
+    cluster.run(deployment(replicas=5, paused=True))
+    assert images(cluster) == {"app:1": 5}
 
 
 def test_a_stuck_rollout_that_is_scaled_grows_in_proportion() -> None:
     """The numbers are from "Proportional scaling" on the Kubernetes page on Deployments."""
-    world, strategy = World(), {"strategy": {"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}
-    world.run(deployment(replicas=10, **strategy))
-    world.run(deployment("app:bad", replicas=10, **strategy), broken="app:bad")
-    assert images(world) == {"app:1": 8, "app:bad": 5}
-    world.run(deployment("app:bad", replicas=15, **strategy), broken="app:bad")
-    assert images(world) == {"app:1": 11, "app:bad": 7}
+    cluster, strategy = FakeCluster(), {"strategy": {"rollingUpdate": {"maxSurge": 3, "maxUnavailable": 2}}}
+    cluster.run(deployment(replicas=10, **strategy))
+    cluster.run(deployment("app:bad", replicas=10, **strategy), broken="app:bad")
+    assert images(cluster) == {"app:1": 8, "app:bad": 5}
+    cluster.run(deployment("app:bad", replicas=15, **strategy), broken="app:bad")
+    assert images(cluster) == {"app:1": 11, "app:bad": 7}
 
 
 def test_a_replica_failure_of_a_replica_set_is_reported() -> None:
-    world, web = World(), deployment()
-    world.run(web)
-    (rs,) = world.sets.values()
+    cluster, web = FakeCluster(), deployment()
+    cluster.run(web)
+    (rs,) = cluster.sets.values()
     rs.status.conditions.add(type="ReplicaFailure", status="True", reason="FailedCreate", message="exceeded quota")
-    world.step(web)
+    cluster.step(web)
     condition = meta.find_condition(web.status.conditions, "ReplicaFailure")
     assert condition is not None and (condition.status, condition.reason, condition.message) == (
         "True",
@@ -179,28 +179,28 @@ def test_a_replica_failure_of_a_replica_set_is_reported() -> None:
         "exceeded quota",
     )
     del rs.status.conditions[:]
-    world.step(web)
+    cluster.step(web)
     assert meta.find_condition(web.status.conditions, "ReplicaFailure") is None
 
 
 def test_a_change_that_needs_no_rollout_reaches_the_replica_set() -> None:
-    world, web = World(), deployment()
-    world.run(web)
+    cluster, web = FakeCluster(), deployment()
+    cluster.run(web)
     web.metadata.annotations.update({"kubernetes.io/change-cause": "first", LAST_APPLIED: "{}"})
     web.spec.minReadySeconds = 5
-    world.run(web)
-    (rs,) = world.sets.values()
+    cluster.run(web)
+    (rs,) = cluster.sets.values()
     assert rs.metadata.annotations["kubernetes.io/change-cause"] == "first"
     assert LAST_APPLIED not in rs.metadata.annotations
     assert rs.spec.minReadySeconds == 5
 
 
 def test_history_is_limited() -> None:
-    world = World()
+    cluster = FakeCluster()
     for number in range(6):
-        world.run(deployment(f"app:{number}", revisionHistoryLimit=2))
-    world.run(deployment("app:5", revisionHistoryLimit=2))
-    assert set(images(world)) == {"app:3", "app:4", "app:5"}
+        cluster.run(deployment(f"app:{number}", revisionHistoryLimit=2))
+    cluster.run(deployment("app:5", revisionHistoryLimit=2))
+    assert set(images(cluster)) == {"app:3", "app:4", "app:5"}
 
 
 def test_bounds() -> None:
@@ -217,12 +217,12 @@ def test_bounds() -> None:
 @given(st.integers(1, 12), st.integers(0, 12), st.integers(0, 5), st.integers(0, 5))
 def test_any_rollout_completes_within_its_bounds(before: int, after: int, surge: int, missing: int) -> None:
     strategy = {"strategy": {"rollingUpdate": {"maxSurge": surge, "maxUnavailable": missing}}}
-    world = World()
-    world.run(deployment(replicas=before, **strategy))
+    cluster = FakeCluster()
+    cluster.run(deployment(replicas=before, **strategy))
     target = deployment("app:2", replicas=after, **strategy)
     desired, above, below = bounds(target)
-    counts = world.run(target)
-    assert images(world) == {"app:1": 0, "app:2": after}
+    counts = cluster.run(target)
+    assert images(cluster) == {"app:1": 0, "app:2": after}
     if before <= after:
         assert max(total for total, _ in counts) <= desired + above
     assert min(available for _, available in counts) >= min(before, desired - below)
