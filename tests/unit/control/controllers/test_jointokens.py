@@ -57,7 +57,7 @@ async def test_signatures_follow_the_tokens(client: Client, until: Any) -> None:
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         await client.create(jointokens.to_secret(TOKEN, None))
-        await client.create(jointokens.to_secret(expiring, int(time.time()) + 2))
+        await client.create(jointokens.to_secret(expiring, int(time.time()) + 3600))
 
         async def signed(*tokens: jointokens.Token) -> bool:
             data = dict((await client.get(core.ConfigMap, "cluster-info", "kube-public")).data)
@@ -65,6 +65,7 @@ async def test_signatures_follow_the_tokens(client: Client, until: Any) -> None:
             return data == {"kubeconfig": "{}", **expected}
 
         await until(lambda: signed(TOKEN, expiring))
+        await client.update(jointokens.to_secret(expiring, int(time.time()) + 1))
         await until(lambda: signed(TOKEN))
         with pytest.raises(errors.NotFound):
             await client.get(core.Secret, f"bootstrap-token-{expiring.id}", "kube-system")

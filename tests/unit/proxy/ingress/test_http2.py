@@ -12,6 +12,7 @@ import grpc
 import hpack
 import pytest
 from aiohttp import web
+from claims import free_port
 from routing import http_plan
 
 from knarr.rpc.http2 import frames
@@ -23,6 +24,7 @@ class Echo(grpc.GenericRpcHandler):
 
     def __init__(self) -> None:
         self.cancelled = asyncio.Event()
+        self.deadline_s: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
     def service(self, details: Any) -> Any:
         kind = {
@@ -47,6 +49,7 @@ class Echo(grpc.GenericRpcHandler):
 
     async def hang(self, request: bytes, context: Any) -> bytes:
         try:
+            self.deadline_s.set_result(context.time_remaining())
             await asyncio.sleep(60)
         finally:
             self.cancelled.set()
@@ -63,8 +66,7 @@ async def ingress(port: int, protocol: str = "") -> AsyncIterator[int]:
     ours, theirs = socket.socketpair()
     running = asyncio.create_task(serve(theirs))
     _, writer = await asyncio.open_connection(sock=ours)
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        listen_port = free.getsockname()[1]
+    listen_port = free_port()
     plan = http_plan(listen_port, [port] * bool(port), protocol=protocol)
     writer.write(json.dumps(plan).encode() + b"\n")
     while True:
@@ -116,18 +118,16 @@ async def test_grpc_goes_through_with_metadata_streams_and_deadlines() -> None:
         await both.done_writing()
         assert await both.read() is grpc.aio.EOF
 
-        with pytest.raises(grpc.aio.AioRpcError) as late:
-            await channel.unary_unary("/echo/Hang")(b"", timeout=0.3)
-        assert late.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-        async with asyncio.timeout(5):
+        hanging = channel.unary_unary("/echo/Hang")(b"", timeout=50)
+        async with asyncio.timeout(40):
+            assert 0 < await echo.deadline_s < 51  # the deadline reaches the backend, and so does a cancellation
+            hanging.cancel()
             await echo.cancelled.wait()
 
         sizes = [len(message) async for message in channel.unary_stream("/echo/Many")(b"30")]
         assert sizes == [100_000] * 30
         responses = await asyncio.gather(*(channel.unary_unary("/echo/One")(b"%d" % n) for n in range(300)))
-        assert responses == [b"%d" % n for n in range(300)] or [a[::-1] for a in responses] == [
-            b"%d" % n for n in range(300)
-        ]
+        assert responses == [(b"%d" % n)[::-1] for n in range(300)]
 
 
 async def test_a_grpc_client_gets_the_reason_when_there_is_no_backend() -> None:

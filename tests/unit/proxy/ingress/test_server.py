@@ -13,6 +13,7 @@ from typing import Any
 import aiohttp
 import pytest
 from aiohttp import web
+from claims import free_port
 from routing import certificate, http_plan, route
 from yarl import URL
 
@@ -22,12 +23,6 @@ from proxy.ingress.server import serve
 SendPlan = Callable[..., Awaitable[None]]
 PREFIX = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/v1"}}}
 GROUPS = {"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceWithGroups", "template": "/$2"}}}
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port: int = taken.getsockname()[1]
-        return port
 
 
 @asynccontextmanager
