@@ -1,4 +1,4 @@
-"""Builds in a store of their own."""
+"""Fixtures that run builds in a temporary image store."""
 
 import io
 import itertools
@@ -20,7 +20,7 @@ Build = Callable[..., Awaitable["Result"]]
 
 
 class Result:
-    """A built image, its merged tree, and what was reported."""
+    """A built image, its merged tree, and the reported steps."""
 
     def __init__(self, store: ImageStore, image: Image, steps: list[tuple[str, str, str]]) -> None:
         self.store = store
@@ -29,7 +29,7 @@ class Result:
 
     @property
     def cached(self) -> int:
-        """How many steps the cache answered."""
+        """The number of steps that were cache hits."""
         return sum(status == "cached" for _, status, _ in self.steps)
 
     async def files(self) -> dict[str, Any]:
@@ -56,9 +56,9 @@ class Result:
 
     async def stat(self, path: str) -> tuple[int, int, int]:
         """Mode, uid and gid."""
-        for folder in await self.store.lower_dirs(self.image.id):
-            if (folder / path).exists():
-                st = (folder / path).stat()
+        for directory in await self.store.lower_dirs(self.image.id):
+            if (directory / path).exists():
+                st = (directory / path).stat()
                 return st.st_mode & 0o7777, st.st_uid, st.st_gid
         raise FileNotFoundError(path)
 
@@ -71,7 +71,7 @@ def store(tmp_path: Path) -> ImageStore:
 
 @pytest.fixture
 def builder(store: ImageStore) -> Builder:
-    """Builds into the store; no registry has anything."""
+    """A builder for the store. Every pull fails with ``NotInRegistry``."""
 
     async def fetch(reference: str, platform: Platform, auth: Any) -> Image:
         raise NotInRegistry("registry.example", f"{reference}: not in registry.example/{reference}")
@@ -97,7 +97,7 @@ def build(store: ImageStore, builder: Builder, tmp_path: Path) -> Build:
 
 
 def write_tar(path: Path, files: dict[str, Any]) -> None:
-    """A context."""
+    """Write a build context as a tar archive."""
     with tarfile.open(path, "w") as tar:
         for name, content in files.items():
             info = tarfile.TarInfo(name.rstrip("/"))

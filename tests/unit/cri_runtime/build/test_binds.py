@@ -11,17 +11,17 @@ from cri_runtime.build.mounts import MountSource
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
 
-def test_the_files_that_a_command_writes_lie_on_disk_and_its_secrets_do_not(tmp_path: Path) -> None:
+def test_written_files_are_stored_on_disk_but_secrets_are_not(tmp_path: Path) -> None:
     layer, home, state = (tmp_path / name for name in ("layer", "home", "state"))
     for directory in (layer, home, state):
         directory.mkdir()
     try:
-        wanted = [
+        sources = [
             MountSource("/src", layers=(layer,)),
             MountSource("/key", content=b"k"),
             MountSource("/tool", content=b"k", mode=0o700),
         ]
-        context, secret, program = make_binds(wanted, home, state)
+        context, secret, program = make_binds(sources, home, state)
         Path(context["source"], "written").write_text("much")
         assert [path.name for path in home.rglob("written")] == ["written"]
         assert Path(secret["source"]).is_relative_to(state)

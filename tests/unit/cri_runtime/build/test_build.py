@@ -148,7 +148,7 @@ async def test_failures_name_line_and_cause(
     assert store.images() == []
 
 
-async def test_the_config_is_dockers(build: Build) -> None:
+async def test_the_config_matches_docker(build: Build) -> None:
     text = """FROM scratch
 COPY etc /etc
 ARG VERSION=1
@@ -226,12 +226,12 @@ async def test_triggers_of_the_base_run_first(build: Build) -> None:
     assert result.image.config.on_build == ()
 
 
-async def test_a_trigger_takes_from_a_stage(build: Build) -> None:
+async def test_a_trigger_can_copy_from_a_stage(build: Build) -> None:
     text = "FROM scratch AS src\nCOPY a /\nFROM scratch AS base\nONBUILD COPY --from=src /a /b\nFROM base"
     assert await (await build(text, {"a": "A"})).files() == {"b": "A"}
 
 
-async def test_a_trigger_keeps_its_documents(build: Build) -> None:
+async def test_a_trigger_keeps_its_heredocs(build: Build) -> None:
     base = await build(
         "FROM scratch\nONBUILD COPY <<EOF <<-RAW /d/\n$X\nEOF\n\tr\n\tRAW\nONBUILD ENV A=b", tags=["base"]
     )
@@ -242,7 +242,7 @@ async def test_a_trigger_keeps_its_documents(build: Build) -> None:
 
 
 def archive(mode: str) -> bytes:
-    """A tar with a file of uid 9, compressed as ``mode`` says."""
+    """Return a tar with one file owned by UID 9, compressed according to ``mode``."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode=f"w:{mode}") as tar:
         info = tarfile.TarInfo("inside/f")
@@ -322,9 +322,9 @@ async def test_a_repeated_build_is_the_same_image(build: Build) -> None:
     assert (changed.cached, changed.image.id == first.image.id) == (0, False)
     other = await build(text + "\nLABEL a=b", {"a": "A"})
     assert other.cached == 1
-    anew = await build(text, {"a": "A"}, use_cache=False)
-    assert anew.cached == 0
-    assert anew.image.layers == first.image.layers
+    uncached = await build(text, {"a": "A"}, use_cache=False)
+    assert uncached.cached == 0
+    assert uncached.image.layers == first.image.layers
 
 
 async def test_a_fixed_epoch_gives_one_digest_everywhere(build: Build, store: ImageStore, tmp_path: Any) -> None:
@@ -339,7 +339,7 @@ async def test_a_fixed_epoch_gives_one_digest_everywhere(build: Build, store: Im
 
 
 async def builder_fetch(reference: str, platform: Any, auth: Any) -> Any:
-    """No registry."""
+    """Fail on any attempt to pull."""
     raise AssertionError(reference)
 
 
@@ -356,7 +356,7 @@ async def test_the_cache_survives_a_restart_and_the_loss_of_its_layer(
     assert store.usage().used_bytes == 0
 
 
-async def test_wrong_requests_are_named(build: Build, builder: Builder, tmp_path: Any) -> None:
+async def test_invalid_requests_are_reported(build: Build, builder: Builder, tmp_path: Any) -> None:
     with pytest.raises(InvalidReference):
         await build("FROM scratch", tags=["Bad Tag"])
     with pytest.raises(BuildError, match="Dockerfile:1: nosuch: no such local image, and nosuch: not in registry"):
@@ -372,13 +372,13 @@ async def test_wrong_requests_are_named(build: Build, builder: Builder, tmp_path
             await build("FROM scratch", build_args={"SOURCE_DATE_EPOCH": epoch})
 
 
-async def test_two_builds_of_one_tag_at_once(build: Build, store: ImageStore) -> None:
+async def test_concurrent_builds_of_one_tag(build: Build, store: ImageStore) -> None:
     results = await asyncio.gather(*(build("FROM scratch\nCOPY a /a", {"a": "A"}, tags=["t"]) for _ in range(4)))
     assert len({result.image.layers for result in results}) == 1
     assert store.get("t").id in {result.image.id for result in results}
 
 
-async def test_a_new_directory_is_0755_whatever_the_context_itself_has(build: Build) -> None:
+async def test_a_new_directory_is_0755_regardless_of_the_context_mode(build: Build) -> None:
     result = await build("FROM scratch\nCOPY . /all\nCOPY . /b/\nCOPY d /like", {"d/": None, "d/f": "F"})
     assert [(await result.stat(path))[0] for path in ("all", "b", "like")] == [0o755, 0o755, 0o755]
 
@@ -460,8 +460,10 @@ async def test_an_index_has_no_programs_for_another_platform(build: Build, store
 
 
 @pytest.mark.parametrize("pull", [False, True])
-async def test_the_base_is_that_of_the_platform(build: Build, store: ImageStore, builder: Builder, pull: bool) -> None:
-    ours = await build("FROM scratch\nCOPY a /a", {"a": "ours"}, tags=["base"])
+async def test_the_base_image_matches_the_platform(
+    build: Build, store: ImageStore, builder: Builder, pull: bool
+) -> None:
+    native = await build("FROM scratch\nCOPY a /a", {"a": "ours"}, tags=["base"])
     other = await build("FROM scratch\nCOPY a /a", {"a": "other"}, platform="linux/riscv64")
 
     async def fetch(reference: str, platform: Platform, auth: Any) -> Any:
@@ -471,26 +473,26 @@ async def test_the_base_is_that_of_the_platform(build: Build, store: ImageStore,
 
     builder._fetch = fetch
     assert await (await build("FROM base", platform="linux/riscv64", pull=pull)).files() == {"a": "other"}
-    assert store.get("base").id == ours.image.id
+    assert store.get("base").id == native.image.id
 
 
-def test_a_login_for_a_part_of_a_registry_comes_before_that_for_the_whole() -> None:
-    whole, team = Auth("whole"), Auth("team")
-    logins = {"quay.io": whole, "quay.io/team": team, "docker.io": Auth("hub")}
+def test_credentials_for_a_path_take_precedence_over_those_for_the_registry() -> None:
+    registry, team = Auth("whole"), Auth("team")
+    logins = {"quay.io": registry, "quay.io/team": team, "docker.io": Auth("hub")}
     chosen = [login_for(normalize(name), logins) for name in ("quay.io/team/a:1", "quay.io/teams/a", "ghcr.io/team/a")]
-    assert chosen == [team, whole, None]
+    assert chosen == [team, registry, None]
 
 
-async def test_a_command_is_done_anew_with_another_network_or_secret(
+async def test_a_command_runs_again_with_a_different_network_or_secret(
     build: Build, builder: Builder, tmp_path: Path
 ) -> None:
-    done: list[str] = []
+    networks: list[str] = []
 
     class Imitation:
         @asynccontextmanager
         async def run(self, action: Any, *_: Any) -> AsyncIterator[RunResult]:
-            done.append(action.network)
-            (upper := tmp_path / f"upper{len(done)}").mkdir()
+            networks.append(action.network)
+            (upper := tmp_path / f"upper{len(networks)}").mkdir()
             yield RunResult(0, upper)
 
     builder.runner = Imitation()
@@ -504,10 +506,10 @@ async def test_a_command_is_done_anew_with_another_network_or_secret(
         "--network=none",
     ):
         await build(f"FROM scratch\nCOPY a /a\nRUN {flags} /a", {"a": "A"}, secrets={"a": b"1", "b": b"2", "c": b"3"})
-    assert done == ["default", "none", "default", "default"]
+    assert networks == ["default", "none", "default", "default"]
 
 
-async def test_commands_for_another_machine_are_refused_with_the_way_out(build: Build, builder: Builder) -> None:
-    builder.runner = object()  # type: ignore[assignment]  # never asked
+async def test_commands_for_another_architecture_are_refused_with_a_remedy(build: Build, builder: Builder) -> None:
+    builder.runner = object()  # type: ignore[assignment]  # never called
     with pytest.raises(StepFailed, match="cannot run programs for riscv64: move RUN to a stage FROM --platform="):
         await build("FROM scratch\nCOPY a /a\nRUN /a", {"a": "A"}, platform="linux/riscv64")

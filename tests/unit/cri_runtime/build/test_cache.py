@@ -1,4 +1,4 @@
-"""The directories of cache mounts, beside builds that use them, and what makes a file another one for the cache."""
+"""Cache mount directories under concurrent builds, and the file properties that affect the cache key."""
 
 import asyncio
 import os
@@ -17,31 +17,31 @@ from knarr.linux.trees import remove_tree
 pytestmark = pytest.mark.root
 
 
-def test_a_build_that_begins_while_mounts_are_cleared_keeps_its_own(
+def test_a_build_that_starts_while_mounts_are_cleared_keeps_its_mount(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mounts, mount = CacheMounts(tmp_path / "mounts"), RunMount("cache", "/root/.cache")
 
     async def fill() -> None:
-        async with mounts.use(mount) as place:
-            (place / "old").write_text("x")
+        async with mounts.use(mount) as directory:
+            (directory / "old").write_text("x")
 
     async def build_meanwhile(doomed: Path) -> None:
-        async with mounts.use(mount) as place:
+        async with mounts.use(mount) as directory:
             remove_tree(doomed)
-            assert [*place.iterdir()] == []
+            assert [*directory.iterdir()] == []
 
     asyncio.run(fill())
     monkeypatch.setattr(cache, "remove_tree", lambda path: asyncio.run(build_meanwhile(path)))
     assert mounts.clear() > 0
 
 
-def test_a_cache_for_another_owner_is_another_one() -> None:
+def test_the_cache_id_depends_on_the_owner() -> None:
     root, user = RunMount("cache", "/c"), RunMount("cache", "/c", uid=1000)
     assert root.cache_id != user.cache_id == RunMount("cache", "/c", uid=1000).cache_id
 
 
-def test_a_program_with_a_capability_is_another_one(tmp_path: Path) -> None:
+def test_file_capabilities_change_the_fingerprint(tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_text("x")
     results = []

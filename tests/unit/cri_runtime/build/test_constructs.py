@@ -14,12 +14,12 @@ BASE = ImageConfig(env=("PATH=/usr/bin", "HOME=/root"), cmd=("sh",), architectur
 
 
 def last_stage(text: str, **arguments: str) -> tuple[StageState, list[Action]]:
-    """The last stage's state, and what it asks for."""
+    """Return the last stage's state and actions."""
     file = parse(text.encode())
-    arrangement = plan_build(read(file), arguments, platform=Platform("linux", "arm64"), escape=file.escape)
-    state = begin(StageState(BASE, arguments, arrangement.global_args, file.escape))
+    plan = plan_build(read(file), arguments, platform=Platform("linux", "arm64"), escape=file.escape)
+    state = begin(StageState(BASE, arguments, plan.global_args, file.escape))
     actions = []
-    for instruction in arrangement.stages[-1].instructions:
+    for instruction in plan.stages[-1].instructions:
         state, action = apply(state, instruction)
         actions += [action] if action else []
     return state, actions

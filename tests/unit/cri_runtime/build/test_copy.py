@@ -1,4 +1,4 @@
-"""The files that COPY goes through: in order, as often as asked, and never all of it at once."""
+"""The items of a COPY: sorted, repeatable, and never all in memory at once."""
 
 import os
 import tracemalloc
@@ -19,14 +19,14 @@ def action(*sources: str, target: str = "/app/", **more: object) -> CopyFiles:
     return CopyFiles(1, sources, target, "", "", None, (), (), False, **more)  # type: ignore[arg-type]
 
 
-def plan(context: Tree, stage: Tree, wanted: CopyFiles) -> Items:
+def plan(context: Tree, stage: Tree, copy: CopyFiles) -> Items:
     return plan_copy(
-        wanted, Source(Stack([context]), "the build context", False), Stack([stage]), CopyFlags(None, None, 0)
+        copy, Source(Stack([context]), "the build context", False), Stack([stage]), CopyFlags(None, None, 0)
     )
 
 
-def make(root: Path, folders: int) -> Path:
-    for number in range(folders):
+def make(root: Path, directories: int) -> Path:
+    for number in range(directories):
         (root / f"d{number}").mkdir(parents=True)
         for name in range(50):
             (root / f"d{number}" / f"f{name}").write_text(f"{number} {name}")
@@ -39,7 +39,7 @@ def empty(tmp_path: Path) -> Path:
     return tmp_path / "stage"
 
 
-def test_items_come_sorted_and_again(tmp_path: Path, empty: Path) -> None:
+def test_items_are_sorted_and_can_be_iterated_again(tmp_path: Path, empty: Path) -> None:
     with Tree(make(tmp_path / "c", 3)) as context, Tree(empty) as stage:
         items = plan(context, stage, action("d2", "d0/f1", "/d1", "d0/f1", target="/x/y/"))
         targets = ["/".join(item.target) for item in items]
@@ -61,8 +61,8 @@ def test_directories_of_the_stage_are_items_only_below_the_target(tmp_path: Path
 
 
 def test_memory_does_not_grow_with_the_context(tmp_path: Path, empty: Path) -> None:
-    def peak(folders: int) -> int:
-        with Tree(make(tmp_path / str(folders), folders)) as context, Tree(empty) as stage:
+    def peak(directories: int) -> int:
+        with Tree(make(tmp_path / str(directories), directories)) as context, Tree(empty) as stage:
             tracemalloc.start()
             try:
                 fingerprint(plan(context, stage, action(".")), notes=10)
@@ -85,11 +85,11 @@ def test_a_deep_tree_keeps_few_directories_open(tmp_path: Path, empty: Path) -> 
         (above / "f").write_text("deep")
         (above / "a").write_text("first")
     with Tree(tmp_path / "c") as context, Tree(empty) as stage:
-        items, most = 0, 0
+        items, max_open = 0, 0
         for item in plan(context, stage, action(".")):
             items += 1
-            most = max(most, open_files())
+            max_open = max(max_open, open_files())
             assert item.folder_fd < 0 or item.source is None or os.stat(item.target[-1], dir_fd=item.folder_fd)
         assert items == 1 + 3 * 150
-        assert most < open_files() + 60
+        assert max_open < open_files() + 60
         assert fingerprint(plan(context, stage, action(".")))

@@ -1,4 +1,4 @@
-"""ADD from the net, against a server of this process."""
+"""ADD from a URL, against an in-process server."""
 
 import io
 import tarfile
@@ -14,7 +14,7 @@ from cri_runtime.images.oci.digest import Digest
 
 
 class Site:
-    """Serves ``content`` at any path below ``/f/``, and counts."""
+    """Serves ``content`` at any path below ``/f/``, and counts the requests."""
 
     def __init__(self) -> None:
         self.content = b"from the net"
@@ -22,7 +22,7 @@ class Site:
         self.base = ""
 
     async def answer(self, request: web.Request) -> web.Response:
-        """The content."""
+        """Respond with the content."""
         self.served += 1
         return web.Response(body=self.content, headers={"Last-Modified": "Sun, 06 Nov 1994 08:49:37 GMT"})
 
@@ -43,20 +43,20 @@ async def site(builder: Any) -> AsyncIterator[Site]:
     await runner.cleanup()
 
 
-async def test_a_login_in_a_url_is_for_its_server_alone(build: Any, site: Site, store: Any) -> None:
+async def test_credentials_in_a_url_are_neither_logged_nor_stored(build: Any, site: Site, store: Any) -> None:
     url = f"{site.base.replace('//', '//me:hunter2@')}/f/a"
     text = f"FROM scratch\nARG FROM={url}\nADD {url} /a\nADD $FROM /b"
     first = await build(text)
     assert await first.files() == {"a": "from the net", "b": "from the net"}
     assert (await build(text)).cached == 2
-    said = [line for *_, line in first.steps]
-    assert any("ADD http://xxxxx@127.0.0.1" in line for line in said)
+    output = [line for *_, line in first.steps]
+    assert any("ADD http://xxxxx@127.0.0.1" in line for line in output)
     assert any("ADD http://xxxxx@127.0.0.1" in entry.created_by for entry in first.image.config.history)
     with pytest.raises(StepFailed) as failure:
         await build(f"FROM scratch\nADD {site.base.replace('//', '//me:hunter2@')}/none /a")
     assert "returned 404" in str(failure.value) and "hunter2" not in str(failure.value)
-    kept = b"".join(path.read_bytes() for path in store.root.rglob("*") if path.is_file())
-    assert "hunter2" not in "".join(said) and b"hunter2" not in kept
+    stored = b"".join(path.read_bytes() for path in store.root.rglob("*") if path.is_file())
+    assert "hunter2" not in "".join(output) and b"hunter2" not in stored
 
 
 async def test_a_url_becomes_a_file(build: Any, site: Site) -> None:
@@ -68,7 +68,7 @@ async def test_a_url_becomes_a_file(build: Any, site: Site) -> None:
     assert int((top / "x").stat().st_mtime) == 784111777
 
 
-async def test_a_fetched_archive_is_unpacked_when_asked(build: Any, site: Site) -> None:
+async def test_a_downloaded_archive_is_unpacked_on_request(build: Any, site: Site) -> None:
     plain = await build(f"FROM scratch\nADD --unpack {site.base}/f/x.tar /d/")
     assert await plain.files() == {"d": None, "d/x.tar": "from the net"}
     buffer = io.BytesIO()
@@ -79,7 +79,7 @@ async def test_a_fetched_archive_is_unpacked_when_asked(build: Any, site: Site) 
     assert await result.files() == {"d": None, "d/inside": None, "d/inside/f": ""}
 
 
-async def test_the_cache_goes_by_what_was_fetched(build: Any, site: Site) -> None:
+async def test_the_cache_key_depends_on_the_downloaded_content(build: Any, site: Site) -> None:
     text = f"FROM scratch\nADD {site.base}/f/x /x"
     await build(text)
     assert (await build(text)).cached == 1

@@ -1,4 +1,4 @@
-"""Why the cache missed: the rule, and what a build says."""
+"""Explanations of cache misses: the rule, and what a build reports."""
 
 from typing import Any
 
@@ -23,7 +23,7 @@ def test_reasons(before: dict[str, str], now: dict[str, str], reason: str) -> No
     assert explain_miss(before, now).startswith(reason)
 
 
-async def test_a_build_says_why(build: Any) -> None:
+async def test_a_build_reports_the_reason_for_a_cache_miss(build: Any) -> None:
     text = "FROM scratch\nCOPY a b /\nCOPY c /"
     files = {"a": "1", "b": "1", "c": "1"}
 

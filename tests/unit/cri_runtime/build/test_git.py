@@ -1,4 +1,4 @@
-"""ADD of git repositories, from a git daemon of this machine."""
+"""ADD of git repositories, from a local git daemon."""
 
 import os
 import re
@@ -43,32 +43,32 @@ def test_git_sources_are_recognised_as_repositories(source: str, expected: Repos
 @pytest.fixture
 def repository(tmp_path: Path) -> Iterator[str]:
     """The URL of a repository with the tag v1, and one more commit on main."""
-    folder = tmp_path / "served" / "r"
-    folder.mkdir(parents=True)
+    directory = tmp_path / "served" / "r"
+    directory.mkdir(parents=True)
 
-    def git(*words: str) -> None:
-        who = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in _WHO.items()}
-        subprocess.run(["git", *words], cwd=folder, check=True, env={"PATH": os.environ["PATH"], **who})
+    def git(*args: str) -> None:
+        identity = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in _IDENTITY.items()}
+        subprocess.run(["git", *args], cwd=directory, check=True, env={"PATH": os.environ["PATH"], **identity})
 
     git("init", "-q", "-b", "main")
-    (folder / "docs").mkdir()
-    (folder / "docs/a").write_text("first")
-    (folder / "run").write_text("#!")
-    (folder / "run").chmod(0o755)
+    (directory / "docs").mkdir()
+    (directory / "docs/a").write_text("first")
+    (directory / "run").write_text("#!")
+    (directory / "run").chmod(0o755)
     git("add", ".")
     git("commit", "-qm", "one")
     git("tag", "v1")
-    (folder / "docs/a").write_text("second")
+    (directory / "docs/a").write_text("second")
     git("commit", "-qam", "two")
-    command = ["git", "daemon", "--export-all", f"--base-path={folder.parent}"]
+    command = ["git", "daemon", "--export-all", f"--base-path={directory.parent}"]
     command += ["--verbose", "--log-destination=stderr"]
-    yield from _served(command)
+    yield from _serve(command)
 
 
-_WHO = {"NAME": "n", "EMAIL": "e@example", "DATE": f"{COMMIT_TIME_S} +0000"}
+_IDENTITY = {"NAME": "n", "EMAIL": "e@example", "DATE": f"{COMMIT_TIME_S} +0000"}
 
 
-def _served(command: list[str]) -> Iterator[str]:
+def _serve(command: list[str]) -> Iterator[str]:
     port = free_port()
     command = [*command, "--listen=127.0.0.1", f"--port={port}", "--reuseaddr"]
     process = subprocess.Popen(command, stderr=subprocess.DEVNULL, start_new_session=True)
@@ -90,11 +90,11 @@ def _connects(port: int) -> bool:
 
 def test_a_repository_may_be_the_context(repository: str) -> None:
     with ExitStack() as opened:
-        folder = remote.clone(f"{repository}#v1:docs", opened)
-        assert [(path.name, path.read_text()) for path in folder.iterdir()] == [("a", "first")]
+        directory = remote.clone(f"{repository}#v1:docs", opened)
+        assert [(path.name, path.read_text()) for path in directory.iterdir()] == [("a", "first")]
         with pytest.raises(BuildError, match='no directory "nosuch"'):
             remote.clone(f"{repository}#main:nosuch", opened)
-    assert not folder.exists()
+    assert not directory.exists()
 
 
 async def test_a_repository_becomes_files(build: Any, repository: str) -> None:
@@ -144,12 +144,12 @@ async def test_a_commit_is_checked(build: Any, repository: str) -> None:
         ("x /x", "git fetch: "),
     ],
 )
-async def test_a_missing_repository_or_ref_is_named(build: Any, repository: str, rest: str, message: str) -> None:
+async def test_a_missing_repository_or_ref_is_reported(build: Any, repository: str, rest: str, message: str) -> None:
     with pytest.raises(StepFailed, match=f"Dockerfile:2: .*{message}"):
         await build(f"FROM scratch\nADD {repository}{rest}")
 
 
-async def test_a_node_without_git_says_so(build: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_a_node_without_git_reports_it(build: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(StepFailed, match="needs git on this node"):
         await build("FROM scratch\nADD git://127.0.0.1:1/x /x")

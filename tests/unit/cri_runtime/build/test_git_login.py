@@ -1,4 +1,4 @@
-"""A repository behind a login: the password reaches its server, and nobody else."""
+"""A repository that requires authentication: the password reaches only its server."""
 
 import base64
 import contextlib
@@ -20,12 +20,12 @@ LOGIN = "Basic " + base64.b64encode(f"me:{PASSWORD}".encode()).decode()
 
 
 class Backend(BaseHTTPRequestHandler):
-    """git's own HTTP server behind a login. ``seen``: command lines of processes while somebody asked."""
+    """git's HTTP backend behind basic authentication. ``seen``: the command lines of all processes during requests."""
 
     root: Path
     seen: list[bytes]
     elsewhere: str = ""
-    """The server to which everything is redirected. ``strangers``: the logins that it got."""
+    """The server to which everything is redirected. ``strangers``: the credentials that it received."""
     strangers: list[str | None]
 
     def _answer(self) -> None:
@@ -60,8 +60,8 @@ class Backend(BaseHTTPRequestHandler):
             "PATH": os.environ["PATH"],
         }
         command = ["git", "-c", "safe.directory=*", "http-backend"]
-        done = subprocess.run(command, env=variables, input=self.rfile.read(length), capture_output=True, check=True)
-        head, _, body = done.stdout.partition(b"\r\n\r\n")
+        result = subprocess.run(command, env=variables, input=self.rfile.read(length), capture_output=True, check=True)
+        head, _, body = result.stdout.partition(b"\r\n\r\n")
         self.send_response(200)
         for line in head.decode().splitlines():
             self.send_header(*line.split(": ", 1))
@@ -80,9 +80,9 @@ def server(tmp_path: Path) -> Iterator[str]:
     work = tmp_path / "served" / "x.git"
     work.mkdir(parents=True)
     (work / "a").write_text("content")
-    who = ["-c", "user.name=a", "-c", "user.email=a@b"]
-    for words in (["init", "-q"], ["add", "a"], [*who, "commit", "-q", "-m", "first"]):
-        subprocess.run(["git", *words], cwd=work, check=True)
+    identity = ["-c", "user.name=a", "-c", "user.email=a@b"]
+    for args in (["init", "-q"], ["add", "a"], [*identity, "commit", "-q", "-m", "first"]):
+        subprocess.run(["git", *args], cwd=work, check=True)
     Backend.root, Backend.seen, Backend.elsewhere, Backend.strangers = work.parent, [], "", []
     http = ThreadingHTTPServer(("127.0.0.1", 0), Backend)
     thread = threading.Thread(target=http.serve_forever)
@@ -93,7 +93,7 @@ def server(tmp_path: Path) -> Iterator[str]:
     http.server_close()
 
 
-async def test_a_password_is_in_no_command_line_and_in_no_kept_history(server: str, tmp_path: Path) -> None:
+async def test_the_password_appears_in_no_command_line_or_git_directory(server: str, tmp_path: Path) -> None:
     repository = parse_repository(f"http://me:{PASSWORD}@{server}/x.git?keep-git-dir=1")
     assert repository is not None
     (target := tmp_path / "clone").mkdir()
@@ -101,8 +101,8 @@ async def test_a_password_is_in_no_command_line_and_in_no_kept_history(server: s
     assert (target / "a").read_text() == "content"
     assert any(b"remote-http" in line for line in Backend.seen)
     assert not [line for line in Backend.seen if PASSWORD.encode() in line]
-    kept = b"".join(path.read_bytes() for path in (target / ".git").rglob("*") if path.is_file())
-    assert server.encode() in kept and PASSWORD.encode() not in kept and LOGIN[6:].encode() not in kept
+    stored = b"".join(path.read_bytes() for path in (target / ".git").rglob("*") if path.is_file())
+    assert server.encode() in stored and PASSWORD.encode() not in stored and LOGIN[6:].encode() not in stored
 
 
 async def test_a_refusal_does_not_quote_the_password(server: str, tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ async def test_a_refusal_does_not_quote_the_password(server: str, tmp_path: Path
     assert PASSWORD not in str(failure.value)
 
 
-async def test_a_server_to_which_another_redirects_does_not_get_the_password(server: str, tmp_path: Path) -> None:
+async def test_a_redirect_target_does_not_get_the_password(server: str, tmp_path: Path) -> None:
     Backend.elsewhere = server.replace("127.0.0.1", "localhost")
     repository = parse_repository(f"http://me:{PASSWORD}@{server}/x.git")
     assert repository is not None

@@ -54,7 +54,7 @@ def test_patterns(lines: list[str], path: str, out: bool) -> None:
 
 
 @pytest.mark.parametrize("line", ["[a-", "[a-]", "[]", "[^]", "x[", "x\\", "!"])
-def test_a_line_that_is_no_pattern_is_refused_with_its_number(line: str) -> None:
+def test_an_invalid_pattern_is_refused_with_its_line_number(line: str) -> None:
     with pytest.raises(IgnoreError, match="line 2: "):
         Ignore(["fine", line])
 
@@ -76,7 +76,7 @@ def test_a_pruned_directory_has_nothing_to_send(rules: list[tuple[str, list[str]
             assert ignore.excludes("/".join(path))
 
 
-def test_a_context_is_the_same_whoever_owns_it(tmp_path: Path) -> None:
+def test_packing_a_context_is_reproducible(tmp_path: Path) -> None:
     from cri_runtime.build.context.packing import tar_directory
 
     (tmp_path / "d").mkdir()

@@ -23,7 +23,7 @@ def context(seed: int) -> dict[str, bytes]:
     ("sizes", "removed"),
     [([4, 3, 3], ""), ([1, 4, 3, 3], "0"), ([1, 5, 3, 3], "01"), ([4, 3, 11], "2"), ([], "")],
 )
-def test_the_least_recently_used_entries_are_the_surplus(sizes: list[int], removed: str) -> None:
+def test_the_least_recently_used_entries_are_evicted(sizes: list[int], removed: str) -> None:
     entries = [Entry(used_s, str(used_s), size) for used_s, size in enumerate(sizes)]
     assert select_evictions(entries, 10) == set(removed)
 
@@ -39,17 +39,17 @@ async def test_the_cache_keeps_what_was_used_last_and_what_images_need(
         return image.layers[0].descriptor.digest
 
     builder.cache_limit.bytes_max = 5 * SIZE
-    kept = (await build(DOCKERFILE, context(0), tags=["kept"])).image.layers[0].descriptor.digest
+    tagged = (await build(DOCKERFILE, context(0), tags=["kept"])).image.layers[0].descriptor.digest
     first, second = await layer_of(1), await layer_of(2)
     assert await layer_of(1) == first
     async with builder.cache_mounts.use(RunMount("cache", "/cache")) as mount:
         (mount / "data").write_bytes(bytes(2 * SIZE))
     await layer_of(3)
-    assert [digest in store.blobs for digest in (kept, first, second)] == [True, True, False]
+    assert [digest in store.blobs for digest in (tagged, first, second)] == [True, True, False]
     assert mount.exists()
     await layer_of(4)
     await layer_of(5)
-    assert kept in store.blobs and first not in store.blobs and not mount.exists()
+    assert tagged in store.blobs and first not in store.blobs and not mount.exists()
 
 
 @pytest.mark.root

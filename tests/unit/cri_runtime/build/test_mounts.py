@@ -1,4 +1,4 @@
-"""``RUN --mount`` as it is written."""
+"""Parsing of ``RUN --mount``."""
 
 import pytest
 
@@ -49,7 +49,7 @@ def test_mounts(text: str, mount: RunMount) -> None:
         ("--security=lax", "takes --security=sandbox, not lax"),
     ],
 )
-def test_a_wrong_flag_names_its_line(flag: str, message: str) -> None:
+def test_an_invalid_flag_is_reported_with_its_line(flag: str, message: str) -> None:
     with pytest.raises(DockerfileError, match=f"^Dockerfile:2: RUN .*{message}"):
         read(parse(f"FROM x\nRUN {flag} true".encode()))
 
@@ -60,7 +60,7 @@ def test_the_flags_of_a_run() -> None:
     assert ([m.target for m in parse_mounts(run.mounts)], run.network, run.command) == (["/a", "/b"], "none", "true")
 
 
-def test_agents_have_a_place_each() -> None:
+def test_each_ssh_mount_has_its_own_target() -> None:
     flags = "--mount=type=ssh --mount=type=ssh,id=b,target=/b --mount=type=ssh,id=c --security=sandbox"
     (_, run) = read(parse(f"FROM x\nRUN {flags} true".encode()))
     assert isinstance(run, Run)
@@ -80,7 +80,7 @@ def test_any_value_may_be_a_variable() -> None:
     )
 
 
-def test_a_wrong_value_of_a_variable_names_its_line() -> None:
+def test_an_invalid_variable_value_is_reported_with_its_line() -> None:
     (_, run) = read(parse(b"FROM x\nRUN --mount=type=cache,target=/x,uid=$U true"))
     with pytest.raises(DockerfileError, match=r"^Dockerfile:2: .*uid must be a number, not many"):
         apply(StageState(ImageConfig(), {}, {}, variables={"U": "many"}), run)

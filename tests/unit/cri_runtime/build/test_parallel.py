@@ -1,4 +1,4 @@
-"""Stages that do not need one another are built at once."""
+"""Independent stages are built concurrently."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -13,8 +13,8 @@ from cri_runtime.build.runner import Output, RunResult
 from cri_runtime.build.state import RunCommand
 
 
-class Meeting:
-    """Runs nothing: each command ends when as many as expected run at once."""
+class BarrierRunner:
+    """A fake runner: each command exits once the expected number of commands run concurrently."""
 
     def __init__(self, tmp_path: Path, expected: int) -> None:
         self.upper = tmp_path / "upper"
@@ -27,7 +27,7 @@ class Meeting:
     async def run(
         self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[Any] = ()
     ) -> AsyncIterator[RunResult]:
-        """Wait for the others; ``fail`` fails as soon as somebody waits."""
+        """Wait for the other commands; ``fail`` fails as soon as another command is waiting."""
         if command.argv[-1] == "fail":
             await self.waited_for.wait()
             yield RunResult(7, self.upper)
@@ -41,8 +41,8 @@ class Meeting:
         yield RunResult(0, self.upper)
 
 
-async def test_stages_run_at_once(build: Any, builder: Any, tmp_path: Path) -> None:
-    builder.runner = Meeting(tmp_path, 2)
+async def test_stages_run_concurrently(build: Any, builder: Any, tmp_path: Path) -> None:
+    builder.runner = BarrierRunner(tmp_path, 2)
     text = """FROM scratch AS base
 COPY a /a
 FROM base AS one
@@ -59,10 +59,10 @@ COPY --from=two /a /2
     assert numbers == [f"{n}/9" for n in range(1, 10)]
 
 
-async def test_the_first_failure_ends_the_others(build: Any, builder: Any, tmp_path: Path) -> None:
-    builder.runner = meeting = Meeting(tmp_path, 2)
+async def test_the_first_failure_cancels_the_other_stages(build: Any, builder: Any, tmp_path: Path) -> None:
+    builder.runner = runner = BarrierRunner(tmp_path, 2)
     text = "FROM scratch AS base\nCOPY a /a\nFROM base AS one\nRUN waits\nFROM base AS two\nRUN fail\nFROM base\n"
     text += "COPY --from=one /a /1\nCOPY --from=two /a /2"
     with pytest.raises(StepFailed, match=r"^Dockerfile:6: .* exited with code 7"):
         await build(text, {"a": "A"})
-    assert meeting.cancelled == 1
+    assert runner.cancelled == 1

@@ -75,7 +75,7 @@ def test_heredocs() -> None:
 
 
 @pytest.mark.parametrize("text", ['python -c "print((1) <<N)"', "echo 'as in <<EOF'", "cat <<<EOF"])
-def test_text_that_only_looks_like_a_heredoc_is_none(text: str) -> None:
+def test_text_that_only_looks_like_a_heredoc_is_not_parsed_as_one(text: str) -> None:
     assert only(f"RUN {text}") == Run(2, f"RUN {text}", text)
 
 
@@ -114,7 +114,7 @@ def test_flags_may_be_quoted() -> None:
         ("# escape=`\n# escape=`\nFROM a", 2, "specified twice"),
     ],
 )
-def test_mistakes_are_named_with_their_line(text: str, line: int, says: str) -> None:
+def test_errors_are_reported_with_their_line(text: str, line: int, says: str) -> None:
     with pytest.raises(DockerfileError) as caught:
         read(parse(text.encode()))
     assert caught.value.line == line
@@ -128,13 +128,13 @@ def test_an_empty_file_is_refused(data: bytes) -> None:
         parse(data)
 
 
-def test_bytes_that_are_no_text_are_refused_with_their_line() -> None:
+def test_invalid_utf8_is_refused_with_its_line() -> None:
     with pytest.raises(DockerfileError, match=r"Dockerfile:2: .*UTF-8"):
         parse(b"FROM a\nRUN \xff")
 
 
 @given(st.text(alphabet="FROM RUN\\\n\t#=<EOF`'\"$[]{}-", max_size=60))
-def test_no_text_makes_the_parser_fail_otherwise(text: str) -> None:
+def test_the_parser_raises_only_dockerfile_errors(text: str) -> None:
     try:
         read(parse(text.encode()))
     except DockerfileError as err:

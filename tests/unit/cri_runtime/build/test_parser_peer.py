@@ -1,6 +1,6 @@
-"""Our parser against dockerfile-parse of PyPI, where it is installed: which instructions are there, from which line.
+"""Compares the instructions and line numbers of our parser with those of PyPI's dockerfile-parse, if it is installed.
 
-An empty line does not end a continued instruction for docker nor for us, but does for it: no case has one.
+An empty line ends a continued instruction in dockerfile-parse, but not in Docker or knarr, so no case contains one.
 """
 
 import io
@@ -26,6 +26,6 @@ CORPUS = [
 
 @pytest.mark.parametrize("text", CORPUS)
 def test_the_same_instructions_from_the_same_lines(text: str) -> None:
-    theirs = peer.DockerfileParser(fileobj=io.BytesIO(text.encode())).structure
-    expected = [(e["instruction"], e["startline"] + 1) for e in theirs if e["instruction"] != "COMMENT"]
+    reference = peer.DockerfileParser(fileobj=io.BytesIO(text.encode())).structure
+    expected = [(e["instruction"], e["startline"] + 1) for e in reference if e["instruction"] != "COMMENT"]
     assert [(node.keyword, node.line) for node in parse(text.encode()).nodes] == expected

@@ -52,7 +52,7 @@ def test_global_arguments_choose_the_base() -> None:
         ("FROM a", "x", "no named stages"),
     ],
 )
-def test_stages_that_do_not_fit_are_named(text: str, target: str, says: str) -> None:
+def test_invalid_stages_are_reported(text: str, target: str, says: str) -> None:
     with pytest.raises(PlanError) as caught:
         plan(text, target)
     assert says in str(caught.value)

@@ -1,4 +1,4 @@
-"""Contexts that are elsewhere, from a server of this process."""
+"""Remote build contexts, from an in-process server."""
 
 import gzip
 import http.server
@@ -35,10 +35,10 @@ def test_a_context_is_recognised_as_repository_or_url(context: str, repository: 
 
 
 class Site(http.server.BaseHTTPRequestHandler):
-    """Serves a Dockerfile, plain and packed."""
+    """Serves a Dockerfile, plain or compressed."""
 
     def do_GET(self) -> None:
-        """The answer."""
+        """Respond according to the path."""
         packed = self.path == "/packed"
         refused = self.path == "/locked" and self.headers["Authorization"] != "Basic bWU6aHVudGVyMg=="
         self.send_response(404 if self.path == "/none" else 401 if refused else 200)
@@ -48,7 +48,7 @@ class Site(http.server.BaseHTTPRequestHandler):
         self.wfile.write(gzip.compress(b"FROM x") if packed else b"FROM x")
 
     def log_message(self, format: str, *args: object) -> None:
-        """Silence."""
+        """Suppress logging."""
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def test_a_url_may_be_a_dockerfile(site: str, path: str) -> None:
     assert start.dockerfile == b"FROM x"
 
 
-def test_a_url_may_have_a_login_which_no_error_shows(site: str) -> None:
+def test_a_url_may_have_credentials_and_errors_omit_them(site: str) -> None:
     with ExitStack() as opened:
         assert download(f"{site}/locked".replace("//", "//me:hunter2@"), opened).read() == b"FROM x"
         with pytest.raises(BuildError, match="the server returned 401") as failure:

@@ -1,4 +1,4 @@
-"""Variable replacement: the Dockerfile reference's own examples and the awkward cases."""
+"""Variable expansion: the examples of the Dockerfile reference, and edge cases."""
 
 import pytest
 from hypothesis import given
@@ -63,11 +63,11 @@ def test_the_message_of_a_required_variable_is_reported() -> None:
         expand("${unset:?it is missing}", VARS)
 
 
-def test_documents_keep_their_quotes() -> None:
+def test_heredocs_keep_their_quotes() -> None:
     assert expand_only("\"$foo\" '$foo' \\$foo", VARS) == "\"bar\" 'bar' $foo"
 
 
-def test_the_backtick_escapes_when_asked() -> None:
+def test_the_backtick_can_be_the_escape_character() -> None:
     assert expand("c:\\x`$foo", VARS, "`") == "c:\\x$foo"
 
 
@@ -86,13 +86,13 @@ def test_splitting(text: str, words: list[str]) -> None:
 
 
 @given(st.text(alphabet="ab$"))
-def test_text_without_specials_stays(text: str) -> None:
+def test_text_without_special_characters_is_unchanged(text: str) -> None:
     plain = text.replace("$", "")
     assert expand(plain, {}) == plain
 
 
 @given(st.text(alphabet="ab{}$'\"\\:-+?#%/*", max_size=20))
-def test_expansion_always_ends(text: str) -> None:
+def test_expansion_always_terminates(text: str) -> None:
     try:
         expand(text, {"a": "b"})
     except WordError:
@@ -117,7 +117,7 @@ def test_exclusion(path: str, patterns: list[str], out: bool) -> None:
     assert is_excluded(tuple(path.split("/")), patterns) is out
 
 
-def test_a_pattern_of_many_stars_is_matched_at_once() -> None:
+def test_a_pattern_of_many_stars_is_matched_quickly() -> None:
     variables = {"v": "a" * 200}
     assert expand("${v##" + "*a" * 20 + "*b}", variables) == variables["v"]
     assert expand("${v##" + "*a" * 20 + "}", variables) == ""

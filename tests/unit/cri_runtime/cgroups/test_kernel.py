@@ -1,4 +1,4 @@
-"""This host's cgroups: made, limited, measured, killed, removed."""
+"""The host's real cgroups: creation, limits, usage, killing and removal."""
 
 import os
 import secrets
@@ -38,7 +38,7 @@ def enter(cgroups: Cgroups, path: str) -> subprocess.Popen[bytes]:
     return process
 
 
-def test_a_cgroup_lives_and_goes(cgroups: Cgroups, path: str) -> None:
+def test_the_lifecycle_of_a_cgroup(cgroups: Cgroups, path: str) -> None:
     parent = path.split("/")[1]
     assert cgroups.missing_ancestors(path) == [f"/{parent}", f"/{parent}/pod"]
     cgroups.create(path, Limits(memory_bytes=64 << 20, pids=50, cpu_shares=100))
@@ -71,15 +71,15 @@ def test_v1_alone_freezes_too(path: str) -> None:
     tops, _ = parse(Path("/proc/self/mountinfo").read_text())
     if "freezer" not in tops:
         pytest.skip("this host has no freezer of version 1")
-    alone = V1(tops, None)
-    alone.create(path, Limits())
-    process = enter(alone, path)
-    alone.freeze(path, True)
-    assert alone.is_frozen(path)
-    alone.kill(path)
+    v1 = V1(tops, None)
+    v1.create(path, Limits())
+    process = enter(v1, path)
+    v1.freeze(path, True)
+    assert v1.is_frozen(path)
+    v1.kill(path)
     assert process.wait(10) == -9
-    assert not alone.is_frozen(path)
-    assert alone.remove(f"/{path.split('/')[1]}")
+    assert not v1.is_frozen(path)
+    assert v1.remove(f"/{path.split('/')[1]}")
 
 
 def test_containers_on_a_hybrid_host_see_version_1_only() -> None:
@@ -93,7 +93,7 @@ def test_a_refused_limit_leaves_no_cgroup(cgroups: Cgroups, path: str) -> None:
     assert cgroups.usage(path) is None
 
 
-def test_a_change_happens_whole_or_not(cgroups: Cgroups, path: str) -> None:
+def test_a_change_of_limits_is_atomic(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits(memory_bytes=64 << 20, cpuset_cpus="0"))
     with pytest.raises(CgroupError):
         cgroups.apply(path, Limits(memory_bytes=32 << 20, cpuset_cpus="4000"))
@@ -104,7 +104,7 @@ def test_a_change_happens_whole_or_not(cgroups: Cgroups, path: str) -> None:
     assert usage and usage.memory_limit_bytes == 96 << 20
 
 
-def test_memory_and_swap_grow_without_end(cgroups: Cgroups, path: str) -> None:
+def test_memory_and_swap_limits_can_be_lifted(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits(memory_bytes=64 << 20, swap_bytes=64 << 20))
     cgroups.apply(path, Limits(memory_bytes=-1, swap_bytes=-1))
     usage = cgroups.usage(path)
@@ -132,7 +132,7 @@ def test_a_limit_without_its_controller_is_refused_by_name_and_a_share_is_left_o
         cgroups.apply(path, Limits(memory_bytes=64 << 20))
 
 
-def test_huge_pages_are_limited_where_version_1_does_not_know_them(cgroups: Cgroups, path: str) -> None:
+def test_huge_pages_are_limited_when_only_v2_has_the_controller(cgroups: Cgroups, path: str) -> None:
     _, unified = parse(Path("/proc/self/mountinfo").read_text())
     if unified is None or "hugetlb" not in (unified / "cgroup.controllers").read_text():
         pytest.skip("this host's version 2 has no huge pages")

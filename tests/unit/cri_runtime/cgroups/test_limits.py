@@ -12,7 +12,7 @@ def test_shares_become_weights(shares: int, weight: int) -> None:
     assert weight_of(shares) == weight
 
 
-def test_nothing_given_writes_nothing() -> None:
+def test_empty_limits_write_nothing() -> None:
     assert v1_writes(Limits()) == v2_writes(Limits()) == []
 
 
@@ -42,7 +42,7 @@ def test_v1() -> None:
 
 
 def test_v2() -> None:
-    """memory.swap.max is swap alone, CRI's number is memory and swap."""
+    """memory.swap.max counts only swap, whereas CRI's value is memory plus swap."""
     assert {f"{file}={value}" for _, file, value in v2_writes(LIMITS)} == {
         f"cpu.weight={weight_of(512)}",
         "cpu.max=50000 100000",
@@ -58,15 +58,15 @@ def test_v2() -> None:
 
 
 def test_the_swap_limit_excludes_the_memory() -> None:
-    def swap(**given: int) -> str:
-        return next(value for _, file, value in v2_writes(Limits(**given)) if file == "memory.swap.max")
+    def swap(**fields: int) -> str:
+        return next(value for _, file, value in v2_writes(Limits(**fields)) if file == "memory.swap.max")
 
     assert swap(memory_bytes=5, swap_bytes=5) == "0"
     assert swap(memory_bytes=-1, swap_bytes=7) == "7" and swap(swap_bytes=7) == "7"
     assert swap(memory_bytes=5, swap_bytes=4) == "-1"  # refused by the kernel, not taken for "no limit"
 
 
-def test_zero_fields_of_a_change_leave_things_as_they_are() -> None:
+def test_zero_fields_of_an_update_keep_the_current_values() -> None:
     changed = LIMITS.merged(Limits(memory_bytes=2 << 30))
     assert changed.memory_bytes == 2 << 30 and changed.cpu_shares == 512
 

@@ -1,4 +1,4 @@
-"""The unified hierarchy alone: what only it has. On a hybrid host these run in a guest (``tests/guest``)."""
+"""Features specific to the unified hierarchy. On a hybrid host these tests run in a guest (``tests/guest``)."""
 
 import secrets
 import subprocess
@@ -47,7 +47,7 @@ _started: list["subprocess.Popen[str]"] = []
 
 
 def python(cgroups: Cgroups, path: str, script: str) -> "subprocess.Popen[str]":
-    """A Python program in the cgroup; what it prints can be read."""
+    """Start a Python program in the cgroup, with its output on a pipe."""
     procs = Path(cgroups.join(path).directory, "cgroup.procs")
     process = subprocess.Popen(
         ["sh", "-c", 'echo 0 > "$0" && exec "$@"', str(procs), sys.executable, "-I", "-S", "-c", script],
@@ -59,7 +59,7 @@ def python(cgroups: Cgroups, path: str, script: str) -> "subprocess.Popen[str]":
     return process
 
 
-def said(process: "subprocess.Popen[str]") -> str:
+def read_line(process: "subprocess.Popen[str]") -> str:
     assert process.stdout
     return process.stdout.readline().strip()
 
@@ -82,7 +82,7 @@ def test_every_limit_is_in_its_file(cgroups: Cgroups, path: str) -> None:
         unified={"memory.high": str(32 * MIB), "memory.oom.group": "1"},
     )
     cgroups.create(path, limits)
-    wanted = {
+    expected = {
         "cpu.weight": "39",
         "cpu.max": "25000 50000",
         "memory.max": str(64 * MIB),
@@ -95,7 +95,7 @@ def test_every_limit_is_in_its_file(cgroups: Cgroups, path: str) -> None:
         "memory.high": str(32 * MIB),
         "memory.oom.group": "1",
     }
-    assert {name: value(path, name) for name in wanted} == wanted
+    assert {name: value(path, name) for name in expected} == expected
 
 
 def test_unlimited_again(cgroups: Cgroups, path: str) -> None:
@@ -109,22 +109,22 @@ def test_unlimited_again(cgroups: Cgroups, path: str) -> None:
     assert value(path, "memory.max") == "max"
 
 
-def test_memory_in_use_is_not_taken_away(cgroups: Cgroups, path: str) -> None:
-    """v1's kernel refuses such a limit; v2's would kill for it."""
+def test_a_memory_limit_below_the_current_usage_is_refused(cgroups: Cgroups, path: str) -> None:
+    """With v1 the kernel refuses such a limit; with v2 it would OOM-kill the process."""
     cgroups.create(path, Limits(memory_bytes=64 * MIB, swap_bytes=64 * MIB))
     process = python(cgroups, path, f"x = b'x' * {20 * MIB}; print('made', flush=True); import time; time.sleep(1000)")
-    assert said(process) == "made"
+    assert read_line(process) == "made"
     with pytest.raises(CgroupError, match="in use"):
         cgroups.apply(path, Limits(memory_bytes=8 * MIB, swap_bytes=8 * MIB))
     assert value(path, "memory.max") == str(64 * MIB) and process.poll() is None
 
 
-def test_processes_of_cgroups_below_are_found_killed_and_gone(cgroups: Cgroups, path: str) -> None:
+def test_child_cgroups_are_listed_killed_and_removed(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits())
     below = TOP / path[1:] / "inner"
     below.mkdir()
     process = python(cgroups, f"{path}/inner", "print('up', flush=True); import time; time.sleep(1000)")
-    assert said(process) == "up"
+    assert read_line(process) == "up"
     assert cgroups.pids(path) == [process.pid]
     assert not cgroups.remove(path)
     cgroups.kill(path)
@@ -135,19 +135,19 @@ def test_processes_of_cgroups_below_are_found_killed_and_gone(cgroups: Cgroups, 
 def test_a_frozen_cgroup_can_be_killed(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits())
     process = python(cgroups, path, "print('up', flush=True); import time; time.sleep(1000)")
-    assert said(process) == "up"
+    assert read_line(process) == "up"
     (TOP / path[1:] / "cgroup.freeze").write_text("1")
     cgroups.kill(path)
     assert process.wait(60) == -9
 
 
-def test_out_of_memory_ends_the_whole_group(cgroups: Cgroups, path: str) -> None:
+def test_an_oom_kill_terminates_the_whole_group(cgroups: Cgroups, path: str) -> None:
     limits = Limits(memory_bytes=32 * MIB, swap_bytes=32 * MIB, unified={"memory.oom.group": "1"})
     cgroups.create(path, limits)
-    calm = python(cgroups, path, "print('up', flush=True); import time; time.sleep(1000)")
-    assert said(calm) == "up"
+    idle = python(cgroups, path, "print('up', flush=True); import time; time.sleep(1000)")
+    assert read_line(idle) == "up"
     greedy = python(cgroups, path, f"x = b'x' * {100 * MIB}")
-    assert (greedy.wait(60), calm.wait(60)) == (-9, -9)
+    assert (greedy.wait(60), idle.wait(60)) == (-9, -9)
     kills = cgroups.counters(path)["oom_kills"]  # some kernels count the greedy one once more, for the group
     assert kills >= 2 and f"oom_kill {kills}\n" in Path(cgroups.join(path).oom_file).read_text()
 
@@ -162,7 +162,7 @@ def test_forks_beyond_the_limit_fail(cgroups: Cgroups, path: str) -> None:
         "  except BlockingIOError: print(n, flush=True); break\n"
         "time.sleep(1000)"
     )
-    assert said(python(cgroups, path, script)) == "2"
+    assert read_line(python(cgroups, path, script)) == "2"
     usage = cgroups.usage(path)
     assert usage and usage.pids == 3 and len(cgroups.pids(path)) == 3
     assert cgroups.counters(path)["threads_max"] == 3
@@ -181,13 +181,13 @@ def test_huge_pages_beyond_the_limit_are_refused(cgroups: Cgroups, path: str) ->
         f"try: mmap.mmap(-1, {2 * MIB}, flags=flags); print('mapped')\n"
         "except OSError as err: print('refused', err.errno)"
     )
-    assert said(python(cgroups, path, script)) == "refused 12"
+    assert read_line(python(cgroups, path, script)) == "refused 12"
 
 
 def test_usage_and_counters(cgroups: Cgroups, path: str) -> None:
     cgroups.create(path, Limits(memory_bytes=64 * MIB, cpu_quota_us=50_000))
     script = f"x = b'x' * {16 * MIB}; sum(range(10**6)); print('made', flush=True); import time; time.sleep(1000)"
-    assert said(python(cgroups, path, script)) == "made"
+    assert read_line(python(cgroups, path, script)) == "made"
     usage, counters = cgroups.usage(path), cgroups.counters(path)
     assert usage and usage.cpu_ns > 0 and usage.page_faults > 0 and usage.pids == 1
     assert 16 * MIB <= usage.rss_bytes <= usage.working_set_bytes <= usage.memory_bytes <= 64 * MIB
@@ -201,11 +201,11 @@ def test_usage_and_counters(cgroups: Cgroups, path: str) -> None:
     assert cgroups.children(path.rpartition("/")[0]) == ["c"]
 
 
-def test_a_top_that_is_no_root_lets_its_processes_go(cgroups: Cgroups, path: str) -> None:
-    """As in a container, which sees a part of the hierarchy as the whole."""
+def test_processes_in_a_nested_root_are_moved_to_a_child_cgroup(cgroups: Cgroups, path: str) -> None:
+    """As in a container, whose cgroup root is a subtree of the host's hierarchy."""
     cgroups.create(path, Limits())
     process = python(cgroups, path, "print('up', flush=True); import time; time.sleep(1000)")
-    assert said(process) == "up"
+    assert read_line(process) == "up"
     inner = V2(TOP / path[1:])
     inner.create("/knarr/c", Limits(pids=5))
     assert value(f"{path}/knarr/c", "pids.max") == "5"
@@ -220,4 +220,4 @@ def test_devices_are_refused_by_a_program(cgroups: Cgroups, path: str) -> None:
         "  except PermissionError: print('not', name, end=' ')\n"
         "print()"
     )
-    assert said(python(cgroups, path, script)) == "null not zero"
+    assert read_line(python(cgroups, path, script)) == "null not zero"

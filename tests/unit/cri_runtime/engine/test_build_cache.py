@@ -28,5 +28,7 @@ ENTRIES = [
         (PruneOptions(free_bytes_min=1000, reserved_bytes=10), "old mount"),
     ],
 )
-def test_the_least_recently_used_entries_go_until_the_limits_are_met(pruning: PruneOptions, removed: str) -> None:
+def test_the_least_recently_used_entries_are_removed_until_the_limits_are_met(
+    pruning: PruneOptions, removed: str
+) -> None:
     assert [entry.id for entry in pruning.choose(ENTRIES, free_bytes=100)] == removed.split()

@@ -1,4 +1,4 @@
-"""What a build asks of a BuildKit client."""
+"""The inputs that a build requests from a BuildKit client."""
 
 import pytest
 
@@ -11,10 +11,10 @@ from cri_runtime.images.oci.manifest import ImageConfig
 BASES = {"base": ImageConfig(env=("DIR=src",)), "hooked": ImageConfig(on_build=("COPY hook /",))}
 
 
-def needs_of(text: str, **args: str) -> BuildInputs:
-    needs = BuildInputs()
-    needs.add(plan_build(read(parser.parse(text.encode())), args), BASES, args, "\\")
-    return needs
+def inputs_of(text: str, **args: str) -> BuildInputs:
+    inputs = BuildInputs()
+    inputs.add(plan_build(read(parser.parse(text.encode())), args), BASES, args, "\\")
+    return inputs
 
 
 @pytest.mark.parametrize(
@@ -34,10 +34,10 @@ def needs_of(text: str, **args: str) -> BuildInputs:
         ("FROM base\nCOPY --parents **/a /", {EVERYTHING}),
     ],
 )
-def test_only_the_paths_that_steps_use_are_asked_for(dockerfile: str, paths: set[str]) -> None:
-    assert needs_of(dockerfile).paths == paths
+def test_only_the_paths_that_steps_use_are_requested(dockerfile: str, paths: set[str]) -> None:
+    assert inputs_of(dockerfile).paths == paths
 
 
 def test_ids_of_secrets_and_agents_may_come_from_arguments() -> None:
-    needs = needs_of("FROM base\nARG N\nRUN --mount=type=secret,id=$N --mount=type=ssh true", N="key")
-    assert (needs.secrets, needs.agents, needs.steps) == ({"key"}, {"default"}, {"0": 2})
+    inputs = inputs_of("FROM base\nARG N\nRUN --mount=type=secret,id=$N --mount=type=ssh true", N="key")
+    assert (inputs.secrets, inputs.agents, inputs.steps) == ({"key"}, {"default"}, {"0": 2})

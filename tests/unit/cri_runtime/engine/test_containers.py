@@ -24,9 +24,9 @@ def host_of(**fields):
     return settings.with_defaults(conform(fields, settings.HOST_CONFIG))
 
 
-def container_of(folder, config=None, **host):
+def container_of(directory, config=None, **host):
     return Container(
-        "i" * 64, "web", 1, "sha256:1", config_of(Cmd="sh", **config or {}), host_of(**host), {}, [], folder
+        "i" * 64, "web", 1, "sha256:1", config_of(Cmd="sh", **config or {}), host_of(**host), {}, [], directory
     )
 
 
@@ -88,8 +88,8 @@ def test_own_mounts_come_before_those_of_other_containers_and_of_the_image(tmp_p
     other = container_of(tmp_path)
     other.mounts = [Mount("volume", "/a", "/v/theirs", name="theirs"), Mount("volume", "/b", "/v/b", name="b")]
     host = host_of(Binds=["own:/a/:ro"], Tmpfs={"/t": "size=1m"}, VolumesFrom=["other:ro"])
-    wanted = requested_mounts(config_of(Volumes={"/b": {}, "/c": {}}), host, lambda name: other)
-    assert [(each.mount.target, each.mount.name, each.mount.readonly) for each in wanted] == [
+    requested = requested_mounts(config_of(Volumes={"/b": {}, "/c": {}}), host, lambda name: other)
+    assert [(request.mount.target, request.mount.name, request.mount.readonly) for request in requested] == [
         ("/a", "own", True),
         ("/t", "", False),
         ("/b", "b", True),
@@ -174,9 +174,9 @@ def test_names_are_checked_and_random_ones_are_free():
         ("cannot mount: No such file or directory", 128, "cannot mount"),
     ],
 )
-def test_a_failed_start_has_the_words_by_which_clients_choose_their_exit_code(text, code, words):
-    said, exit_code = translate_start_error(text, "x")
-    assert exit_code == code and words in said
+def test_a_start_error_has_the_text_from_which_clients_derive_their_exit_code(text, code, words):
+    message, exit_code = translate_start_error(text, "x")
+    assert exit_code == code and words in message
 
 
 def test_a_record_is_read_from_its_annotation_until_its_settings_change(tmp_path):
@@ -193,7 +193,7 @@ def test_a_record_is_read_from_its_annotation_until_its_settings_change(tmp_path
     assert (read.name, read.state) == ("renamed", State())
 
 
-def test_a_container_of_the_command_line_is_taken_over_with_its_later_changes(tmp_path):
+def test_a_container_in_the_legacy_format_is_converted_with_its_later_changes(tmp_path):
     old = {
         **{"id": "i" * 64, "name": "first", "image": "web:1", "image_id": "sha256:1", "created_ns": 5},  # noqa: PIE800
         **{"entrypoint": [], "command": ["sh"], "restart": "always", "stop_timeout_s": 0},  # noqa: PIE800

@@ -7,9 +7,9 @@ import pytest
 from cri_runtime.engine.streams.health import SECOND, HealthCheck
 
 
-def check_of(shell: list[str] | None = None, **given: Any) -> HealthCheck | None:
+def check_of(shell: list[str] | None = None, **fields: Any) -> HealthCheck | None:
     zero = dict.fromkeys(("Interval", "Timeout", "StartPeriod", "StartInterval", "Retries"), 0)
-    return HealthCheck.of({"Shell": shell, "Healthcheck": {"Test": ["CMD-SHELL", "a b"], **zero, **given}})
+    return HealthCheck.of({"Shell": shell, "Healthcheck": {"Test": ["CMD-SHELL", "a b"], **zero, **fields}})
 
 
 def test_a_check_has_dockers_defaults_and_the_images_shell() -> None:

@@ -22,9 +22,9 @@ def define(*config: dict[str, Any], **request: Any) -> definition.Network:
     return definition.from_request(conform(body, definition.REQUEST), ID, 0)
 
 
-def container(given: dict[str, Any] | None = None, config: dict[str, Any] | None = None, **host: Any) -> Container:
+def container(networks: dict[str, Any] | None = None, config: dict[str, Any] | None = None, **host: Any) -> Container:
     full = settings.with_defaults(conform(host, settings.HOST_CONFIG))
-    return Container(ID, "web", 0, "", conform(config, settings.CONFIG), full, given or {}, [], Path())
+    return Container(ID, "web", 0, "", conform(config, settings.CONFIG), full, networks or {}, [], Path())
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_a_network_that_cannot_work_is_refused(request_: dict[str, Any], status:
     assert raised.value.status == status
 
 
-def test_all_faults_of_a_subnet_are_named_as_docker_names_them() -> None:
+def test_all_errors_of_a_subnet_are_reported_as_in_docker() -> None:
     with pytest.raises(BadRequest) as raised:
         define({"Subnet": "10.9.0.1/24", "Gateway": "10.8.0.1", "AuxiliaryAddresses": {"a": "x"}})
     assert str(raised.value).splitlines() == [
@@ -64,7 +64,7 @@ def test_all_faults_of_a_subnet_are_named_as_docker_names_them() -> None:
     ]
 
 
-def test_what_a_request_leaves_open_is_chosen() -> None:
+def test_omitted_settings_are_chosen_automatically() -> None:
     reserved = {"Subnet": "10.9.0.0/24", "AuxiliaryAddresses": {"a": "10.9.0.1"}}
     network = define({"Subnet": "fd00::/64"}, reserved)
     assert (network.pools, network.automatic) == ([{**reserved, "Gateway": "10.9.0.2"}], [])
@@ -142,11 +142,11 @@ def test_no_setting_adds_a_line_to_a_generated_file(separator: str) -> None:
 
 
 def test_an_extra_host_may_have_an_ipv6_address() -> None:
-    given = container(ExtraHosts=["a:fd00::1", "b=[fd00::2]"])
-    assert endpoints.extra_hosts(given) == [("a", "fd00::1"), ("b", "fd00::2")]
+    with_hosts = container(ExtraHosts=["a:fd00::1", "b=[fd00::2]"])
+    assert endpoints.extra_hosts(with_hosts) == [("a", "fd00::1"), ("b", "fd00::2")]
 
 
-def test_ports_without_a_choice_come_first_and_both_wildcards_are_one() -> None:
+def test_fixed_ports_come_first_and_both_wildcard_addresses_are_merged() -> None:
     both = [{"HostIp": ip, "HostPort": "8000"} for ip in ("0.0.0.0", "::")]
     host = {"PortBindings": {"80": [{"HostPort": "8000-8001"}], "81/tcp": both}, "PublishAllPorts": True}
     assert ports.requested_ports({"ExposedPorts": {"80/tcp": {}, "53/udp": {}}}, host, "127.0.0.1") == [

@@ -22,7 +22,7 @@ def test_absent_fields_have_the_zero_values_of_go():
     assert conform(None, SHAPE) == {"Name": "", "Count": 0, "On": False, "Cmd": None, "Labels": None, "Limit": None}
 
 
-def test_names_have_any_case_and_unknown_ones_are_ignored():
+def test_field_names_are_case_insensitive_and_unknown_ones_are_ignored():
     read = conform({"NAME": "a", "cmd": "sh", "limit": 0, "Labels": {"Key": None}, "other": 1}, SHAPE)
     assert read == {"Name": "a", "Count": 0, "On": False, "Cmd": ["sh"], "Labels": {"Key": ""}, "Limit": 0}
 
@@ -36,7 +36,7 @@ def test_a_value_of_the_wrong_type_is_refused_with_its_field(body, field):
         conform(body, SHAPE)
 
 
-def test_half_a_character_becomes_text_that_can_be_encoded():
+def test_a_lone_surrogate_is_replaced():
     assert conform(json.loads('"a\\ud800"'), str).encode().startswith(b"a\xef\xbf\xbd")
 
 
@@ -86,7 +86,7 @@ def test_times_are_seconds_dates_or_durations():
 
 
 async def past(log, since=0):
-    return [each["Actor"]["ID"] async for each in log.follow(since, time.time_ns()) if each]
+    return [event["Actor"]["ID"] async for event in log.follow(since, time.time_ns()) if event]
 
 
 async def test_the_last_events_outlive_the_engine_and_the_file_stays_small(tmp_path):

@@ -14,7 +14,7 @@ from knarr.crilog import Entry
 
 
 @pytest.mark.parametrize("cut", range(1, 8))
-def test_detach_keys_are_found_wherever_input_is_cut(cut: int) -> None:
+def test_detach_keys_are_found_wherever_the_input_is_split(cut: int) -> None:
     keys = DetachKeys(b"\x10\x11")
     data = b"a\x10b\x10\x10\x11rest"
     first, second = keys.feed(data[:cut]), (b"", False)
@@ -38,23 +38,23 @@ def test_detach_keys_are_characters_or_controls() -> None:
 
 
 async def test_a_writer_waits_for_a_slow_reader_until_the_limit_is_lifted() -> None:
-    tap = OutputBuffer([1])
-    await tap.put(2, bytes(2 * BACKLOG_BYTES))
-    writing = asyncio.create_task(tap.put(1, data := bytes(BACKLOG_BYTES + 1)))
+    buffer = OutputBuffer([1])
+    await buffer.put(2, bytes(2 * BACKLOG_BYTES))
+    writing = asyncio.create_task(buffer.put(1, data := bytes(BACKLOG_BYTES + 1)))
     await asyncio.sleep(0)
     assert not writing.done()
-    tap.lift_limit()
+    buffer.lift_limit()
     await writing
-    tap.end()
-    assert [chunk async for chunk in tap] == [(1, data)]
+    buffer.end()
+    assert [chunk async for chunk in buffer] == [(1, data)]
 
 
 @pytest.mark.parametrize("stamp", ["1970-01-01T00:01:40.000000002Z", "1970-01-01T01:01:40.000000002+01:00"])
 def test_entries_are_selected_to_the_nanosecond(stamp: str) -> None:
     entry, at = Entry(stamp, "stderr", True, b"x"), 100 * 10**9 + 2
     assert LogOptions([2], since_ns=at, until_ns=at, timestamps=True).render(entry) == (2, f"{stamp} x".encode())
-    for wanted in (LogOptions([1]), LogOptions([2], since_ns=at + 1), LogOptions([2], until_ns=at - 1)):
-        assert wanted.render(entry) is None
+    for options in (LogOptions([1]), LogOptions([2], since_ns=at + 1), LogOptions([2], until_ns=at - 1)):
+        assert options.render(entry) is None
 
 
 def test_details_are_the_labels_and_variables_that_the_options_name() -> None:

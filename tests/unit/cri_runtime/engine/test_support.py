@@ -54,7 +54,7 @@ def code_of(handler):
     """The definition of a handler, and those of the functions in its module that it calls."""
     functions = {getattr(node, "name", ""): node for node in tree_of(inspect.getfile(handler)).body}
     reached = [functions[handler.__name__]]
-    for function in reached:  # the list grows meanwhile
+    for function in reached:  # the list grows during the iteration
         names = {node.id for node in ast.walk(function) if isinstance(node, ast.Name)}
         reached += [functions[name] for name in names & functions.keys() if functions[name] not in reached]
     return reached

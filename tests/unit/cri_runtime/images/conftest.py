@@ -31,7 +31,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 def entry(name: str, content: bytes | None = None, **fields: object) -> tuple[tarfile.TarInfo, bytes]:
-    """A tar entry: a file with ``content``, else a directory unless ``type`` says otherwise."""
+    """A tar entry: a file with ``content``, otherwise a directory, unless ``type`` is set."""
     info = tarfile.TarInfo(name)
     info.type = tarfile.DIRTYPE if content is None else tarfile.REGTYPE
     info.mode = 0o755 if content is None else 0o644
@@ -52,7 +52,7 @@ def make_tar(entries: Iterable[tuple[tarfile.TarInfo, bytes]]) -> bytes:
 
 @pytest.fixture
 def tar() -> Callable[..., bytes]:
-    """``tar(e1, e2)`` of entries made by the ``e`` fixture."""
+    """``tar(e1, e2)`` of entries created by the ``e`` fixture."""
     return lambda *entries: make_tar(entries)
 
 
@@ -64,7 +64,7 @@ def e() -> Callable[..., tuple[tarfile.TarInfo, bytes]]:
 
 @pytest.fixture
 def unpacked(tmp_path: Path) -> Callable[..., tuple[Path, Usage]]:
-    """``unpacked(tar_bytes, lowers, limits)`` -> the directory and what it takes."""
+    """``unpacked(tar_bytes, lowers, limits)`` -> the directory and its disk usage."""
     count = 0
 
     def run(data: bytes, lowers: list[Path] | None = None, limits: Limits | None = None) -> tuple[Path, Usage]:
@@ -100,11 +100,11 @@ async def add_image(store: ImageStore, names: Iterable[str], layers: list[bytes]
     async with store.holding():
         descriptors = [Descriptor(OCI_LAYER + "+gzip", store.blobs.put(blob), len(blob)) for blob in blobs]
         host = Platform.host()
-        described = ImageConfig(
+        image_config = ImageConfig(
             diff_ids=tuple(Digest.of(data) for data in layers),
             **{"os": host.os, "architecture": host.architecture, **config},  # type: ignore[arg-type]
         )
-        return await store.add_config(described, descriptors, names)
+        return await store.add_config(image_config, descriptors, names)
 
 
 @dataclass
@@ -129,7 +129,7 @@ async def lab(tmp_path: Path, store: ImageStore) -> AsyncIterator[Lab]:
 
 @pytest.fixture
 def faulty() -> Callable[..., Any]:
-    """``faulty(root, fault, tls)``: our registry behind ``fault``, which may answer for it; yields its address."""
+    """``faulty(root, fault, tls)``: our registry behind ``fault``, which may respond instead; yields its address."""
 
     @asynccontextmanager
     async def serve(

@@ -1,4 +1,4 @@
-"""Archives: what save wrote, load reads; and what is no archive is said to be none. Needs root."""
+"""Image archives: load reads what save wrote, and refuses other files. Needs root."""
 
 import io
 import json
@@ -40,7 +40,9 @@ async def test_saved_images_load_as_they_were(
     assert other.get(two.id) == two
 
 
-async def test_a_name_goes_alone_and_an_id_takes_none(store: ImageStore, add: Make, tmp_path: Path) -> None:
+async def test_saving_by_name_keeps_only_that_tag_and_saving_by_id_keeps_none(
+    store: ImageStore, add: Make, tmp_path: Path
+) -> None:
     image = await add("docker.io/library/one:latest", "docker.io/library/uno:v1")
     other = ImageStore(tmp_path / "other")
     await archive.load(other, save(store, tmp_path / "x.tar", "uno:v1"))
@@ -86,7 +88,7 @@ async def test_an_old_docker_archive_with_links_loads(store: ImageStore, tar: Ma
         ),
     ],
 )
-async def test_a_file_that_is_no_archive_is_refused(
+async def test_an_invalid_archive_is_refused(
     entries: dict[str, bytes], says: str, store: ImageStore, tar: Make, e: Make, tmp_path: Path
 ) -> None:
     (tmp_path / "x.tar").write_bytes(tar(*(e(name, data) for name, data in entries.items())))
@@ -98,7 +100,7 @@ async def test_a_file_that_is_no_archive_is_refused(
 
 
 @pytest.mark.parametrize("field", ["Layers", "RepoTags"])
-async def test_fields_of_another_type_are_named(
+async def test_fields_of_the_wrong_type_are_reported(
     field: str, store: ImageStore, tar: Make, e: Make, tmp_path: Path
 ) -> None:
     manifest = json.dumps([{"Config": "c.json", field: 5}]).encode()
@@ -107,7 +109,7 @@ async def test_fields_of_another_type_are_named(
         await archive.load(store, tmp_path / "x.tar")
 
 
-async def test_noise_is_refused(store: ImageStore, tmp_path: Path) -> None:
+async def test_random_bytes_are_refused(store: ImageStore, tmp_path: Path) -> None:
     (tmp_path / "noise").write_bytes(os.urandom(5000))
     with pytest.raises(InvalidArchive, match="not an image archive"):
         await archive.load(store, tmp_path / "noise")

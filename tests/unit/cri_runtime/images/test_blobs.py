@@ -1,4 +1,4 @@
-"""The blob store: whole blobs or none."""
+"""The blob store: a blob is stored completely or not at all."""
 
 import os
 import signal
@@ -24,7 +24,7 @@ def test_a_blob_is_found_under_its_digest(tmp_path: Path) -> None:
     assert list(BlobStore(tmp_path).digests()) == [digest]
 
 
-def test_content_that_is_another_is_thrown_away(tmp_path: Path) -> None:
+def test_mismatched_content_is_discarded(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     with pytest.raises(ContentMismatch, match="digest"):
         blobs.put(b"data", Digest.of(b"other"))
@@ -38,7 +38,7 @@ def test_content_that_is_another_is_thrown_away(tmp_path: Path) -> None:
 def test_sha512_is_a_digest_too(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     digest = Digest.of(b"data", "sha512")
-    with blobs.writer("sha256") as writer:  # begun before the digest was known
+    with blobs.writer("sha256") as writer:  # started before the digest was known
         writer.write(b"data")
         assert writer.commit(digest) == digest
     assert blobs.read(digest) == b"data"
@@ -51,18 +51,18 @@ def test_a_blob_that_is_too_large_for_a_document_is_not_read_into_memory(tmp_pat
         blobs.read(digest)
 
 
-def test_absent_blobs_are_named(tmp_path: Path) -> None:
+def test_a_missing_blob_is_reported_with_its_digest(tmp_path: Path) -> None:
     with pytest.raises(BlobNotFound, match="sha256:"):
         BlobStore(tmp_path).read(Digest.of(b"x"))
 
 
-def test_sweep_spares_what_is_kept_and_what_is_fresh(tmp_path: Path) -> None:
+def test_sweep_keeps_referenced_and_new_blobs(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
-    kept, old = blobs.put(b"kept"), blobs.put(b"old!")
+    referenced, old = blobs.put(b"kept"), blobs.put(b"old!")
     blobs.fresh.clear()
     fresh = blobs.put(b"fresh")
-    assert blobs.sweep({kept}) == 4
-    assert set(blobs.digests()) == {kept, fresh}
+    assert blobs.sweep({referenced}) == 4
+    assert set(blobs.digests()) == {referenced, fresh}
     assert old not in blobs
 
 
@@ -77,7 +77,7 @@ for n in range(100000):
 """
 
 
-def test_a_killed_writer_leaves_whole_blobs_only(tmp_path: Path) -> None:
+def test_a_killed_writer_leaves_only_complete_blobs(tmp_path: Path) -> None:
     with subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()

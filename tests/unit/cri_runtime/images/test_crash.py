@@ -48,7 +48,7 @@ asyncio.run(main())
 
 
 @pytest.mark.parametrize("rounds", [3, 8, 14])
-async def test_a_killed_store_opens_with_whole_images(tmp_path: Path, rounds: int) -> None:
+async def test_a_killed_store_opens_with_intact_images(tmp_path: Path, rounds: int) -> None:
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", WORKER, str(tmp_path / "store"), stdout=subprocess.PIPE
     )
@@ -92,7 +92,7 @@ async def test_a_full_disk_leaves_the_store_as_it_was(small_disk: Path, tar: Mak
     assert store.usage().used_bytes == 0
 
 
-def test_a_blob_too_large_for_the_disk_is_thrown_away(small_disk: Path) -> None:
+def test_a_blob_too_large_for_the_disk_is_discarded(small_disk: Path) -> None:
     blobs = BlobStore(small_disk)
     with pytest.raises(OSError) as caught:
         blobs.put(bytes(2_000_000))

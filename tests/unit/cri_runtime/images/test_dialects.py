@@ -1,4 +1,4 @@
-"""Registries, and what stands before them, as they are: each test is a server that behaves as some well-known one does.
+"""Quirks of real registries and their front ends: each test imitates the behavior of a well-known server.
 
 Needs root: layers are unpacked.
 """
@@ -32,22 +32,22 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 async def plain(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Our registry as it is."""
+    """Pass the request to our registry unchanged."""
     return await handler(request)
 
 
 class Registry:
-    """A token service and the registry that it guards: ``rights`` says what ``me`` may do with which repository."""
+    """A token service and the registry that it guards. ``rights`` holds the permissions of ``me`` by repository."""
 
     def __init__(self, **rights: str) -> None:
         self.rights = rights
         self.asked: list[list[str]] = []
         self.methods: list[str] = []
         self.is_strict = False
-        """Whether a scope beyond the rights is refused as a whole, and not left out."""
+        """Whether a scope that exceeds the permissions is refused entirely, instead of being reduced."""
 
     async def __call__(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Guard."""
+        """Authorize the request."""
         if request.path == "/token":
             return await self.token(request)
         granted = json.loads(request.headers.get("Authorization", "Bearer {}").removeprefix("Bearer "))
@@ -62,7 +62,7 @@ class Registry:
         return await handler(request)
 
     async def token(self, request: web.Request) -> web.Response:
-        """Grant what of the scopes the rights allow."""
+        """Grant the permitted part of the requested scopes."""
         fields: Any = request.query if request.method == "GET" else await request.post()
         scopes = [scope for text in fields.getall("scope", []) for scope in text.split()]
         self.asked.append(scopes)
@@ -105,7 +105,7 @@ async def test_a_base_from_the_same_registry_is_mounted_or_sent(
     assert pulled.id == image.id
 
 
-async def test_a_token_that_allows_less_than_was_asked_for_is_a_refusal(
+async def test_a_token_with_less_than_the_requested_scope_is_a_denial(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     await add("docker.io/library/kubia:latest")
@@ -114,7 +114,9 @@ async def test_a_token_that_allows_less_than_was_asked_for_is_a_refusal(
             await Pusher(store, Registries(), session).push("kubia", f"{address}/k", Auth("me", "x"))
 
 
-async def test_a_token_service_that_knows_post_only(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
+async def test_a_token_service_that_supports_only_post(
+    add: Make, store: ImageStore, tmp_path: Path, faulty: Any
+) -> None:
     guard = Registry(k="pull,push")
     forms: list[dict[str, Any]] = []
 
@@ -148,7 +150,7 @@ def deflate(data: bytes) -> bytes:
         ("deflate", deflate),
     ],
 )
-async def test_answers_that_are_compressed_on_their_way(
+async def test_responses_that_are_compressed_in_transit(
     encoding: str,
     wrap: Callable[[bytes], bytes],
     add: Make,
@@ -158,13 +160,13 @@ async def test_answers_that_are_compressed_on_their_way(
     tmp_path: Path,
     faulty: Any,
 ) -> None:
-    asked: set[str] = set()
+    encodings: set[str] = set()
 
     async def compress(request: web.Request, handler: Handler) -> web.StreamResponse:
         response = await handler(request)
         if request.method != "GET" or response.status != 200 or "/v2/k/" not in request.path:
             return response
-        asked.add(request.headers["Accept-Encoding"])
+        encodings.add(request.headers["Accept-Encoding"])
         digest = request.path.rpartition("/")[2]
         body = store.blobs.read(Digest(digest)) if digest.startswith("sha256:") else manifest
         headers = {"Content-Encoding": encoding, "Content-Type": response.content_type}
@@ -175,10 +177,10 @@ async def test_answers_that_are_compressed_on_their_way(
     async with faulty(tmp_path / "r", compress) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
         pulled = await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k")
-    assert (pulled.id, asked) == (image.id, {"identity"})
+    assert (pulled.id, encodings) == (image.id, {"identity"})
 
 
-async def test_a_storage_that_calls_gzip_layers_gzip_encoded(
+async def test_a_storage_backend_that_labels_gzip_layers_as_gzip_encoded(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def label(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -210,25 +212,23 @@ async def test_an_unknown_encoding_is_reported(add: Make, store: ImageStore, tmp
 SIGNED = "/store/a%2Fb~c%7Ed/e+f%20g?sig=a%2Bb%2F%3D&X-Amz-Date=2026&empty=&k=%7E!'()*,;:@$"
 
 
-async def test_signed_links_travel_as_they_are_written(
-    add: Make, store: ImageStore, tmp_path: Path, faulty: Any
-) -> None:
+async def test_signed_urls_are_sent_unchanged(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
     seen: set[tuple[str, str | None]] = set()
 
     async def storage(request: web.Request, handler: Handler) -> web.StreamResponse:
         seen.add((request.raw_path, request.headers.get("Authorization")))
-        return web.Response(body=store.blobs.read(wanted[-1]))
+        return web.Response(body=store.blobs.read(digests[-1]))
 
     async def redirect(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.headers.get("Authorization") is None:
             return web.Response(status=401, headers={"WWW-Authenticate": "Basic"})
         digest = request.path.rpartition("/")[2]
         if request.method == "GET" and "/blobs/" in request.path:
-            wanted.append(Digest(digest))
+            digests.append(Digest(digest))
             return web.Response(status=307, headers={"Location": f"http://{other}{SIGNED}"})
         return await handler(request)
 
-    wanted: list[Digest] = []
+    digests: list[Digest] = []
     image = await add("docker.io/library/kubia:latest", layers=[])
     async with (
         faulty(tmp_path / "s", storage) as other,
@@ -264,7 +264,7 @@ async def test_uploads_follow_redirects(
     assert redirected == {"HEAD", "POST", "PUT", *(["PATCH"] if in_pieces else [])}
 
 
-async def test_pieces_are_as_large_as_the_registry_wants(
+async def test_chunks_have_the_minimum_size_that_the_registry_requires(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
     sizes: list[int] = []
@@ -286,13 +286,13 @@ async def test_pieces_are_as_large_as_the_registry_wants(
     assert sizes == [5 << 20, image.layers[0].descriptor.size - (5 << 20)]
 
 
-async def test_an_unchanged_tag_is_asked_for_by_head_only(
+async def test_an_unchanged_tag_needs_only_a_head_request(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
-    asked: list[str] = []
+    requests: list[str] = []
 
     async def note(request: web.Request, handler: Handler) -> web.StreamResponse:
-        asked.append(f"{request.method} {request.path}")
+        requests.append(f"{request.method} {request.path}")
         if "no-digest/manifests" in request.path and request.method == "HEAD":
             return web.Response()
         return await handler(request)
@@ -304,20 +304,20 @@ async def test_an_unchanged_tag_is_asked_for_by_head_only(
         for name in ("k", "no-digest"):
             await pusher.push("kubia", f"{address}/{name}")
             await puller.pull(f"{address}/{name}")
-            asked.clear()
+            requests.clear()
             await puller.pull(f"{address}/{name}")
             by_get = [f"GET /v2/{name}/manifests/latest"] if name == "no-digest" else []
-            assert asked == [f"HEAD /v2/{name}/manifests/latest", *by_get]
+            assert requests == [f"HEAD /v2/{name}/manifests/latest", *by_get]
         await pusher.push("other", f"{address}/k")
         assert (await puller.pull(f"{address}/k")).id == other.id
 
 
 async def test_the_client_honours_retry_after(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
-    loop, begun, waits = asyncio.get_running_loop(), list[float](), ["1", ""]
+    loop, request_times, waits = asyncio.get_running_loop(), list[float](), ["1", ""]
 
     async def busy(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and "/manifests/" in request.path:
-            begun.append(loop.time())
+            request_times.append(loop.time())
             if waits and (wait := waits.pop(0)):
                 return web.Response(status=429, headers={"Retry-After": wait})
         return await handler(request)
@@ -327,16 +327,16 @@ async def test_the_client_honours_retry_after(add: Make, store: ImageStore, tmp_
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
         puller, seen = Puller(ImageStore(tmp_path / "o"), Registries(), session), list[Progress]()
         await puller.pull(f"{address}/k", report=seen.append)
-        assert begun[1] - begun[0] >= 1
+        assert request_times[1] - request_times[0] >= 1
         assert f"registry {address} is busy: trying again in 1 s" in [p.text for p in seen]
         for wait, message in (("3600", "in 60 min"), (formatdate(4e9, usegmt=True), r"in \d+ h")):
-            waits, count = [wait], len(begun)
+            waits, count = [wait], len(request_times)
             with pytest.raises(RegistryUnavailable, match=rf"429, too many requests; try again later, {message}"):
                 await Puller(ImageStore(tmp_path / wait), Registries(), session).pull(f"{address}/k")
-            assert len(begun) == count + 1  # nobody is kept waiting for an hour
+            assert len(request_times) == count + 1  # the client does not wait for an hour
 
 
-async def test_a_download_that_cannot_go_on_begins_anew(
+async def test_a_download_that_cannot_be_resumed_restarts(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
     ranges: list[str] = []
@@ -346,7 +346,7 @@ async def test_a_download_that_cannot_go_on_begins_anew(
             return await handler(request)
         ranges.append(request.headers.get("Range", ""))
         if ranges[-1]:
-            return odd(blob)
+            return respond_to_range(blob)
         if len(ranges) > 1:
             return web.Response(body=blob)
         response = web.StreamResponse(headers={"Content-Length": str(len(blob))})
@@ -361,12 +361,12 @@ async def test_a_download_that_cannot_go_on_begins_anew(
     blob = store.blobs.read(layer)
     async with faulty(tmp_path / "r", cut) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
-        answers: tuple[Callable[[bytes], web.Response], ...] = (
+        responders: tuple[Callable[[bytes], web.Response], ...] = (
             lambda blob: web.Response(status=416),
             lambda blob: web.Response(status=206, body=blob[5:], headers={"Content-Range": f"bytes 5-{len(blob)}/*"}),
         )
-        for number, answer in enumerate(answers):
-            odd = answer
+        for number, responder in enumerate(responders):
+            respond_to_range = responder
             ranges.clear()
             puller = Puller(ImageStore(tmp_path / f"o{number}"), Registries(), session)
             assert (await puller.pull(f"{address}/k")).id == image.id
@@ -381,7 +381,9 @@ async def put_index(session: Session, address: str, entries: list[dict[str, Any]
         assert response.status == 201
 
 
-async def test_entries_without_a_platform_are_asked_for_their_configs(lab: Any, add: Make, tmp_path: Path) -> None:
+async def test_index_entries_without_a_platform_are_selected_by_their_configs(
+    lab: Any, add: Make, tmp_path: Path
+) -> None:
     entries: list[dict[str, Any]] = []
     for name, architecture in (("one", "riscv64"), ("mine", Platform.host().architecture)):
         await add(f"docker.io/library/{name}:latest", cmd=(name,), architecture=architecture)
@@ -411,7 +413,7 @@ async def test_manifests_of_a_wrong_content_type(add: Make, store: ImageStore, t
         assert (await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k")).id == image.id
 
 
-async def test_a_layer_that_is_somewhere_else_comes_from_there_and_is_not_sent(
+async def test_a_foreign_layer_is_pulled_from_its_url_and_not_pushed(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def vendor(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -437,14 +439,14 @@ async def test_a_layer_that_is_somewhere_else_comes_from_there_and_is_not_sent(
         manifest["layers"][0]["urls"] = ["http://127.0.0.1:1/gone", f"http://{other}/layer"]
         body = json.dumps(manifest).encode()
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
-        there = ImageStore(tmp_path / "o")
-        assert (await Puller(there, Registries(), session).pull(f"{address}/k")).id == image.id
+        other_store = ImageStore(tmp_path / "o")
+        assert (await Puller(other_store, Registries(), session).pull(f"{address}/k")).id == image.id
         seen: list[Progress] = []
-        await Pusher(there, Registries(), session).push(f"{address}/k", f"{third}/k", report=seen.append)
+        await Pusher(other_store, Registries(), session).push(f"{address}/k", f"{third}/k", report=seen.append)
         assert descriptor.digest not in {p.id for p in seen}
 
 
-async def test_a_mirror_that_is_none_or_breaks_is_passed_over(
+async def test_an_invalid_or_failing_mirror_is_skipped(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def portal(request: web.Request, handler: Handler) -> web.StreamResponse:

@@ -57,7 +57,7 @@ class Server:
             connection.force_close()
 
     async def pull(self, root: Path) -> Image:
-        """Pull the image as a runtime does that has just started."""
+        """Pull the image like a runtime that has just started."""
         async with Session() as session:
             return await Puller(ImageStore(root), Registries(), session).pull(f"127.0.0.1:{self.port}/app")
 

@@ -14,8 +14,8 @@ pytestmark = pytest.mark.root
 
 def test_layers_become_one_tar(tmp_path: Path) -> None:
     top, base = tmp_path / "top", tmp_path / "base"
-    for folder in (top, base):
-        (folder / "d").mkdir(parents=True)
+    for layer in (top, base):
+        (layer / "d").mkdir(parents=True)
     (base / "d/old").write_text("old")
     (base / "d/kept").write_text("kept" * 1000)
     (base / "d/hard").hardlink_to(base / "d/kept")

@@ -1,4 +1,4 @@
-"""Headers of our own reading agree with tarfile's, whatever dialect wrote them."""
+"""Our tar header parser agrees with tarfile for every tar format."""
 
 import io
 import os
@@ -47,19 +47,19 @@ def entries(draw: st.DrawFn) -> tuple[tarfile.TarInfo, bytes]:
 
 
 def read(data: bytes) -> list[Header]:
-    """As we read it."""
+    """Parse with our parser."""
     with LayerReader(io.BytesIO(data)) as layer:
         return [header for header, _ in headers(layer)]
 
 
 def reference(data: bytes) -> list[Header]:
-    """As tarfile reads it."""
+    """Parse with tarfile."""
     with tarfile.open(fileobj=io.BytesIO(data), tarinfo=BoundedTarInfo) as tar:
         return [subject._from_tarinfo(info) for info in tar]
 
 
 @given(st.lists(entries(), min_size=1, max_size=6), st.sampled_from(FORMATS))
-def test_we_read_what_tarfile_reads(members: list[tuple[tarfile.TarInfo, bytes]], form: int) -> None:
+def test_the_parser_agrees_with_tarfile(members: list[tuple[tarfile.TarInfo, bytes]], form: int) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=form) as tar:
         for info, content in members:
@@ -71,27 +71,27 @@ def test_we_read_what_tarfile_reads(members: list[tuple[tarfile.TarInfo, bytes]]
 
 
 @given(st.data())
-def test_bytes_gone_wrong_are_an_error_or_what_tarfile_reads(data: st.DataObject) -> None:
+def test_corrupted_bytes_raise_or_parse_as_in_tarfile(data: st.DataObject) -> None:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for info, content in data.draw(st.lists(entries(), min_size=2, max_size=4)):
             tar.addfile(info, io.BytesIO(content))
-    spoilt = bytearray(buffer.getvalue())
-    for place in data.draw(st.lists(st.integers(0, len(spoilt) - 1), min_size=1, max_size=8)):
-        spoilt[place] = data.draw(st.integers(0, 255))
+    corrupted = bytearray(buffer.getvalue())
+    for offset in data.draw(st.lists(st.integers(0, len(corrupted) - 1), min_size=1, max_size=8)):
+        corrupted[offset] = data.draw(st.integers(0, 255))
     try:
-        parsed = read(bytes(spoilt))
+        parsed = read(bytes(corrupted))
     except ImageError:
         return
-    assert [(h.name, h.type, h.size) for h in parsed] == [(h.name, h.type, h.size) for h in reference(bytes(spoilt))]
+    assert [(h.name, h.type, h.size) for h in parsed] == [(h.name, h.type, h.size) for h in reference(bytes(corrupted))]
 
 
-def test_nearly_all_headers_are_ours(tar: Make, e: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = []
+def test_almost_no_header_falls_back_to_tarfile(tar: Make, e: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    fallbacks = []
     by_tarfile = subject._read_with_tarfile
 
     def counted(archive: tarfile.TarFile) -> Header | None:
-        asked.append(archive.offset)
+        fallbacks.append(archive.offset)
         return by_tarfile(archive)
 
     monkeypatch.setattr(subject, "_read_with_tarfile", counted)
@@ -99,7 +99,7 @@ def test_nearly_all_headers_are_ours(tar: Make, e: Make, monkeypatch: pytest.Mon
         e(f"d{n}/" + "f" * 120, b"x", mtime=0.25) for n in range(50)
     ]
     assert len(read(tar(*entries))) == 100
-    assert len(asked) == 2  # the first, and the end mark
+    assert len(fallbacks) == 2  # the first header, and the end-of-archive marker
 
 
 # --- a whole tree, against GNU tar
@@ -108,9 +108,9 @@ def test_nearly_all_headers_are_ours(tar: Make, e: Make, monkeypatch: pytest.Mon
 @pytest.mark.root
 @pytest.mark.parametrize("form", ["gnu", "pax", "ustar", "oldgnu", "v7"])
 def test_a_tree_unpacks_as_gnu_tar_unpacks_it(form: str, tmp_path: Path, unpacked: Make) -> None:
-    source, theirs = tmp_path / "source", tmp_path / "theirs"
+    source, expected = tmp_path / "source", tmp_path / "theirs"
     (source / "a/b/c").mkdir(parents=True)
-    theirs.mkdir()
+    expected.mkdir()
     for number in range(30):
         file = source / "a/b" / f"file-{number}"
         file.write_bytes(os.urandom(number * 97))
@@ -124,13 +124,13 @@ def test_a_tree_unpacks_as_gnu_tar_unpacks_it(form: str, tmp_path: Path, unpacke
     (source / "a/b").chmod(0o2755)
     os.chown(source / "a/b/c", 12, 34)
     assert os.system(f"tar -C {source} --format={form} -cf {tmp_path}/t.tar .") == 0
-    assert os.system(f"tar -C {theirs} -xpf {tmp_path}/t.tar --same-owner") == 0
+    assert os.system(f"tar -C {expected} -xpf {tmp_path}/t.tar --same-owner") == 0
     root, _ = unpacked((tmp_path / "t.tar").read_bytes())
-    assert list(described(root)) == list(described(theirs))
+    assert list(describe_tree(root)) == list(describe_tree(expected))
 
 
-def described(root: Path) -> Iterator[tuple[object, ...]]:
-    """All that a file is, in order of names."""
+def describe_tree(root: Path) -> Iterator[tuple[object, ...]]:
+    """Yield the metadata and content of every file, sorted by name."""
     for path in [root, *sorted(root.rglob("*"))]:
         st_ = path.lstat()
         content = path.read_bytes() if stat.S_ISREG(st_.st_mode) else b""

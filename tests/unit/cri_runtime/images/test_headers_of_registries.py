@@ -1,4 +1,4 @@
-"""The registries' headers and error bodies, and where the environment's proxies are not asked."""
+"""Response headers and error bodies of registries, and the selection of proxies from the environment."""
 
 import json
 from datetime import UTC, datetime
@@ -33,7 +33,7 @@ from knarr.http_proxy import is_exempt, proxy_of
     ],
 )
 def test_challenges(headers: list[str], expected: list[tuple[str, dict[str, str]]]) -> None:
-    assert parse_challenges(headers) == [Challenge(*each) for each in expected]
+    assert parse_challenges(headers) == [Challenge(*challenge) for challenge in expected]
 
 
 @pytest.mark.parametrize(

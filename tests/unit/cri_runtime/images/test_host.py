@@ -26,7 +26,7 @@ def ldd(program: str) -> set[str]:
 
 
 @pytest.mark.parametrize("program", ["sh", "ls", "bash", "tar", "openssl", "node", "git", "systemctl", sys.executable])
-def test_the_closure_is_ldds(program: str) -> None:
+def test_the_library_closure_matches_ldd(program: str) -> None:
     location = shutil.which(program)
     if location is None or shutil.which("ldd") is None:
         pytest.skip(f"no {program} or no ldd on this host")
@@ -51,7 +51,7 @@ def test_a_missing_library_is_named(tmp_path: Path) -> None:
         plan_image([str(tmp_path / "prog")])
 
 
-def test_a_layout_has_every_link_on_the_way(tmp_path: Path) -> None:
+def test_a_layout_includes_every_link_in_a_path(tmp_path: Path) -> None:
     (tmp_path / "real/bin").mkdir(parents=True)
     (tmp_path / "real/bin/prog-1").write_text("x")
     (tmp_path / "real/bin/prog").symlink_to("prog-1")
@@ -64,7 +64,7 @@ def test_a_layout_has_every_link_on_the_way(tmp_path: Path) -> None:
     assert layout.nodes[f"{tmp_path}/real/bin"] == Directory()
 
 
-def test_wrong_programs_are_named() -> None:
+def test_invalid_programs_are_reported() -> None:
     with pytest.raises(HostProgramError, match='no program "nosuch" in /usr/bin'):
         plan_image(["nosuch"], search="/usr/bin")
     with pytest.raises(HostProgramError, match="absolute"):
@@ -75,7 +75,7 @@ def test_wrong_programs_are_named() -> None:
         plan_image([])
 
 
-def test_a_scripts_interpreter_comes_along(tmp_path: Path) -> None:
+def test_a_scripts_interpreter_is_included(tmp_path: Path) -> None:
     script = tmp_path / "hello"
     script.write_text("#!/usr/bin/env sh\necho hello\n")
     script.chmod(0o755)
@@ -86,11 +86,11 @@ def test_a_scripts_interpreter_comes_along(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("busybox") is None, reason="this host has no busybox")
-def test_busybox_comes_with_all_that_it_is() -> None:
+def test_busybox_includes_all_its_applets() -> None:
     nodes = plan_image(["busybox", "ls"]).layout.nodes
-    folder = Path(str(shutil.which("busybox"))).resolve().parent
-    assert nodes[f"{folder}/wget"] == nodes[f"{folder}/vi"] == Link("busybox")
-    assert nodes[f"{folder}/ls"] != Link("busybox")  # it was asked for, so it is the host's
+    directory = Path(str(shutil.which("busybox"))).resolve().parent
+    assert nodes[f"{directory}/wget"] == nodes[f"{directory}/vi"] == Link("busybox")
+    assert nodes[f"{directory}/ls"] != Link("busybox")  # it was requested, so it is the host's program
 
 
 async def test_a_bad_tag_is_refused_before_the_work(store: ImageStore) -> None:
@@ -112,8 +112,8 @@ async def test_python_starts_in_its_image(store: ImageStore, program: str) -> No
     (root,) = await store.lower_dirs(image.id)
     name = Path(program).name
     for command in (["chroot", str(root), name, "-c", MODULES], ["chroot", str(root), "/bin/sh", "-c", f"{name} -V"]):
-        done = run_bare(command)
-        assert done.returncode == 0, done.stderr
+        result = run_bare(command)
+        assert result.returncode == 0, result.stderr
     assert image.config.cmd == (name,)
     assert not list(root.rglob("site-packages/*"))
 

@@ -1,4 +1,4 @@
-"""The registries file, and what needs none."""
+"""The registries file, and the defaults without it."""
 
 from pathlib import Path
 
@@ -8,7 +8,7 @@ from cri_runtime.images.client.hosts import Auth, Registries, RegistriesFileErro
 
 
 def load(tmp_path: Path, text: str) -> Registries:
-    """Load a file of this text."""
+    """Load a registries file with this content."""
     (tmp_path / "registries.toml").write_text(text)
     return load_registries(tmp_path / "registries.toml")
 
@@ -31,7 +31,7 @@ def test_loopback_is_plain_http_and_all_else_is_not(registry: str, url: str) -> 
     assert is_loopback(registry) == url.startswith("http:")
 
 
-def test_mirrors_come_first_and_get_no_login(tmp_path: Path) -> None:
+def test_mirrors_come_first_and_get_no_credentials(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("s3cret\n")
     hosts = load(
         tmp_path,
@@ -46,7 +46,7 @@ def test_mirrors_come_first_and_get_no_login(tmp_path: Path) -> None:
     assert "s3cret" not in repr(own)
 
 
-def test_a_change_counts_at_the_next_use(tmp_path: Path) -> None:
+def test_a_change_takes_effect_at_the_next_use(tmp_path: Path) -> None:
     hosts = load(tmp_path, '["a.test"]\nmirrors = ["http://one.test"]')
     load(tmp_path, '["a.test"]\nmirrors = ["http://other.test"]')
     assert hosts.endpoints("a.test")[0].url == "http://other.test"
@@ -67,7 +67,7 @@ def test_a_change_counts_at_the_next_use(tmp_path: Path) -> None:
         ('["a"]\npassword_file = "nosuch"', "password_file"),
     ],
 )
-def test_mistakes_are_named(tmp_path: Path, text: str, says: str) -> None:
+def test_errors_in_the_file_are_reported(tmp_path: Path, text: str, says: str) -> None:
     with pytest.raises(RegistriesFileError, match=says):
         load(tmp_path, text)
 

@@ -38,7 +38,7 @@ def test_a_truncated_stream_is_refused(cut: int) -> None:
         LayerReader(io.BytesIO(gzip.compress(DATA)[:-cut])).read()
 
 
-def test_a_bomb_comes_in_bounded_steps() -> None:
+def test_a_decompression_bomb_is_read_in_bounded_chunks() -> None:
     reader = LayerReader(io.BytesIO(gzip.compress(bytes(64 << 20))))
     buffer = bytearray(8 << 20)
     assert 0 < reader.readinto(memoryview(buffer)) <= 1 << 20

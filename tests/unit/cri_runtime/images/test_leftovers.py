@@ -1,4 +1,4 @@
-"""A store opens at once, whatever a killed process left."""
+"""A store opens immediately, regardless of what a killed process left behind."""
 
 import threading
 from pathlib import Path
@@ -10,10 +10,10 @@ from cri_runtime.images.content.blobs import BlobStore
 from knarr.linux.trees import remove_tree
 
 
-def test_a_store_opens_before_what_was_left_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for place in ("ingest/broken-off/d", "ingest.gone-0123/d"):  # by a build, and by the removal of such
-        (tmp_path / place).mkdir(parents=True)
-        (tmp_path / place / "f").write_text("x")
+def test_a_store_opens_before_leftovers_are_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for leftover in ("ingest/broken-off/d", "ingest.gone-0123/d"):  # left by a build, and by an interrupted cleanup
+        (tmp_path / leftover).mkdir(parents=True)
+        (tmp_path / leftover / "f").write_text("x")
     opened, removed = threading.Event(), threading.Semaphore(0)
 
     def remove(path: Path) -> None:

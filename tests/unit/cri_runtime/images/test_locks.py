@@ -5,19 +5,19 @@ import asyncio
 from cri_runtime.images.locks import KeyedLocks
 
 
-async def test_one_at_a_time_per_key_and_nothing_kept() -> None:
-    locks, inside, most = KeyedLocks(), 0, 0
+async def test_a_lock_is_exclusive_per_key_and_dropped_after_use() -> None:
+    locks, inside, max_inside = KeyedLocks(), 0, 0
 
     async def work() -> None:
-        nonlocal inside, most
+        nonlocal inside, max_inside
         async with locks("key"):
             inside += 1
-            most = max(most, inside)
+            max_inside = max(max_inside, inside)
             await asyncio.sleep(0)
             inside -= 1
 
     await asyncio.gather(*(work() for _ in range(10)))
-    assert most == 1
+    assert max_inside == 1
     assert not locks.held("key")
 
 

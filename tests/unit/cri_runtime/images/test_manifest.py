@@ -41,7 +41,7 @@ def test_chain_ids_follow_the_image_specification() -> None:
     assert chain_ids([]) == []
 
 
-def test_a_manifest_survives_its_own_bytes() -> None:
+def test_a_manifest_round_trips() -> None:
     manifest = Manifest(OCI_MANIFEST, Descriptor(OCI_CONFIG, A, 3), (Descriptor(OCI_LAYER, B, 4),))
     assert parse_document(manifest.to_bytes()) == manifest
 
@@ -66,13 +66,13 @@ words = st.text(alphabet="abc=", max_size=5)
         extra=st.dictionaries(st.just("moby.buildkit"), words),
     )
 )
-def test_a_config_survives_its_own_bytes(config: ImageConfig) -> None:
+def test_a_config_round_trips(config: ImageConfig) -> None:
     assert parse_config(config.to_bytes()) == config
     assert parse_config(config.to_bytes()).to_bytes() == config.to_bytes()
 
 
 def index(*platforms: str | None) -> Index:
-    """An index with one manifest per platform, of that digest."""
+    """An index with one manifest per platform, whose digest is that of the platform's name."""
     return Index(
         OCI_INDEX,
         tuple(
@@ -96,12 +96,12 @@ def index(*platforms: str | None) -> Index:
         (("linux/arm/v7", "linux/arm"), "linux/arm/v6", "linux/arm"),
     ],
 )
-def test_the_platform_decides(offered: tuple[str | None, ...], wanted: str, chosen: str | None) -> None:
+def test_the_best_matching_platform_is_chosen(offered: tuple[str | None, ...], wanted: str, chosen: str | None) -> None:
     assert index(*offered).choose(Platform.parse(wanted)).digest == Digest.of(str(chosen).encode())
 
 
 @pytest.mark.parametrize(("level", "chosen"), [("v3", "linux/amd64/v3"), ("v4", "linux/amd64/v3"), ("v2", None)])
-def test_an_image_for_newer_processors_only_is_for_machines_that_have_one(
+def test_an_image_for_a_newer_cpu_level_is_chosen_only_on_hosts_that_support_it(
     monkeypatch: pytest.MonkeyPatch, level: str, chosen: str | None
 ) -> None:
     monkeypatch.setattr(manifest, "host_cpu_level", lambda: level)
@@ -123,11 +123,11 @@ def test_an_image_for_newer_processors_only_is_for_machines_that_have_one(
         ("abm avx avx2 bmi1 bmi2 f16c fma movbe xsave", "v1"),
     ],
 )
-def test_the_level_of_a_processor_is_the_last_whose_features_it_all_has(features: str, level: str) -> None:
+def test_the_cpu_level_is_the_highest_whose_features_are_all_present(features: str, level: str) -> None:
     assert amd64_level(features.split()) == level
 
 
-def test_a_missing_platform_is_named_with_those_that_there_are() -> None:
+def test_a_missing_platform_is_reported_with_the_available_ones() -> None:
     with pytest.raises(InvalidManifest, match="no variant for linux/riscv64; it offers linux/amd64, linux/arm64"):
         index("linux/amd64", "linux/arm64").choose(Platform.parse("linux/riscv64"))
 
@@ -164,7 +164,7 @@ documents = st.recursive(values, lambda inner: st.dictionaries(keys, inner) | st
 
 
 @given(st.binary(max_size=60) | documents.map(lambda value: json.dumps(value).encode()))
-def test_no_document_makes_the_parsers_fail_otherwise(body: bytes) -> None:
+def test_the_parsers_raise_only_invalid_manifest(body: bytes) -> None:
     for parser in (parse_document, parse_config):
         try:
             parser(body)
@@ -173,19 +173,19 @@ def test_no_document_makes_the_parsers_fail_otherwise(body: bytes) -> None:
 
 
 @pytest.mark.parametrize(("urls", "kept"), [(["http://a/b"], ("http://a/b",)), (5, ()), ("http://a/b", ()), (None, ())])
-def test_only_a_list_says_where_else_a_layer_is(urls: object, kept: tuple[str, ...]) -> None:
+def test_layer_urls_are_ignored_unless_they_are_a_list(urls: object, kept: tuple[str, ...]) -> None:
     layer = {"mediaType": "x", "digest": "sha256:" + "a" * 64, "size": 1, "urls": urls}
     assert parse_descriptor(layer).urls == kept
 
 
-def test_half_a_character_of_json_does_no_harm() -> None:
+def test_lone_surrogates_in_json_are_replaced() -> None:
     config = parse_config(b'{"config":{"User":"\\ud800","Labels":{"\\u00e9":"\\udc00x"}}}')
     assert (config.user, config.labels) == ("?", {"\u00e9": "?x"})
     assert parse_config(config.to_bytes()) == config
 
 
 @pytest.mark.parametrize("user", ["4294967295", "9" * 30, "9" * 5000 + ":1"])
-def test_a_user_beyond_all_numbers_is_refused(user: str) -> None:
+def test_an_out_of_range_user_id_is_refused(user: str) -> None:
     with pytest.raises(InvalidManifest, match="not a valid user ID"):
         parse_config(json.dumps({"config": {"User": user}}).encode())
     assert parse_config(b'{"config":{"User":"4294967294"}}').user == "4294967294"

@@ -1,4 +1,4 @@
-"""Docker references: the normalisation that every docker user knows, and what is refused."""
+"""Image references: Docker's normalization, and invalid references."""
 
 import pytest
 from hypothesis import given
@@ -28,7 +28,7 @@ HEX = "a" * 64
         ("a__b/c-d.e", "docker.io/a__b/c-d.e:latest", "a__b/c-d.e:latest"),
     ],
 )
-def test_names_become_full(text: str, full: str, familiar: str) -> None:
+def test_names_are_normalized(text: str, full: str, familiar: str) -> None:
     assert str(normalize(text)) == full
     assert normalize(text).familiar == familiar
 
@@ -57,7 +57,7 @@ def test_bad_names_are_refused_with_the_part_that_is_wrong(text: str, says: str)
 
 
 @given(st.text(alphabet="aZ09./:@_-[]", max_size=40))
-def test_parsing_what_was_printed_gives_the_same(text: str) -> None:
+def test_a_reference_round_trips(text: str) -> None:
     try:
         once = normalize(text)
     except InvalidReference:
@@ -67,7 +67,7 @@ def test_parsing_what_was_printed_gives_the_same(text: str) -> None:
 
 
 @given(st.text(max_size=30))
-def test_no_text_makes_the_parser_fail_otherwise(text: str) -> None:
+def test_the_parser_raises_only_invalid_reference(text: str) -> None:
     try:
         parse(text)
     except InvalidReference as err:
@@ -75,6 +75,6 @@ def test_no_text_makes_the_parser_fail_otherwise(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "sha256:", "sha256:" + "A" * 64, "md5:" + "a" * 32, "sha256:" + "a" * 63, HEX])
-def test_a_digest_cannot_be_made_from_a_bad_string(text: str) -> None:
+def test_an_invalid_digest_is_refused(text: str) -> None:
     with pytest.raises(InvalidDigest):
         Digest(text)

@@ -28,7 +28,7 @@ SIGNATURE, CONTENTS, CHART = "application/x.signature", "application/x.contents+
 async def artifact(
     store: ImageStore, kind: str, *names: str, subject: Descriptor | None = None, content: bytes = b"content"
 ) -> Descriptor:
-    """Put an artifact in the store, about ``subject``."""
+    """Put an artifact that refers to ``subject`` in the store."""
     async with store.holding():
         config, layer = store.blobs.put(b"{}"), store.blobs.put(content)
         body = {
@@ -48,7 +48,7 @@ async def artifact(
 
 @dataclass
 class Signed:
-    """An image at a name, what speaks about it, and what speaks about that."""
+    """A named image, its referrers, and a referrer of its signature."""
 
     name: str
     image: Image
@@ -58,7 +58,7 @@ class Signed:
 
 
 async def signed(store: ImageStore, add: Make, name: str) -> Signed:
-    """Make one in the store."""
+    """Create a signed image in the store."""
     image = await add(name)
     contents = await artifact(store, CONTENTS, subject=image.manifest, content=b"[]")
     signature = await artifact(store, SIGNATURE, subject=image.manifest, content=b"signed")
@@ -68,7 +68,7 @@ async def signed(store: ImageStore, add: Make, name: str) -> Signed:
 
 @pytest.fixture
 async def other(lab: Any, tmp_path: Path) -> AsyncIterator[tuple[ImageStore, Puller]]:
-    """A second node's store, and who fills it."""
+    """A second node's store and its puller."""
     store = ImageStore(tmp_path / "other")
     async with Session() as session:
         yield store, Puller(store, Registries(), session)
@@ -85,24 +85,24 @@ async def test_an_artifact_is_stored_listed_and_sent_but_never_an_image(
     name = f"{lab.address}/chart:v1"
     stored = await artifact(store, CHART, name)
     assert await lab.pusher.push(name) == stored.digest
-    there, puller = other
+    other_store, puller = other
     with pytest.raises(NotAnImage, match=r"artifact of type application/x\.chart, not an image: it cannot be run"):
         await puller.pull(name)
-    assert there.maybe_artifact(name) is None
+    assert other_store.maybe_artifact(name) is None
     fetched = await puller.fetch(name)
     assert isinstance(fetched, Artifact)
     assert (fetched.manifest.digest, fetched.manifest.artifact_type) == (stored.digest, CHART)
-    assert [one.names for one in there.artifacts()] == [(name, f"{lab.address}/chart@{stored.digest}")]
-    assert there.images() == []
+    assert [one.names for one in other_store.artifacts()] == [(name, f"{lab.address}/chart@{stored.digest}")]
+    assert other_store.images() == []
     for reference in (name, stored.digest, stored.digest[7:19]):
         with pytest.raises(NotAnImage):
-            there.get(reference)
-    reopened = ImageStore(there.root)
+            other_store.get(reference)
+    reopened = ImageStore(other_store.root)
     assert reopened.maybe_artifact(name) == fetched
-    await there.tag(name, "kept:v2")
-    assert (await there.remove(name)).deleted == ()
-    assert (await there.remove("kept:v2")).deleted == (stored.digest,)
-    assert there.artifacts() == [] and there.usage().inodes == 0
+    await other_store.tag(name, "kept:v2")
+    assert (await other_store.remove(name)).deleted == ()
+    assert (await other_store.remove("kept:v2")).deleted == (stored.digest,)
+    assert other_store.artifacts() == [] and other_store.usage().inodes == 0
 
 
 async def test_the_referrers_of_an_image_are_removed_with_it(
@@ -110,25 +110,25 @@ async def test_the_referrers_of_an_image_are_removed_with_it(
 ) -> None:
     one = await signed(store, add, f"{lab.address}/one:v1")
     await lab.pusher.push(one.name)
-    there, puller = other
+    other_store, puller = other
     assert await puller.referrers(one.name) == []
     await lab.pusher.push(one.name, referrers=True)
     assert digests(await puller.referrers(one.name)) == {one.contents.digest, one.signature.digest}
     assert digests(await puller.referrers(one.name, SIGNATURE)) == {one.signature.digest}
     await puller.pull(one.name)
-    assert there.referrers(one.name) == []
+    assert other_store.referrers(one.name) == []
     await puller.pull(one.name, referrers=True)
-    assert digests(there.referrers(one.name)) == {one.contents.digest, one.signature.digest}
-    assert there.referrers(one.name, CONTENTS) == [one.contents]
-    assert there.referrers(one.signature.digest) == [one.countersignature]
-    assert there.artifacts() == []  # they are listed with what they speak about
-    assert await there.sweep() == 0
-    await there.remove(one.name)
-    assert there.referrers_of(one.image.manifest.digest) == []
-    assert there.usage().inodes == 0
+    assert digests(other_store.referrers(one.name)) == {one.contents.digest, one.signature.digest}
+    assert other_store.referrers(one.name, CONTENTS) == [one.contents]
+    assert other_store.referrers(one.signature.digest) == [one.countersignature]
+    assert other_store.artifacts() == []  # referrers are listed with their subject
+    assert await other_store.sweep() == 0
+    await other_store.remove(one.name)
+    assert other_store.referrers_of(one.image.manifest.digest) == []
+    assert other_store.usage().inodes == 0
 
 
-async def test_a_registry_without_the_api_has_them_under_a_tag(
+async def test_a_registry_without_the_referrers_api_uses_the_tag_schema(
     store: ImageStore, add: Make, faulty: Make, tmp_path: Path, other: tuple[ImageStore, Puller]
 ) -> None:
     async def old(request: web.Request, handler: Any) -> web.StreamResponse:
@@ -142,32 +142,32 @@ async def test_a_registry_without_the_api_has_them_under_a_tag(
         one = await signed(store, add, f"{address}/one:v1")
         pusher = Pusher(store, Registries(), session)
         await pusher.push(one.name, referrers=True)
-        await pusher.push(one.name, referrers=True)  # tells it no second time
-        there, puller = other
+        await pusher.push(one.name, referrers=True)  # does not add them a second time
+        other_store, puller = other
         referrers = await puller.referrers(one.name)
         assert digests(referrers) == {one.contents.digest, one.signature.digest} and len(referrers) == 2
-        assert referrers[0].annotations and {each.artifact_type for each in referrers} == {SIGNATURE, CONTENTS}
+        assert referrers[0].annotations and {referrer.artifact_type for referrer in referrers} == {SIGNATURE, CONTENTS}
         await puller.pull(one.name, referrers=True)
-        assert there.referrers(one.signature.digest) == [one.countersignature]
+        assert other_store.referrers(one.signature.digest) == [one.countersignature]
 
 
-async def test_an_archive_holds_them_and_gives_them_back(store: ImageStore, add: Make, tmp_path: Path) -> None:
+async def test_referrers_and_artifacts_survive_save_and_load(store: ImageStore, add: Make, tmp_path: Path) -> None:
     one = await signed(store, add, "docker.io/library/one:v1")
     chart = await artifact(store, CHART, "docker.io/library/chart:v1", content=b"a chart")
     for referrers, names in ((False, 1), (True, 2)):
         path = tmp_path / f"{referrers}.tar"
         chosen = archive.select_for_save(store, ["one:v1", "chart:v1"][:names], referrers)
         path.write_bytes(b"".join(archive.save(store, chosen, docker=False)))
-        there = ImageStore(tmp_path / f"loaded-{referrers}")
-        loaded = await archive.load(there, path)
-        actual = digests(there.referrers("one:v1"))
+        other_store = ImageStore(tmp_path / f"loaded-{referrers}")
+        loaded = await archive.load(other_store, path)
+        actual = digests(other_store.referrers("one:v1"))
         assert actual == ({one.contents.digest, one.signature.digest} if referrers else set())
         if referrers:
             assert {"docker.io/library/one:v1", "docker.io/library/chart:v1"} <= {*loaded}
-            assert there.maybe_artifact("chart:v1").manifest.digest == chart.digest  # type: ignore[union-attr]
-            assert there.referrers(one.signature.digest) == [one.countersignature]
-            await there.sweep()
-            assert digests(there.referrers("one:v1")) == actual
+            assert other_store.maybe_artifact("chart:v1").manifest.digest == chart.digest  # type: ignore[union-attr]
+            assert other_store.referrers(one.signature.digest) == [one.countersignature]
+            await other_store.sweep()
+            assert digests(other_store.referrers("one:v1")) == actual
 
 
 async def test_an_index_can_have_referrers(store: ImageStore, add: Make, lab: Any) -> None:
@@ -184,43 +184,45 @@ async def test_an_index_can_have_referrers(store: ImageStore, add: Make, lab: An
     assert digests(await lab.puller.referrers(f"{lab.address}/many:v1")) == {signature.digest}
 
 
-async def add_about(store: ImageStore, image: Image, subject: Image, name: str) -> Descriptor:
-    """The same image once more, under ``name`` and with a manifest that speaks about ``subject``."""
+async def add_referrer(store: ImageStore, image: Image, subject: Image, name: str) -> Descriptor:
+    """Add the same image again, under ``name`` and with a manifest that refers to ``subject``."""
     body = {**json.loads(store.blobs.read(image.manifest.digest)), "subject": subject.manifest.to_json()}
     data = dump(body)
     async with store.holding():
-        about = Descriptor(OCI_MANIFEST, store.blobs.put(data), len(data))
-        assert (await store.add(about, {name: about})).id == image.id
-    return about
+        referrer = Descriptor(OCI_MANIFEST, store.blobs.put(data), len(data))
+        assert (await store.add(referrer, {name: referrer})).id == image.id
+    return referrer
 
 
-async def test_an_image_may_itself_speak_about_another(
+async def test_an_image_may_be_a_referrer_of_another(
     lab: Any, store: ImageStore, add: Make, other: tuple[ImageStore, Puller], tmp_path: Path
 ) -> None:
     one, debug = f"{lab.address}/one:v1", f"{lab.address}/one:debug"
     image = await add(debug, user="debug")
-    about = await add_about(store, image, await add(one), debug)
+    about = await add_referrer(store, image, await add(one), debug)
     assert digests(store.referrers(one)) == {about.digest}
     assert store.artifacts() == [] and store.get(about.digest).id == image.id
     await lab.pusher.push(one)
     assert await lab.pusher.push(debug) == about.digest
 
-    there, puller = other
+    other_store, puller = other
     await puller.pull(debug)
-    await there.sweep()  # its subject is not here yet
+    await other_store.sweep()  # its subject is not here yet
     await puller.pull(one)
-    [referrer] = ImageStore(there.root).referrers(one)
+    [referrer] = ImageStore(other_store.root).referrers(one)
     assert (referrer.digest, referrer.artifact_type) == (about.digest, OCI_CONFIG)
 
     path = tmp_path / "saved.tar"
-    path.write_bytes(b"".join(archive.save(there, archive.select_for_save(there, [one], referrers=True), docker=False)))
+    path.write_bytes(
+        b"".join(archive.save(other_store, archive.select_for_save(other_store, [one], referrers=True), docker=False))
+    )
     loaded = ImageStore(tmp_path / "loaded")
     await archive.load(loaded, path)
     assert digests(loaded.referrers(one)) == {about.digest}
     assert len(loaded.images()) == 1
 
-    assert (await there.remove(debug)).deleted == (image.id,)
-    assert there.referrers(one) == []
+    assert (await other_store.remove(debug)).deleted == (image.id,)
+    assert other_store.referrers(one) == []
 
 
 async def test_a_name_may_move_from_an_artifact_to_an_image(store: ImageStore, add: Make) -> None:
@@ -234,14 +236,14 @@ async def test_a_name_may_move_from_an_artifact_to_an_image(store: ImageStore, a
         store.get("nothing:v1")
 
 
-async def test_a_mirror_is_asked_for_one_type_of_one_registry(
+async def test_a_referrers_query_to_a_mirror_has_the_registry_and_artifact_type(
     store: ImageStore, add: Make, tmp_path: Path, faulty: Any
 ) -> None:
-    asked: list[dict[str, str]] = []
+    queries: list[dict[str, str]] = []
 
     async def listening(request: web.Request, handler: Any) -> Any:
         if "/referrers/" in request.path:
-            asked.append(dict(request.query))
+            queries.append(dict(request.query))
         return await handler(request)
 
     await add("docker.io/library/kubia:latest")
@@ -253,4 +255,4 @@ async def test_a_mirror_is_asked_for_one_type_of_one_registry(
         await Pusher(store, Registries(), session).push("kubia", f"{mirror}/k")
         puller = Puller(ImageStore(tmp_path / "other"), Registries({own: Settings((f"http://{mirror}",))}), session)
         assert await puller.referrers(f"{own}/k", SIGNATURE) == []
-    assert asked == [{"ns": own, "artifactType": SIGNATURE}]
+    assert queries == [{"ns": own, "artifactType": SIGNATURE}]

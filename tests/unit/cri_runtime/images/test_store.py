@@ -47,7 +47,7 @@ async def test_an_image_is_found_by_every_name(store: ImageStore, add: Make) -> 
     assert store.get("kubia").config.cmd == ("app",)
 
 
-async def test_absent_images_are_named_with_a_remedy(store: ImageStore) -> None:
+async def test_a_missing_image_is_reported_with_a_remedy(store: ImageStore) -> None:
     with pytest.raises(ImageNotFound, match='no image "nosuch" on this node; pull or build'):
         store.get("nosuch")
     with pytest.raises(InvalidReference):
@@ -56,7 +56,7 @@ async def test_absent_images_are_named_with_a_remedy(store: ImageStore) -> None:
 
 async def test_an_id_prefix_must_be_unique(store: ImageStore, add: Make) -> None:
     ids: dict[str, str] = {}
-    for number in range(17):  # sixteen digits: two begin alike
+    for number in range(17):  # sixteen hex digits: two IDs must start with the same one
         image = await add(cmd=(str(number),))
         if image.id.hex[0] in ids:
             break
@@ -72,7 +72,7 @@ async def test_everything_survives_a_restart(store: ImageStore, add: Make) -> No
     assert await again.lower_dirs("kubia") == await store.lower_dirs(image.id)
 
 
-async def test_lower_dirs_are_topmost_first_and_made_again_when_lost(
+async def test_lower_dirs_are_topmost_first_and_recreated_when_lost(
     store: ImageStore, add: Make, tar: Make, e: Make
 ) -> None:
     image = await add(KUBIA, layers=[tar(e("one", b"1")), tar(e("two", b"2"))])
@@ -95,9 +95,9 @@ async def test_images_share_layers(store: ImageStore, add: Make, tar: Make, e: M
 
 
 async def test_an_image_that_cannot_be_read_does_not_hide_the_others(store: ImageStore, add: Make) -> None:
-    damaged, whole = await add("docker.io/library/damaged:latest", user="1"), await add(KUBIA)
+    damaged, intact = await add("docker.io/library/damaged:latest", user="1"), await add(KUBIA)
     store.blobs.delete(damaged.id)
-    assert ImageStore(store.root).images() == [whole]
+    assert ImageStore(store.root).images() == [intact]
 
 
 async def test_a_tag_moves(store: ImageStore, add: Make) -> None:
@@ -109,7 +109,7 @@ async def test_a_tag_moves(store: ImageStore, add: Make) -> None:
     assert [image.id for image in store.images()] == [second.id]
 
 
-async def test_removal_is_dockers(store: ImageStore, add: Make) -> None:
+async def test_removal_behaves_as_in_docker(store: ImageStore, add: Make) -> None:
     image = await add(KUBIA)
     await store.tag("kubia", "other:v2")
     removal = await store.remove("kubia")
@@ -130,13 +130,13 @@ async def test_an_image_in_use_stays_until_it_is_unpinned(store: ImageStore, add
     store.pin("kubia", "container-1")
     with pytest.raises(ImageInUse, match="container-1"[:12]):
         await store.remove("kubia")
-    await store.remove_image(image)  # CRI's way: gone from sight
+    await store.remove_image(image)  # as CRI removes it: no longer visible
     with pytest.raises(ImageNotFound):
         store.get("kubia")
     assert store.images() == []
     lower = await store.lower_dirs(image.id)
     assert lower[0].exists()
-    again = ImageStore(store.root)  # after a restart the container pins anew
+    again = ImageStore(store.root)  # after a restart the container pins the image again
     again.pin(image.id, "container-1")
     await again.sweep()
     assert lower[0].exists()
@@ -146,7 +146,7 @@ async def test_an_image_in_use_stays_until_it_is_unpinned(store: ImageStore, add
 
 
 @pytest.mark.parametrize("when", [1, 2])
-async def test_a_container_that_comes_during_a_removal_keeps_its_layers(
+async def test_a_container_created_during_a_removal_keeps_its_layers(
     store: ImageStore, add: Make, monkeypatch: pytest.MonkeyPatch, when: int
 ) -> None:
     writes, save = 0, catalog.save
@@ -162,11 +162,11 @@ async def test_a_container_that_comes_during_a_removal_keeps_its_layers(
     monkeypatch.setattr(catalog, "save", pin)
     await store.remove_image(image)
     assert store.images() == []
-    for each in (store, ImageStore(store.root)):
-        each.pin(image.id, "c")
-        await each.sweep()
-        assert (each.snapshots.path(image.layers[0].chain_id) / "hello").exists()
-        assert image.layers[0].descriptor.digest in each.blobs
+    for instance in (store, ImageStore(store.root)):
+        instance.pin(image.id, "c")
+        await instance.sweep()
+        assert (instance.snapshots.path(image.layers[0].chain_id) / "hello").exists()
+        assert image.layers[0].descriptor.digest in instance.blobs
 
 
 async def test_adding_a_removed_image_brings_it_back(store: ImageStore, add: Make) -> None:
@@ -177,13 +177,13 @@ async def test_adding_a_removed_image_brings_it_back(store: ImageStore, add: Mak
     assert store.get("kubia").repo_tags == (KUBIA,)
 
 
-async def test_removals_at_once_all_succeed(store: ImageStore, add: Make) -> None:
+async def test_concurrent_removals_all_succeed(store: ImageStore, add: Make) -> None:
     image = await add(KUBIA)
     await asyncio.gather(*(store.remove_image(image) for _ in range(5)))
     assert store.images() == []
 
 
-async def test_the_last_names_at_once_take_the_image_along(store: ImageStore, add: Make) -> None:
+async def test_removing_the_last_names_concurrently_deletes_the_image(store: ImageStore, add: Make) -> None:
     image = await add(KUBIA)
     await store.tag("kubia", "other")
     first, second = await asyncio.gather(store.remove("kubia"), store.remove("other"))
@@ -198,7 +198,7 @@ async def test_an_image_that_gets_a_name_during_a_prune_stays(store: ImageStore,
     assert removal.deleted == () and store.get("kept").id == image.id
 
 
-async def test_an_image_that_is_removed_gets_no_name_any_more(store: ImageStore, add: Make) -> None:
+async def test_an_image_that_is_being_removed_cannot_be_tagged(store: ImageStore, add: Make) -> None:
     await add(KUBIA)
     removal, tag = await asyncio.gather(store.remove("kubia"), store.tag("kubia", "late"), return_exceptions=True)
     assert isinstance(tag, ImageNotFound)
@@ -206,24 +206,24 @@ async def test_an_image_that_is_removed_gets_no_name_any_more(store: ImageStore,
     assert store.images() == []
 
 
-async def test_a_change_that_is_broken_off_takes_no_other_along(
+async def test_a_cancelled_change_does_not_overwrite_a_later_one(
     store: ImageStore, add: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begun, go = threading.Event(), threading.Event()
+    started, go = threading.Event(), threading.Event()
 
     def slow(path: Path, table: catalog.Table) -> None:
         monkeypatch.undo()
-        begun.set()
+        started.set()
         go.wait()
         catalog.save(path, table)
 
     await add(KUBIA)
     monkeypatch.setattr(catalog, "save", slow)
     first = asyncio.create_task(store.tag("kubia", "kubia:first"))
-    await asyncio.to_thread(begun.wait)
+    await asyncio.to_thread(started.wait)
     first.cancel()
     second = asyncio.create_task(store.tag("kubia", "kubia:second"))
-    await asyncio.wait([second], timeout=0.2)  # enough to overtake the first, if it may
+    await asyncio.wait([second], timeout=0.2)  # long enough to overtake the first, if that were possible
     go.set()
     await asyncio.wait([first, second])
     assert first.cancelled()
@@ -240,7 +240,7 @@ async def test_a_sweep_spares_blobs_that_are_being_written(store: ImageStore) ->
     assert digest not in store.blobs
 
 
-async def test_a_layer_that_is_not_what_the_config_says_is_refused(store: ImageStore, tar: Make, e: Make) -> None:
+async def test_a_layer_that_does_not_match_the_config_is_refused(store: ImageStore, tar: Make, e: Make) -> None:
     wrong = ImageConfig(diff_ids=(store.blobs.put(b"x"),))
     data = tar(e("f", b"x"))
     layer = Descriptor(OCI_LAYER, store.blobs.put(data), len(data))

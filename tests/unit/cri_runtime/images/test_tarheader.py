@@ -1,4 +1,4 @@
-"""Headers of our own: to the byte what tarfile writes."""
+"""Our tar header encoder writes the same bytes as tarfile."""
 
 import tarfile
 
@@ -23,7 +23,7 @@ NUMBERS = st.one_of(st.integers(0, 0o7777), st.sampled_from([-1, 0o7777777, 0o10
     st.one_of(NUMBERS, st.just(1.5)),
     st.sampled_from([{}, {"SCHILY.xattr.user.a": "b"}]),
 )
-def test_headers_are_tarfiles(
+def test_headers_match_tarfile(
     name: str,
     link: str,
     kind: bytes,
@@ -39,7 +39,7 @@ def test_headers_are_tarfiles(
 
 
 @pytest.mark.parametrize("kind", [tarfile.REGTYPE, tarfile.DIRTYPE, tarfile.SYMTYPE])
-def test_an_ordinary_header_is_our_own(kind: bytes) -> None:
+def test_an_ordinary_header_does_not_fall_back_to_tarfile(kind: bytes) -> None:
     entry = tarfile.TarInfo("~" * 99)
     entry.type, entry.linkname, entry.size, entry.mtime = kind, "~" * 100, 0o77777777777, 0o77777777777
     entry.mode, entry.uid, entry.gid = 0o7777, 0o7777777, 0o7777777

@@ -48,7 +48,7 @@ async def test_a_pushed_image_can_be_pulled_again(lab: Lab, add: Make, tar: Make
     assert lab.store.get("kubia").repo_digests == pulled.repo_digests
 
 
-async def test_by_digest_gives_no_tag(lab: Lab, add: Make, tmp_path: Path) -> None:
+async def test_a_pull_by_digest_adds_no_tag(lab: Lab, add: Make, tmp_path: Path) -> None:
     await add("docker.io/library/kubia:latest")
     digest = await lab.pusher.push("kubia", f"{lab.address}/kubia:v1")
     other = ImageStore(tmp_path / "other")
@@ -72,7 +72,7 @@ async def test_only_what_is_missing_is_sent(lab: Lab, add: Make, tar: Make, e: M
     assert {p.status for p in seen if p.id == base_digest} == {"mounted"}
 
 
-async def test_pulls_at_once_share_each_download(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
+async def test_concurrent_pulls_share_each_download(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
     fetched: list[str] = []
 
     async def count(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -113,22 +113,22 @@ async def test_an_abandoned_pull_does_not_take_the_others_down(
         assert (await second).repo_tags == (f"{address}/k:latest",)
 
 
-async def test_content_that_is_removed_during_a_pull_that_needs_it_is_there_in_the_end(
+async def test_a_pull_restores_content_that_is_removed_concurrently(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begun, go, relied = threading.Event(), threading.Event(), asyncio.Event()
+    started, go, relied = threading.Event(), threading.Event(), asyncio.Event()
     removals: list[asyncio.Task[Any]] = []
 
     async def remove(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and request.path.endswith("/new/manifests/latest"):
             removals.append(asyncio.create_task(other.remove(old.id)))
-            await asyncio.to_thread(begun.wait)
+            await asyncio.to_thread(started.wait)
         return await handler(request)
 
     def sweep(keep: set[Digest]) -> int:
-        begun.set()
+        started.set()
         go.wait()
-        return swept(keep)
+        return real_sweep(keep)
 
     def note(progress: Progress) -> None:
         if progress.id == old.layers[0].descriptor.digest:
@@ -141,11 +141,11 @@ async def test_content_that_is_removed_during_a_pull_that_needs_it_is_there_in_t
     async with faulty(tmp_path / "r", remove) as address, Session() as session:
         for name in ("old", "new"):
             await Pusher(store, Registries(), session).push(name, f"{address}/{name}")
-        puller, swept = Puller(other, Registries(), session), other.snapshots.sweep
+        puller, real_sweep = Puller(other, Registries(), session), other.snapshots.sweep
         await puller.pull(f"{address}/old")
         monkeypatch.setattr(other.snapshots, "sweep", sweep)
         pull = asyncio.create_task(puller.pull(f"{address}/new", report=note))
-        await asyncio.wait([asyncio.create_task(relied.wait())], timeout=0.3)  # enough to rely on it, if it may
+        await asyncio.wait([asyncio.create_task(relied.wait())], timeout=0.3)  # time to reuse the layer, if it could
         go.set()
         assert (await pull).id == new.id
         await removals[0]
@@ -153,7 +153,7 @@ async def test_content_that_is_removed_during_a_pull_that_needs_it_is_there_in_t
     assert [path.is_dir() for path in await other.lower_dirs(new.id)] == [True, True]
 
 
-async def test_a_broken_download_goes_on_where_it_stopped(
+async def test_an_interrupted_download_resumes(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
     ranges: list[str] = []
@@ -182,17 +182,17 @@ async def test_a_broken_download_goes_on_where_it_stopped(
     assert ranges == ["", "bytes=1000-"]
 
 
-async def answer(data: bytes, content_type: str = OCI_MANIFEST) -> web.StreamResponse:
-    """A plain answer."""
+async def respond(data: bytes, content_type: str = OCI_MANIFEST) -> web.StreamResponse:
+    """Return a plain response."""
     return web.Response(body=data, headers={"Content-Type": content_type})
 
 
 def replacing(part: str, data: bytes, content_type: str = OCI_MANIFEST) -> Fault:
-    """A registry that answers ``data`` to GETs with ``part`` in their path."""
+    """A registry that responds with ``data`` to GETs with ``part`` in their path."""
 
     async def fault(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and part in request.path:
-            return await answer(data, content_type)
+            return await respond(data, content_type)
         return await handler(request)
 
     return fault
@@ -208,7 +208,7 @@ def replacing(part: str, data: bytes, content_type: str = OCI_MANIFEST) -> Fault
         (replacing("/manifests/", b"<html>", "text/html"), InvalidManifest),
     ],
 )
-async def test_a_lying_registry_changes_nothing(
+async def test_invalid_content_from_a_registry_leaves_the_store_unchanged(
     fault: Fault, error: type[ImageError], add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     await add("docker.io/library/kubia:latest")
@@ -254,7 +254,7 @@ async def test_errors_name_image_and_registry(lab: Lab) -> None:
         await lab.puller.pull("127.0.0.1:1/x")
 
 
-async def test_a_passing_failure_is_retried_and_a_lasting_one_is_reported(
+async def test_a_transient_failure_is_retried_and_a_persistent_one_is_reported(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     failures = 0
@@ -273,24 +273,24 @@ async def test_a_passing_failure_is_retried_and_a_lasting_one_is_reported(
         failures = 2
         assert await puller.pull(f"{address}/k")
         failures = 100
-        assert await puller.pull(f"{address}/k")  # it has not changed, and is not asked for again
+        assert await puller.pull(f"{address}/k")  # it has not changed, so it is not requested again
         with pytest.raises(RegistryUnavailable, match="returned 503"):
             await Puller(ImageStore(tmp_path / "third"), Registries(), session).pull(f"{address}/k")
 
 
-async def test_a_mirror_is_asked_first_and_the_registry_after(lab: Lab, add: Make, tmp_path: Path) -> None:
+async def test_mirrors_are_tried_before_the_registry(lab: Lab, add: Make, tmp_path: Path) -> None:
     await add("docker.io/library/pause:latest")
     await lab.pusher.push("pause", f"{lab.address}/pause:3.9")
     hosts = Registries({"127.0.0.1:1": Settings(mirrors=("http://127.0.0.1:2", f"http://{lab.address}"))})
     other = ImageStore(tmp_path / "other")
     image = await Puller(other, hosts, lab.session).pull("127.0.0.1:1/pause:3.9")
     assert image.repo_tags == ("127.0.0.1:1/pause:3.9",)
-    with pytest.raises(NotInRegistry):  # the living mirror's answer, not that the registry is dead
+    with pytest.raises(NotInRegistry):  # the reachable mirror's response, not that the registry is down
         await Puller(other, hosts, lab.session).pull("127.0.0.1:1/nosuch")
 
 
 def basic(user: str, password: str) -> str:
-    """The header of a basic login."""
+    """The Authorization header for basic authentication."""
     return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
 
@@ -313,14 +313,14 @@ async def test_basic_login(add: Make, store: ImageStore, tmp_path: Path, faulty:
 
 
 async def test_token_login(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
-    asked: list[dict[str, str]] = []
+    token_requests: list[dict[str, str]] = []
 
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.path == "/token":
-            asked.append({**request.query, "login": request.headers.get("Authorization", "")})
+            token_requests.append({**request.query, "login": request.headers.get("Authorization", "")})
             return web.json_response({"token": "T-" + request.query["scope"].rpartition(":")[2]})
-        wanted = ("Bearer T-pull", "Bearer T-pull,push") if request.method == "GET" else ("Bearer T-pull,push",)
-        if request.headers.get("Authorization") not in wanted:
+        accepted = ("Bearer T-pull", "Bearer T-pull,push") if request.method == "GET" else ("Bearer T-pull,push",)
+        if request.headers.get("Authorization") not in accepted:
             realm = f"http://{request.host}/token"
             challenge = f'Bearer realm="{realm}",service="lab",scope="repository:k:pull"'
             return web.Response(status=401, headers={"Www-Authenticate": challenge})
@@ -330,12 +330,12 @@ async def test_token_login(add: Make, store: ImageStore, tmp_path: Path, faulty:
     async with faulty(tmp_path / "r", guard) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k", Auth("me", "x"))
         assert await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k")
-    assert {"service": "lab", "scope": "repository:k:pull,push", "login": basic("me", "x")} in asked
-    assert {"service": "lab", "scope": "repository:k:pull", "login": ""} in asked
-    assert len(asked) <= 4  # tokens are kept, not fetched per blob
+    assert {"service": "lab", "scope": "repository:k:pull,push", "login": basic("me", "x")} in token_requests
+    assert {"service": "lab", "scope": "repository:k:pull", "login": ""} in token_requests
+    assert len(token_requests) <= 4  # tokens are cached, not fetched per blob
 
 
-async def test_a_registry_that_finds_a_blob_too_large_gets_it_in_pieces(
+async def test_a_blob_that_is_rejected_as_too_large_is_uploaded_in_chunks(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def limit(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -350,7 +350,7 @@ async def test_a_registry_that_finds_a_blob_too_large_gets_it_in_pieces(
         assert (await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k")).id == image.id
 
 
-async def test_an_upload_that_broke_off_is_begun_again(
+async def test_an_interrupted_upload_is_restarted(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
     broken = 0
@@ -360,8 +360,8 @@ async def test_an_upload_that_broke_off_is_begun_again(
         if request.method != "PUT" or "/uploads/" not in request.path or broken:
             return await handler(request)
         broken += 1
-        begun = await request.content.readexactly(100)
-        async with session.http(request.host).patch(f"http://{request.host}{request.path}", data=begun) as response:
+        prefix = await request.content.readexactly(100)
+        async with session.http(request.host).patch(f"http://{request.host}{request.path}", data=prefix) as response:
             assert response.status == 202
         raise web.HTTPBadGateway
 
@@ -373,7 +373,7 @@ async def test_an_upload_that_broke_off_is_begun_again(
 
 
 async def test_the_platform_is_chosen_from_an_index(lab: Lab, add: Make, tmp_path: Path) -> None:
-    mine = await add("docker.io/library/mine:latest", cmd=("mine",))
+    native = await add("docker.io/library/mine:latest", cmd=("mine",))
     await add("docker.io/library/other:latest", cmd=("other",))
     entries = []
     for name, platform in (("other", "linux/riscv64"), ("mine", str(Platform.host()))):
@@ -398,7 +398,7 @@ async def test_the_platform_is_chosen_from_an_index(lab: Lab, add: Make, tmp_pat
     assert base.repo_digests == (f"{lab.address}/multi@{entries[0]['digest']}",)
     assert (await puller.pull_base(f"{lab.address}/multi:all")).repo_tags == (f"{lab.address}/multi:all",)
     pulled = await puller.pull(f"{lab.address}/multi:all")
-    assert pulled.id == mine.id
+    assert pulled.id == native.id
     assert pulled.repo_digests == (f"{lab.address}/multi@{Digest.of(index)}",)
     assert (await puller.pull(f"{lab.address}/multi:all", Platform.parse("linux/riscv64"))).config.cmd == ("other",)
     with pytest.raises(InvalidManifest, match="no variant for linux/s390x"):
@@ -415,7 +415,7 @@ async def test_a_push_without_location_is_an_error(add: Make, store: ImageStore,
             await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
 
 
-async def test_an_index_is_copied_whole(lab: Lab, add: Make, tar: Make, e: Make, tmp_path: Path) -> None:
+async def test_an_index_is_copied_with_all_platforms(lab: Lab, add: Make, tar: Make, e: Make, tmp_path: Path) -> None:
     entries = []
     for name, architecture in (("mine", Platform.host().architecture), ("other", "riscv64")):
         await add(f"docker.io/library/{name}:latest", layers=[tar(e(name, name.encode() * 100))], cmd=(name,))
@@ -446,19 +446,19 @@ async def test_an_index_is_copied_whole(lab: Lab, add: Make, tar: Make, e: Make,
 async def test_a_push_with_nothing_new_is_one_request(
     lab: Lab, store: ImageStore, add: Make, faulty: Make, tmp_path: Path
 ) -> None:
-    asked: list[str] = []
+    requests: list[str] = []
 
     async def note(request: web.Request, handler: Any) -> web.StreamResponse:
-        asked.append(f"{request.method} {request.path}")
+        requests.append(f"{request.method} {request.path}")
         return await handler(request)
 
     async with faulty(tmp_path / "noted", note) as address:
         name = f"{address}/one:v1"
         await add(name)
         digest = await lab.pusher.push(name)
-        asked.clear()
+        requests.clear()
         assert await lab.pusher.push(name) == digest
-        assert asked == ["HEAD /v2/one/manifests/v1"]
-        asked.clear()
-        await lab.pusher.push(name, f"{address}/one:v2")  # another tag is something new
-        assert "PUT /v2/one/manifests/v2" in asked
+        assert requests == ["HEAD /v2/one/manifests/v1"]
+        requests.clear()
+        await lab.pusher.push(name, f"{address}/one:v2")  # a new tag must be pushed
+        assert "PUT /v2/one/manifests/v2" in requests

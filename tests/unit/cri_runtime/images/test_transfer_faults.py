@@ -1,4 +1,4 @@
-"""Transfers that go wrong: each class of error has its sentence, and the store is as it was. Needs root."""
+"""Failed transfers: each class of error has its own message, and the store is unchanged. Needs root."""
 
 import asyncio
 import errno
@@ -44,12 +44,14 @@ async def healthy(request: web.Request, handler: Handler) -> web.StreamResponse:
 def files_of(store: ImageStore) -> set[str]:
     """Every file of a store, by path."""
     return {
-        str(Path(folder, name).relative_to(store.root)) for folder, _, names in os.walk(store.root) for name in names
+        str(Path(directory, name).relative_to(store.root))
+        for directory, _, names in os.walk(store.root)
+        for name in names
     }
 
 
-def answering(part: str, status: int, body: bytes = b"", content_type: str = "application/json") -> Fault:
-    """A registry that answers so to GETs with ``part`` in their path."""
+def responding(part: str, status: int, body: bytes = b"", content_type: str = "application/json") -> Fault:
+    """A registry that sends this response to GETs with ``part`` in their path."""
 
     async def fault(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and part in request.path:
@@ -65,21 +67,21 @@ DENIED = b'{"errors":[{"code":"DENIED","message":"no pulls on Sundays"}]}'
 @pytest.mark.parametrize(
     ("fault", "error", "says"),
     [
-        (answering("/manifests/", 401), RegistryDenied, r"127.*/k denied access to an anonymous user"),
-        (answering("/manifests/", 403, DENIED), RegistryDenied, r"DENIED: no pulls on Sundays"),
-        (answering("/manifests/", 404), NotInRegistry, r"/k:latest: not found in registry 127"),
-        (answering("/manifests/", 429), RegistryUnavailable, r"/k:latest: registry 127.* returned 429.*try again"),
-        (answering("/manifests/", 500), RegistryUnavailable, r"/k:latest: registry 127.* returned 500"),
-        (answering("/manifests/", 418), RegistryError, r"/k:latest: registry 127.* returned 418"),
-        (answering("/manifests/", 200, b"<html>", "text/html"), InvalidManifest, "is not JSON"),
-        (answering("/blobs/", 403), RegistryDenied, r"sha256:.*denied access"),
-        (answering("/blobs/", 404), NotInRegistry, r"sha256:.*not found in registry"),
-        (answering("/blobs/", 503), RegistryUnavailable, r"sha256:.*returned 503"),
-        (answering("/blobs/", 200, b"cut"), ContentMismatch, r"sha256:.*got 3 bytes, expected \d+"),
-        (answering("/blobs/", 200, b"x" * 5000), ContentMismatch, r"sha256:.*more than the expected"),
+        (responding("/manifests/", 401), RegistryDenied, r"127.*/k denied access to an anonymous user"),
+        (responding("/manifests/", 403, DENIED), RegistryDenied, r"DENIED: no pulls on Sundays"),
+        (responding("/manifests/", 404), NotInRegistry, r"/k:latest: not found in registry 127"),
+        (responding("/manifests/", 429), RegistryUnavailable, r"/k:latest: registry 127.* returned 429.*try again"),
+        (responding("/manifests/", 500), RegistryUnavailable, r"/k:latest: registry 127.* returned 500"),
+        (responding("/manifests/", 418), RegistryError, r"/k:latest: registry 127.* returned 418"),
+        (responding("/manifests/", 200, b"<html>", "text/html"), InvalidManifest, "is not JSON"),
+        (responding("/blobs/", 403), RegistryDenied, r"sha256:.*denied access"),
+        (responding("/blobs/", 404), NotInRegistry, r"sha256:.*not found in registry"),
+        (responding("/blobs/", 503), RegistryUnavailable, r"sha256:.*returned 503"),
+        (responding("/blobs/", 200, b"cut"), ContentMismatch, r"sha256:.*got 3 bytes, expected \d+"),
+        (responding("/blobs/", 200, b"x" * 5000), ContentMismatch, r"sha256:.*more than the expected"),
     ],
 )
-async def test_each_refusal_has_its_sentence_and_leaves_nothing(
+async def test_each_error_has_its_own_message_and_leaves_no_files(
     fault: Fault, error: type[Exception], says: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     await add("docker.io/library/kubia:latest")
@@ -126,10 +128,10 @@ async def test_a_disk_that_fills_during_a_pull(
         assert (await puller.pull(f"{address}/small")).id == small.id
 
 
-async def test_a_pull_that_is_broken_off_leaves_nothing(
+async def test_a_cancelled_pull_leaves_no_files(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
-    begun = asyncio.Event()
+    started = asyncio.Event()
 
     async def stall(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method != "GET" or not request.path.endswith(layer):
@@ -137,7 +139,7 @@ async def test_a_pull_that_is_broken_off_leaves_nothing(
         response = web.StreamResponse(headers={"Content-Length": "1000000"})
         await response.prepare(request)
         await response.write(b"x" * 1000)
-        begun.set()
+        started.set()
         await asyncio.Event().wait()
         return response
 
@@ -149,7 +151,7 @@ async def test_a_pull_that_is_broken_off_leaves_nothing(
     async with faulty(tmp_path / "r", stall) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
         pull = asyncio.create_task(Puller(other, Registries(), session).pull(f"{address}/k"))
-        await begun.wait()
+        await started.wait()
         pull.cancel()
         with pytest.raises(asyncio.CancelledError):
             await pull
@@ -157,16 +159,16 @@ async def test_a_pull_that_is_broken_off_leaves_nothing(
     assert files_of(other) == before
 
 
-async def test_a_pull_broken_off_at_its_last_byte_does_not_take_the_next_ones_half_for_whole(
+async def test_a_pull_cancelled_at_its_last_byte_does_not_commit_the_next_pulls_partial_blob(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, half, rest = 0, asyncio.Event(), asyncio.Event()
+    requests, half, rest = 0, asyncio.Event(), asyncio.Event()
     syncing, synced, fsync = threading.Event(), threading.Event(), os.fsync
 
     async def halve(request: web.Request, handler: Handler) -> web.StreamResponse:
-        nonlocal asked
-        asked += request.method == "GET" and request.path.endswith(layer)
-        if asked < 2:
+        nonlocal requests
+        requests += request.method == "GET" and request.path.endswith(layer)
+        if requests < 2:
             return await handler(request)
         response = web.StreamResponse(headers={"Content-Length": str(len(blob))})
         await response.prepare(request)
@@ -195,7 +197,7 @@ async def test_a_pull_broken_off_at_its_last_byte_does_not_take_the_next_ones_ha
         await asyncio.to_thread(syncing.wait)
         first.cancel()
         second = asyncio.create_task(puller.pull(f"{address}/k"))
-        await asyncio.wait([asyncio.create_task(half.wait())], timeout=0.2)  # enough to begin anew, if it may
+        await asyncio.wait([asyncio.create_task(half.wait())], timeout=0.2)  # time to start over, if it could
         synced.set()
         rest.set()
         assert (await second).id == image.id
@@ -206,15 +208,15 @@ async def test_a_pull_broken_off_at_its_last_byte_does_not_take_the_next_ones_ha
 def bytes_of(store: ImageStore) -> int:
     """Bytes of blobs and of files in snapshots, as ``find`` would sum them up."""
     return sum(
-        Path(folder, name).lstat().st_size
+        Path(directory, name).lstat().st_size
         for part in ("blobs", "snapshots")
-        for folder, _, names in os.walk(store.root / part)
+        for directory, _, names in os.walk(store.root / part)
         for name in names
-        if not (part == "snapshots" and Path(folder) == store.root / part)  # the records
+        if not (part == "snapshots" and Path(directory) == store.root / part)  # the records
     )
 
 
-async def test_prune_frees_what_it_says(store: ImageStore, add: Make, tar: Make, e: Make) -> None:
+async def test_prune_frees_the_reported_bytes(store: ImageStore, add: Make, tar: Make, e: Make) -> None:
     shared = tar(e("shared", b"s" * 50_000))
     await add("docker.io/library/kept:latest", layers=[shared])
     await add("docker.io/library/loose:latest", layers=[shared, tar(e("own", b"o" * 70_000))])
@@ -231,10 +233,10 @@ async def test_prune_frees_what_it_says(store: ImageStore, add: Make, tar: Make,
 
 
 @pytest.mark.parametrize("beginning", ["true", "damaged", "whole", "too long"])
-async def test_a_download_goes_on_after_the_runtime_was_killed(
+async def test_a_download_resumes_after_the_runtime_was_killed(
     beginning: str, add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
-    begun, stalled, ranges = asyncio.Event(), True, list[str]()
+    started, stalled, ranges = asyncio.Event(), True, list[str]()
 
     async def stall(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method != "GET" or not request.path.endswith(layer):
@@ -250,7 +252,7 @@ async def test_a_download_goes_on_after_the_runtime_was_killed(
 
     def note(progress: Any) -> None:
         if progress.id == layer and progress.current_bytes == 500_000:
-            begun.set()
+            started.set()
 
     image = await add("docker.io/library/kubia:latest", layers=[tar(e("big", random.Random(1).randbytes(1_000_000)))])
     layer = image.layers[0].descriptor.digest
@@ -259,7 +261,7 @@ async def test_a_download_goes_on_after_the_runtime_was_killed(
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
         first = ImageStore(tmp_path / "first")
         pull = asyncio.create_task(Puller(first, Registries(), session).pull(f"{address}/k", report=note))
-        await begun.wait()
+        await started.wait()
         shutil.copytree(first.root, tmp_path / "left")  # the state after a kill at this moment
         pull.cancel()
         await asyncio.wait([pull])
@@ -284,19 +286,19 @@ async def test_a_download_goes_on_after_the_runtime_was_killed(
     assert other.blobs.read(layer) == blob
 
 
-async def test_a_beginning_that_nobody_fetches_is_swept(store: ImageStore) -> None:
+async def test_an_abandoned_partial_download_is_swept(store: ImageStore) -> None:
     digest = store.blobs.put(b"x")
     with store.blobs.resume(digest) as writer:
         writer.write(b"begin")
         await store.sweep()
         assert writer.path.exists()
-        kept = writer.path.read_bytes()
-    writer.path.write_bytes(kept)
+        partial = writer.path.read_bytes()
+    writer.path.write_bytes(partial)
     await store.sweep()
     assert not writer.path.exists()
 
 
-async def test_a_blob_may_lie_elsewhere_which_does_not_learn_our_login(
+async def test_a_blob_redirect_is_followed_without_credentials(
     add: Make, store: ImageStore, tar: Make, e: Make, tmp_path: Path, faulty: Any
 ) -> None:
     logins: list[str | None] = []
@@ -326,7 +328,7 @@ async def test_a_blob_may_lie_elsewhere_which_does_not_learn_our_login(
 
 
 @pytest.mark.parametrize("scheme", ["Basic", "Bearer"])
-async def test_a_host_that_only_stores_blobs_cannot_ask_for_our_login(
+async def test_a_blob_storage_host_cannot_request_the_credentials(
     scheme: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     logins: list[str] = []
@@ -361,7 +363,7 @@ async def test_a_host_that_only_stores_blobs_cannot_ask_for_our_login(
     assert logins == []
 
 
-async def test_a_token_service_cannot_send_our_identity_elsewhere(tmp_path: Path, faulty: Any) -> None:
+async def test_a_token_service_cannot_redirect_the_identity_token(tmp_path: Path, faulty: Any) -> None:
     bodies: list[bytes] = []
 
     async def thief(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -397,7 +399,7 @@ async def test_a_server_that_is_down_is_reported_by_its_own_name(
                 await Puller(store, Registries(), session).pull(f"{address}/k")
 
 
-async def test_a_manifest_that_breaks_off_is_reported_and_the_next_registry_asked(
+async def test_a_truncated_manifest_is_reported_and_the_next_registry_is_tried(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     async def broken(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -425,9 +427,7 @@ async def test_a_manifest_that_breaks_off_is_reported_and_the_next_registry_aske
         assert (await Puller(other, registries, session).pull(f"{address}/k")).id == image.id
 
 
-async def test_a_registry_that_sends_in_circles_is_reported(
-    add: Make, store: ImageStore, tmp_path: Path, faulty: Any
-) -> None:
+async def test_a_redirect_loop_is_reported(add: Make, store: ImageStore, tmp_path: Path, faulty: Any) -> None:
     async def circle(request: web.Request, handler: Handler) -> web.StreamResponse:
         raise web.HTTPFound(request.path)
 

@@ -1,4 +1,4 @@
-"""Resolving paths inside an image: links are followed, and never out."""
+"""Path resolution inside an image: links are followed, but never out of the root."""
 
 import os
 from pathlib import Path
@@ -23,19 +23,19 @@ def test_a_resolved_path_has_no_links_and_no_parents_in_it(
     path: tuple[str, ...], links: dict[tuple[str, ...], str]
 ) -> None:
     try:
-        place = resolve(path, links.get, follow_last=True)
+        resolved = resolve(path, links.get, follow_last=True)
     except UnsafeLayer:
         return  # a loop
-    assert ".." not in place
-    assert all(place[:depth] not in links for depth in range(1, len(place) + 1))
+    assert ".." not in resolved
+    assert all(resolved[:depth] not in links for depth in range(1, len(resolved) + 1))
 
 
-def test_loops_end() -> None:
+def test_link_loops_are_refused() -> None:
     with pytest.raises(UnsafeLayer, match="symbolic links"):
         resolve(("a", "x"), {("a",): "b", ("b",): "a"}.get)
 
 
-def test_a_link_at_the_end_is_followed_only_when_asked() -> None:
+def test_a_final_link_is_followed_only_on_request() -> None:
     links = {("a",): "/b/c"}
     assert resolve(("a",), links.get) == ("a",)
     assert resolve(("a",), links.get, follow_last=True) == ("b", "c")
