@@ -1,4 +1,4 @@
-"""Imports lead in one direction, also those in functions and those for the type checker."""
+"""There are no import cycles, counting imports inside functions and those for the type checker."""
 
 from graphlib import TopologicalSorter
 
@@ -10,4 +10,4 @@ PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "
 def test_no_modules_import_each_other() -> None:
     graph = grimp.build_graph(*PACKAGES, cache_dir=None)
     imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
-    TopologicalSorter(imports).prepare()  # raises CycleError, which names the modules of a circle
+    TopologicalSorter(imports).prepare()  # raises CycleError, which names the modules of a cycle

@@ -1,6 +1,6 @@
-"""No command, flag, rpc, route or Python name of a release is gone.
+"""No released command, flag, rpc, route or Python name has been removed.
 
-released.txt lists them; this file prints today's list.
+released.txt lists them; run this file to print the current list.
 """
 
 import inspect
@@ -47,16 +47,16 @@ def rpcs() -> Iterator[Line]:
 
 
 def routes() -> Iterator[Line]:
-    """The servers are only asked for their tables, so they need nothing to serve."""
-    nothing = MagicMock()
+    """Only the servers' routing tables are read, so their dependencies are mocks."""
+    stub = MagicMock()
     for kind in KNOWN.served():
         if not kind.custom:
             yield f"apiserver {kind.api_version} {kind.plural}", list(kind.subresources)
     yield "apiserver", [*health.ENDPOINTS, *(insight.ROOT + name for name in insight.ROUTES)]
-    for name, (methods, _) in NodeApi(nothing, None, {})._routes.items():
+    for name, (methods, _) in NodeApi(stub, None, {})._routes.items():
         yield f"kubelet /{name}", list(methods)
-    yield "store", list(Pages(nothing, None)._pages)
-    for route in Registry(nothing).app().router.routes():
+    yield "store", list(Pages(stub, None)._pages)
+    for route in Registry(stub).app().router.routes():
         yield f"registry {route.method} {route.resource and route.resource.canonical}", []
     for route in (route for group in GROUPS for route in group.routes):
         yield f"engine {route.method} {re.sub(r'{[^}]*}', '*', route.path)}", []
@@ -101,14 +101,14 @@ def surface() -> Iterator[Line]:
     return chain(commands(), rpcs(), routes(), python_names())
 
 
-def test_nothing_that_was_released_is_gone() -> None:
-    today = dict(surface())
-    gone = []
+def test_no_released_interface_has_been_removed() -> None:
+    current = dict(surface())
+    removed = []
     for line in Path(__file__).with_name("released.txt").read_text().splitlines():
         owner, _, names = line.partition(":")
-        gone += [f"{owner} {name}" for name in names.split() if name not in today.get(owner, ())]
-        gone += [] if owner in today else [owner]
-    assert gone == []
+        removed += [f"{owner} {name}" for name in names.split() if name not in current.get(owner, ())]
+        removed += [] if owner in current else [owner]
+    assert removed == []
 
 
 if __name__ == "__main__":

@@ -36,19 +36,19 @@ class NoNetwork:
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
     ) -> Attachment:
-        """Remember it."""
+        """Record the attachment."""
         assert netns.exists()
         self.attached.add(sandbox_id)
         return Attachment(["10.0.0.1"], "eth0", "02:00:00:00:00:01")
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
-        """Forget it."""
+        """Remove the attachment."""
         self.attached.discard(sandbox_id)
 
 
 @pytest.fixture
 def base() -> Iterator[Path]:
-    """A directory whose path leaves room for a socket's name."""
+    """A directory whose path is short enough for Unix sockets."""
     with tempfile.TemporaryDirectory(prefix="knarr-") as path:
         yield Path(path)
 
@@ -63,7 +63,7 @@ async def world(base: Path) -> AsyncIterator[RuntimeState]:
     try:
         yield world
         assert network.attached == set()
-        assert not [p for folder in ("root/containers", "state/pods") for p in (base / folder).glob("*")]
+        assert not [p for directory in ("root/containers", "state/pods") for p in (base / directory).glob("*")]
         assert str(base) not in Path("/proc/self/mounts").read_text()
         runner = PodRunner(world)
         assert not world.cgroups.children(runner.cgroup)

@@ -1,4 +1,4 @@
-"""Dockerfiles as people write them, which say themselves what must hold: a RUN fails where it does not. Needs root."""
+"""Realistic Dockerfiles that check themselves: a RUN fails if its assertion does not hold. Needs root."""
 
 import io
 import os
@@ -29,7 +29,7 @@ FILES: dict[str, str | bytes] = {
     "a.css": "a{}",
     "overlay.tar": owned_directory("data", 0o770, 1000),
 }
-AS_WRITTEN = {
+DOCKERFILES = {
     "an application may write into a directory that it brings": """FROM tools
 RUN mkdir -p /app/storage
 COPY --chown=1000:1000 app/ /app/
@@ -88,11 +88,11 @@ async def test_the_behaviours_that_dockerfiles_rely_on_hold(build: Any, world: R
     programs = ("sh", "mkdir", "ln", "touch", "cat", "stat", "test", "dd", "du", "cut")
     await from_host(world.images, programs, "tools", search=path)
     await from_host(world.images, ("python3",), "python:host", search=path)
-    for claim, text in AS_WRITTEN.items():
-        assert await build(text, FILES, secrets={"s": b"hidden"}), claim
+    for description, text in DOCKERFILES.items():
+        assert await build(text, FILES, secrets={"s": b"hidden"}), description
 
 
-async def test_a_proxy_is_for_commands_but_not_for_the_cache(build: Any) -> None:
+async def test_proxy_arguments_reach_commands_but_not_the_cache_key(build: Any) -> None:
     lines: list[str] = []
     text = "FROM base\nRUN echo $http_proxy $HTTP_PROXY $NO_PROXY"
     first = await build(text, lines=lines, build_args={"HTTP_PROXY": "http://one", "no_proxy": "x"})

@@ -51,7 +51,7 @@ RUN id -u > /who
     assert again.layers
 
 
-async def test_directories_deeper_than_anybody_needs_are_refused_and_leave_nothing(build: Build) -> None:
+async def test_deeply_nested_directories_are_rejected_and_cleaned_up(build: Build) -> None:
     text = "FROM base\nRUN i=0; while [ $i -lt {} ]; do mkdir d && cd d; i=$((i+1)); done; cd /; true\n"
     assert await build(text.format(200))
     with pytest.raises(ImageInputError, match=r'Dockerfile:2: .*"/d/d/d/d/..." has directories nested more than 256'):
@@ -99,7 +99,7 @@ EOF
     assert lines == ["one", "2", "a", "b", "bbb"]
 
 
-async def test_a_document_may_name_its_interpreter(build: Build, world: RuntimeState) -> None:
+async def test_a_heredoc_may_have_a_shebang(build: Build, world: RuntimeState) -> None:
     lines: list[str] = []
     image = await build("FROM base\nUSER nobody\nRUN <<EOF\n#!/bin/cat\nhello\nEOF\n", lines=lines)
     assert lines == ["#!/bin/cat", "hello"]
@@ -130,7 +130,7 @@ RUN --mount=target=/in/context ! touch /in/context/no
     assert not any(b"hidden" in path.read_bytes() for path in world.root.rglob("*") if path.is_file())
 
 
-async def test_a_cache_begins_with_files_of_a_stage(build: Build) -> None:
+async def test_a_cache_mount_is_seeded_from_a_stage(build: Build) -> None:
     lines: list[str] = []
     text = """FROM base AS begin
 RUN mkdir /d && echo old > /d/old && echo gone > /d/gone
@@ -142,7 +142,7 @@ RUN --mount=type=cache,from=begin,source=/d,target=/c ls /c
     assert lines == ["old", "new", "old"]
 
 
-async def test_mounts_take_part_in_the_cache_by_content(build: Build) -> None:
+async def test_the_cache_key_includes_the_content_of_mounts(build: Build) -> None:
     lines: list[str] = []
     text = "FROM base\nRUN --mount=target=/c,source=a --mount=type=secret,id=s cat /c"
     await build(text, {"a": "1\n"}, lines, secrets={"s": b"1"})
@@ -175,7 +175,7 @@ async def test_networks(build: Build, world: RuntimeState) -> None:
     assert world.network.attached == set()  # type: ignore[attr-defined]
 
 
-async def test_a_network_that_is_not_freed_leaves_nothing_else(
+async def test_a_failed_network_detach_does_not_prevent_cleanup(
     build: Build, world: RuntimeState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(sandbox_id: str, netns: Path | None = None) -> None:
@@ -188,7 +188,7 @@ async def test_a_network_that_is_not_freed_leaves_nothing_else(
     assert (await names_in(world.images, image)) == [["x"]]
 
 
-async def test_a_cache_that_is_locked_is_used_by_one_at_a_time(build: Build) -> None:
+async def test_a_locked_cache_mount_is_used_by_one_step_at_a_time(build: Build) -> None:
     lines: list[str] = []
     run = "RUN --mount=type=cache,target=/c,sharing=locked [ ! -e /c/x ] && echo > /c/x && sleep 0.2 && rm /c/x"
     await build(
@@ -197,7 +197,7 @@ async def test_a_cache_that_is_locked_is_used_by_one_at_a_time(build: Build) -> 
     )
 
 
-async def test_a_failed_command_tells_its_line_code_and_last_words(build: Build, world: RuntimeState) -> None:
+async def test_a_failed_command_reports_its_line_exit_code_and_last_output(build: Build, world: RuntimeState) -> None:
     with pytest.raises(StepFailed) as caught:
         await build("FROM base\n\nRUN echo out; echo err >&2; exit 42", tags=["x"])
     assert caught.value.line == 3
@@ -212,7 +212,7 @@ async def test_a_failed_command_tells_its_line_code_and_last_words(build: Build,
         await build("FROM scratch\nRUN true")
 
 
-async def test_the_cache_remembers_commands(build: Build) -> None:
+async def test_run_steps_are_cached(build: Build) -> None:
     lines: list[str] = []
     first = await build("FROM base\nRUN echo x; echo y > /y\nRUN true", lines=lines)
     again = await build("FROM base\nRUN echo x; echo y > /y\nRUN true", lines=lines)
@@ -229,7 +229,7 @@ async def test_a_fixed_epoch_makes_commands_reproducible(build: Build) -> None:
     assert (await build(text, **options)).id == first.id
 
 
-async def test_commands_are_contained(build: Build) -> None:
+async def test_commands_are_isolated(build: Build) -> None:
     lines: list[str] = []
     status = "/proc/self/status"
     text = f"FROM base\nRUN echo pid $$; grep CapEff {status}; grep Seccomp: {status}; ls -d /proc/[0-9]*"
@@ -237,7 +237,7 @@ async def test_commands_are_contained(build: Build) -> None:
     assert lines[0] == "pid 1"
     assert lines[1].split() == ["CapEff:", "00000000a80425fb"]  # docker's and containerd's default set
     assert lines[2].split() == ["Seccomp:", "2"]
-    assert lines[3:] == ["/proc/1"]  # no other process is in sight
+    assert lines[3:] == ["/proc/1"]  # no other process is visible
 
 
 async def test_a_cancelled_build_leaves_nothing(build: Build, world: RuntimeState) -> None:
@@ -251,7 +251,7 @@ async def test_a_cancelled_build_leaves_nothing(build: Build, world: RuntimeStat
         await task
 
 
-async def test_a_flood_of_output_arrives_whole(build: Build) -> None:
+async def test_large_output_arrives_complete(build: Build) -> None:
     lines: list[str] = []
     await build(
         "FROM base\nRUN i=0; while [ $i -lt 20000 ]; do echo line $i; i=$((i+1)); done; echo -n last", lines=lines

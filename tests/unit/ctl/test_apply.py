@@ -22,63 +22,63 @@ def manifest_of(kind: str, spec: str, version: str = "v1") -> Manifest:
     return parse_manifests(f"apiVersion: {version}\nkind: {kind}\nmetadata: {{name: x}}\nspec: {spec}", [])[0]
 
 
-def created(manifest: Manifest) -> Any:
+def create_live(manifest: Manifest) -> Any:
     live = type(manifest.obj)()
     live.CopyFrom(manifest.obj)
     set_last_applied(live, manifest.document)
     return live
 
 
-def applied(manifest: Manifest, live: Any) -> Any:
+def apply_manifest(manifest: Manifest, live: Any) -> Any:
     patch, patch_type = create_patch(manifest, live)
     return apply_patch(by_message(live), live, patch_type, patch)
 
 
 def test_an_unchanged_manifest_needs_no_patch_despite_defaults() -> None:
     manifest = manifest_of("Service", "{ports: [{port: 80}]}")
-    live = created(manifest)
+    live = create_live(manifest)
     live.spec.ports[0].protocol = "TCP"
     assert create_patch(manifest, live)[0] == {}
 
 
 def test_list_items_are_removed_only_if_they_were_applied() -> None:
-    live = created(manifest_of("Pod", "{containers: [{name: a, args: [x]}, {name: b}]}"))
+    live = create_live(manifest_of("Pod", "{containers: [{name: a, args: [x]}, {name: b}]}"))
     live.spec.containers.add(name="sidecar")
-    containers = applied(manifest_of("Pod", "{containers: [{name: a}]}"), live).spec.containers
+    containers = apply_manifest(manifest_of("Pod", "{containers: [{name: a}]}"), live).spec.containers
     assert [(container.name, container.args) for container in containers] == [("a", []), ("sidecar", [])]
 
 
 def test_an_annotation_of_an_earlier_release_without_empty_values_is_understood() -> None:
     live = manifest_of("Pod", "{volumes: [{name: v, emptyDir: {}}, {name: w, emptyDir: {}}]}").obj
     live.metadata.annotations[LAST_APPLIED] = json.dumps({"spec": {"volumes": [{"name": "v"}, {"name": "w"}]}})
-    [volume] = applied(
+    [volume] = apply_manifest(
         manifest := manifest_of("Pod", "{volumes: [{name: v, secret: {secretName: s}}]}"), live
     ).spec.volumes
     assert volume == manifest.obj.spec.volumes[0]
 
 
 def test_items_with_the_same_merge_key_stay_apart() -> None:
-    live = created(manifest_of("Service", "{ports: [{port: 53, protocol: UDP}]}"))
+    live = create_live(manifest_of("Service", "{ports: [{port: 53, protocol: UDP}]}"))
     live.spec.ports.add(port=9, protocol="TCP")
     manifest = manifest_of("Service", "{ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]}")
-    ports = applied(manifest, live).spec.ports
+    ports = apply_manifest(manifest, live).spec.ports
     assert [(port.port, port.protocol) for port in ports] == [(53, "UDP"), (53, "TCP"), (9, "TCP")]
 
 
 def test_the_selector_of_a_disruption_budget_is_replaced() -> None:
-    live = created(manifest_of("PodDisruptionBudget", "{selector: {matchLabels: {a: b}}}", "policy/v1"))
+    live = create_live(manifest_of("PodDisruptionBudget", "{selector: {matchLabels: {a: b}}}", "policy/v1"))
     manifest = manifest_of("PodDisruptionBudget", "{selector: {matchLabels: {c: d}}}", "policy/v1")
-    assert applied(manifest, live).spec.selector.matchLabels == {"c": "d"}
+    assert apply_manifest(manifest, live).spec.selector.matchLabels == {"c": "d"}
 
 
 def test_unknown_fields_are_recorded_but_not_sent() -> None:
-    live = created(manifest_of("Pod", "{containers: [{name: a}]}"))
-    stored = applied(manifest_of("Pod", "{containers: [{name: a, image: i, imgae: j}]}"), live)
+    live = create_live(manifest_of("Pod", "{containers: [{name: a}]}"))
+    stored = apply_manifest(manifest_of("Pod", "{containers: [{name: a, image: i, imgae: j}]}"), live)
     assert stored.spec.containers[0].image == "i" and "imgae" in stored.metadata.annotations[LAST_APPLIED]
 
 
 def test_without_overwrite_only_changes_of_other_writers_conflict() -> None:
-    live, manifest = created(manifest_of("Pod", "{hostname: a}")), manifest_of("Pod", "{hostname: b}")
+    live, manifest = create_live(manifest_of("Pod", "{hostname: a}")), manifest_of("Pod", "{hostname: b}")
     assert create_patch(manifest, live, overwrite=False)[0]["spec"] == {"hostname": "b"}
     live.spec.hostname = "c"
     with pytest.raises(BadRequest, match=r"--overwrite is false: \.spec\.hostname$"):
@@ -87,7 +87,7 @@ def test_without_overwrite_only_changes_of_other_writers_conflict() -> None:
 
 def test_the_annotation_has_the_text_that_kubectl_writes() -> None:
     [manifest] = parse_manifests("{kind: ConfigMap, apiVersion: v1, data: {a: <&>, 1: ''}, metadata: {name: x}}")
-    assert created(manifest).metadata.annotations[LAST_APPLIED] == (
+    assert create_live(manifest).metadata.annotations[LAST_APPLIED] == (
         '{"apiVersion":"v1","data":{"1":"","a":"\\u003c\\u0026\\u003e"},"kind":"ConfigMap",'
         '"metadata":{"annotations":{},"name":"x"}}\n'
     )

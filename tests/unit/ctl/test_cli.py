@@ -1,4 +1,4 @@
-"""The command line as a whole: help, global flags, wrong input; no cluster is up in these tests."""
+"""The command line as a whole: help, global flags and invalid input. No cluster is running in these tests."""
 
 import json
 import os
@@ -38,12 +38,12 @@ Ctl = Callable[..., Outcome]
 
 @pytest.fixture
 def ctl(capfd: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Ctl:
-    """Run a command in this process, with a state directory where nothing is."""
+    """Run a command in this process, with an empty state directory."""
     monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path / "state"))
 
-    def outcome(*words: str) -> Outcome:
+    def outcome(*args: str) -> Outcome:
         try:
-            code = run(words)
+            code = run(args)
         except BaseException as err:
             code = report(err)
         return Outcome(code if isinstance(code, int) else 0, *capfd.readouterr())
@@ -57,16 +57,18 @@ def test_help_lists_every_command_without_importing_one(tmp_path: Path) -> None:
         "run(['--help'])\n"
         "print([m for m in ('grpc', 'yaml', 'google.protobuf', 'pyroute2', 'cryptography') if m in sys.modules])"
     )
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert done.stdout.endswith("[]\n")
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert result.stdout.endswith("[]\n")
     for name in [name for name in ROOT.commands if not name.startswith("_")]:
-        assert f"  {name} " in done.stdout
+        assert f"  {name} " in result.stdout
 
 
 def test_output_that_cannot_be_written_is_an_error() -> None:
     with Path("/dev/full").open("w") as full:
-        done = subprocess.run([sys.executable, "-m", "ctl", "--help"], stdout=full, stderr=subprocess.PIPE, check=False)
-    assert (done.returncode, done.stderr) == (1, b"error: [Errno 28] No space left on device\n")
+        result = subprocess.run(
+            [sys.executable, "-m", "ctl", "--help"], stdout=full, stderr=subprocess.PIPE, check=False
+        )
+    assert (result.returncode, result.stderr) == (1, b"error: [Errno 28] No space left on device\n")
 
 
 def test_an_unknown_command_may_be_a_plugin(tmp_path: Path) -> None:
@@ -77,10 +79,10 @@ def test_an_unknown_command_may_be_a_plugin(tmp_path: Path) -> None:
     variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "KNARR_STATE_DIR": str(tmp_path)}
     environment = {key: value for key, value in os.environ.items() if key != "KUBECONFIG"} | variables
 
-    def outcome(*words: str) -> tuple[int, str]:
-        command = [sys.executable, "-m", "ctl", *words]
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-        return done.returncode, done.stdout
+    def outcome(*args: str) -> tuple[int, str]:
+        command = [sys.executable, "-m", "ctl", *args]
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        return result.returncode, result.stdout
 
     assert outcome("who", "-x") == (3, f"{tmp_path}/kubectl-who -x {tmp_path}/kubeconfig\n")
     assert outcome("who", "am-i", "now") == (3, f"{tmp_path}/kubectl-who-am_i now {tmp_path}/kubeconfig\n")
@@ -94,8 +96,8 @@ def test_ctrl_c_ends_the_line_of_the_terminal(capsys: pytest.CaptureFixture[str]
 
 
 def test_ctl_runs_with_closed_stdout_and_stderr() -> None:
-    done = subprocess.run(["sh", "-c", f"{sys.executable} -m ctl --help >&- 2>&-"], check=False)
-    assert done.returncode == 0
+    result = subprocess.run(["sh", "-c", f"{sys.executable} -m ctl --help >&- 2>&-"], check=False)
+    assert result.returncode == 0
 
 
 def test_every_command_has_help_and_its_section_text_agrees() -> None:
@@ -106,13 +108,13 @@ def test_every_command_has_help_and_its_section_text_agrees() -> None:
 def test_unknown_command_is_reported_and_exits_1(ctl: Ctl) -> None:
     outcome = ctl("gett")
     assert outcome.code == 1
-    wanted = 'error: unknown command "gett" for "ctl"; did you mean get?'
-    assert outcome.stderr == f"{wanted}\nSee 'ctl -h' for help and examples\n"
+    expected = 'error: unknown command "gett" for "ctl"; did you mean get?'
+    assert outcome.stderr == f"{expected}\nSee 'ctl -h' for help and examples\n"
     assert 'unknown command "rnu" for "ctl container"; did you mean run?' in ctl("container", "rnu").stderr
     assert "did you mean completion?" in ctl("complete").stderr  # not the command for the shells' scripts
 
 
-def test_a_kind_is_no_command(ctl: Ctl) -> None:
+def test_a_kind_is_not_a_command(ctl: Ctl) -> None:
     assert 'unknown command "pods" for "ctl": use \'ctl get pods\'' in ctl("pods").stderr
 
 
@@ -121,7 +123,9 @@ def test_a_file_without_its_flag_is_reported(ctl: Ctl) -> None:
         assert "specify files with -f, as in -f app.yaml" in ctl(command, "app.yaml").stderr
 
 
-def test_a_socket_of_root_is_no_missing_runtime(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_an_inaccessible_socket_is_reported_as_a_permission_error(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     (tmp_path / "cri.sock").touch()
     monkeypatch.setattr(os, "access", lambda path, mode: False)
     assert f"permission denied for {tmp_path}/cri.sock: run it with sudo" in unreachable(
@@ -134,7 +138,7 @@ def test_unknown_flag_is_reported_and_exits_1(ctl: Ctl) -> None:
     assert outcome.code == 1 and outcome.stderr.startswith("error: No such option '--foo'")
 
 
-def test_without_a_cluster_every_verb_says_what_to_run(ctl: Ctl, tmp_path: Path) -> None:
+def test_without_a_cluster_the_error_suggests_ctl_up(ctl: Ctl, tmp_path: Path) -> None:
     outcome = ctl("get", "pods")
     assert outcome.code == 1
     assert outcome.stderr == (
@@ -153,7 +157,7 @@ def test_a_config_that_does_not_exist_is_named(ctl: Ctl, tmp_path: Path) -> None
     assert outcome == (1, "", f"error: the config file {tmp_path}/nope does not exist\n")
 
 
-def test_a_server_that_does_not_answer_is_named(ctl: Ctl) -> None:
+def test_an_unreachable_server_is_reported_with_its_address(ctl: Ctl) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{unused.getsockname()[1]}"
@@ -204,7 +208,7 @@ def test_a_server_that_does_not_answer_is_named(ctl: Ctl) -> None:
         (("scale", "pod", "x", "--replicas=1"), "a pod cannot be scaled"),
     ],
 )
-def test_wrong_input_is_reported_before_anything_is_sent(ctl: Ctl, words: tuple[str, ...], message: str) -> None:
+def test_invalid_input_is_reported_before_anything_is_sent(ctl: Ctl, words: tuple[str, ...], message: str) -> None:
     outcome = ctl("--server", "127.0.0.1:9", *words)
     assert outcome.code == 1
     assert message in outcome.stderr
@@ -225,7 +229,7 @@ def test_wrong_input_is_reported_before_anything_is_sent(ctl: Ctl, words: tuple[
         ("", "no objects in"),
     ],
 )
-def test_a_wrong_manifest_is_reported_with_the_field(ctl: Ctl, tmp_path: Path, text: str, message: str) -> None:
+def test_an_invalid_manifest_is_reported_with_the_field(ctl: Ctl, tmp_path: Path, text: str, message: str) -> None:
     path = tmp_path / "m.yaml"
     path.write_text(text)
     outcome = ctl("--server", "127.0.0.1:9", "create", "-f", str(path))
@@ -240,12 +244,12 @@ def test_a_missing_manifest_is_named(ctl: Ctl) -> None:
 # --- global flags --------------------------------------------------------------------------------------------------
 
 
-def context_after(*words: str) -> Context:
+def context_after(*args: str) -> Context:
     """The context object as a command saw it."""
     probe = Command(lambda context: context, "probe")
     with pytest.MonkeyPatch.context() as patched:
         patched.setitem(ROOT.commands, "probe", probe)
-        result: Context = run(words)
+        result: Context = run(args)
     return result
 
 
@@ -258,7 +262,7 @@ def test_global_flags_work_before_and_after_the_command() -> None:
     assert context_after("probe", "--kubeconfig=/c").config == Path("/c")
 
 
-def test_a_server_that_does_not_answer_is_given_up(ctl: Ctl) -> None:
+def test_a_request_to_an_unresponsive_server_times_out(ctl: Ctl) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         server = f"--server=127.0.0.1:{silent.getsockname()[1]}"
         outcome = ctl(server, "get", "pods", "--request-timeout=100ms")
@@ -273,14 +277,14 @@ def test_the_state_directory_comes_from_the_environment(monkeypatch: pytest.Monk
 # --- the lab, without starting anything ----------------------------------------------------------------------------
 
 
-def test_down_and_status_say_that_nothing_is_running(ctl: Ctl) -> None:
+def test_down_and_status_report_that_nothing_is_running(ctl: Ctl) -> None:
     assert ctl("down").stdout.startswith("nothing is running")
     assert ctl("down").code == 0
     outcome = ctl("status")
     assert outcome.code == 1 and "'ctl up' starts a cluster" in outcome.stdout
 
 
-def test_env_without_a_cluster_says_what_to_run(ctl: Ctl) -> None:
+def test_env_without_a_cluster_suggests_ctl_up(ctl: Ctl) -> None:
     outcome = ctl("env")
     assert outcome.code == 1 and "start one with 'ctl up'" in outcome.stderr
 
@@ -298,7 +302,7 @@ def test_up_needs_root_for_roots_cluster(ctl: Ctl, monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
     outcome = ctl("up")
     assert outcome.code == 1 and "ctl up needs root" in outcome.stderr and "sudo" in outcome.stderr
-    assert [each.name for each in (tmp_path / "state").iterdir()] == ["up.json"]
+    assert [path.name for path in (tmp_path / "state").iterdir()] == ["up.json"]
 
 
 @pytest.mark.root
@@ -324,7 +328,7 @@ def test_up_on_a_taken_port_names_port_and_holder_and_leaves_nothing(ctl: Ctl, t
     assert not (tmp_path / "state").exists()
 
 
-def test_up_refuses_a_node_name_that_is_none(ctl: Ctl, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_up_rejects_an_invalid_node_name(ctl: Ctl, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     outcome = ctl("up", "--node-name=No_Node")
     assert outcome.code == 1 and 'node name "No_Node" is not an RFC 1123 name' in outcome.stderr
@@ -357,11 +361,11 @@ def test_stale_code_after_a_git_pull_gives_advice_and_no_traceback(monkeypatch: 
     assert explain(missing) == "error: run pip (AttributeError: module has no attribute 'New')"
 
 
-def test_an_old_python_is_reported_in_a_sentence() -> None:
+def test_an_old_python_gets_a_clear_error() -> None:
     script = "import sys; sys.version_info = (3, 9, 1); import ctl"
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
-    assert done.returncode == 1
-    assert done.stderr.startswith("error: knarr needs Python 3.11 or newer, this is 3.9")
+    result = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    assert result.returncode == 1
+    assert result.stderr.startswith("error: knarr needs Python 3.11 or newer, this is 3.9")
 
 
 def test_the_runtime_endpoint_is_flag_then_variable_then_state_directory(
@@ -376,7 +380,9 @@ def test_the_runtime_endpoint_is_flag_then_variable_then_state_directory(
     assert Context(runtime_flag="unix:///flag.sock").runtime_endpoint == "unix:///flag.sock"
 
 
-def test_only_a_socket_that_nobody_serves_leads_to_a_start(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_runtime_is_started_only_if_its_socket_has_no_listener(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.delenv("CONTAINER_RUNTIME_ENDPOINT", raising=False)
     monkeypatch.setattr("ctl.local.host.runtime.ensure_runtime", lambda layout: "started")
     context = Context(state_dir=tmp_path)
@@ -389,8 +395,8 @@ def test_only_a_socket_that_nobody_serves_leads_to_a_start(monkeypatch: pytest.M
     assert context.ensure_runtime() == "started"  # the file is left, as after a kill
 
 
-def test_a_store_that_does_not_answer_is_named_with_what_to_do(ctl: Ctl) -> None:
-    with socket.socket() as probe:  # bound, and nobody listens
+def test_an_unreachable_store_is_reported_with_a_remedy(ctl: Ctl) -> None:
+    with socket.socket() as probe:  # bound, but not listening
         probe.bind(("127.0.0.1", 0))
         endpoint = f"http://127.0.0.1:{probe.getsockname()[1]}"
         outcome = ctl("--endpoints", endpoint, "store", "get", "/x")
@@ -400,24 +406,24 @@ def test_a_store_that_does_not_answer_is_named_with_what_to_do(ctl: Ctl) -> None
 
 
 def test_the_advice_to_use_sudo_has_the_whole_path(monkeypatch: pytest.MonkeyPatch) -> None:
-    beside = Path(sys.executable).with_name("ctl")
-    monkeypatch.setenv("PATH", str(beside.parent))
+    executable = Path(sys.executable).with_name("ctl")
+    monkeypatch.setenv("PATH", str(executable.parent))
     monkeypatch.setenv("KNARR_STATE_DIR", "/var/my clusters")
     monkeypatch.setattr(sys, "argv", ["ctl", "up", "--nodes=3"])
-    assert str(NotRoot("ctl up")).endswith(f"as sudo 'KNARR_STATE_DIR=/var/my clusters' {beside} up --nodes=3")
+    assert str(NotRoot("ctl up")).endswith(f"as sudo 'KNARR_STATE_DIR=/var/my clusters' {executable} up --nodes=3")
     monkeypatch.setattr(sys, "argv", ["ctl", "container", "run", "-e", "PASSWORD=secret", "x"])
     assert "secret" not in str(NotRoot("using the node runtime"))
     monkeypatch.setattr(sys, "argv", [str(Path(cli.__file__).with_name("__main__.py")), "up"])
     assert str(NotRoot("ctl up")).endswith(f"{sys.executable} -m ctl up")
 
 
-def test_the_version_is_a_document_too(ctl: Ctl) -> None:
-    said = json.loads(ctl("version", "--client", "-o", "json").stdout)
-    assert said["clientVersion"]["gitVersion"].startswith("v0.") and "serverVersion" not in said
+def test_the_version_is_printed_as_json_or_yaml(ctl: Ctl) -> None:
+    version = json.loads(ctl("version", "--client", "-o", "json").stdout)
+    assert version["clientVersion"]["gitVersion"].startswith("v0.") and "serverVersion" not in version
     outcome = ctl("--server=127.0.0.1:1", "version", "-o", "yaml")
     assert outcome.code == 1 and outcome.stdout.startswith("clientVersion:") and "Unable to connect" in outcome.stderr
-    said = document("v1.2.3", VersionResponse(version="1.2.4", kubernetes="v1.36"))["serverVersion"]
-    assert (said["minor"], said["gitVersion"], said["knarrVersion"]) == ("36", "v1.36.0+knarr", "v1.2.4")
+    version = document("v1.2.3", VersionResponse(version="1.2.4", kubernetes="v1.36"))["serverVersion"]
+    assert (version["minor"], version["gitVersion"], version["knarrVersion"]) == ("36", "v1.36.0+knarr", "v1.2.4")
 
 
 def test_help_and_options_are_commands(ctl: Ctl) -> None:
@@ -427,11 +433,11 @@ def test_help_and_options_are_commands(ctl: Ctl) -> None:
     assert "--namespace" in ctl("options").stdout
 
 
-def test_the_example_is_there_to_be_built(ctl: Ctl) -> None:
+def test_the_example_directory_has_a_dockerfile(ctl: Ctl) -> None:
     assert (Path(ctl("example").stdout.strip()) / "Dockerfile").is_file()
 
 
-def test_every_package_says_that_it_is_typed() -> None:
+def test_every_package_has_a_py_typed_marker() -> None:
     root = Path(cli.__file__).parents[2]
     packages = {path.parent.name for path in root.glob("*/__init__.py")} - {"tests"}
     assert {path.parent.name for path in root.glob("*/py.typed")} == packages

@@ -13,35 +13,35 @@ from ctl.verbs.bulk_write import write_each
 
 
 async def test_an_object_that_the_server_refuses_does_not_stop_the_rest(capsys: pytest.CaptureFixture[str]) -> None:
-    done = []
+    created = []
 
     async def create(name: str) -> None:
         if name == "there":
             raise errors.AlreadyExists('namespaces "there" already exists')
-        done.append(name)
+        created.append(name)
 
     with pytest.raises(Failure) as failure:
         await for_each(["there", "new"], create)
-    assert (failure.value.code, done) == (1, ["new"])
+    assert (failure.value.code, created) == (1, ["new"])
     assert capsys.readouterr().err == 'Error from server (AlreadyExists): namespaces "there" already exists\n'
 
 
-async def test_a_server_that_is_gone_is_asked_once() -> None:
-    asked = []
+async def test_an_unavailable_server_stops_the_loop() -> None:
+    attempts = []
 
     async def create(name: str) -> None:
-        asked.append(name)
+        attempts.append(name)
         raise errors.Unavailable("connection refused")
 
     with pytest.raises(errors.Unavailable):
         await for_each(["a", "b"], create)
-    assert asked == ["a"]
+    assert attempts == ["a"]
 
 
 def test_simultaneous_failures_are_reported_together(capsys: pytest.CaptureFixture[str]) -> None:
     """As when several pods are waited for, or their logs followed."""
-    gone = [errors.Unavailable("connection refused"), errors.Unavailable("connection refused")]
-    failures = [CtlError("timed out waiting for pod/a"), CtlError("timed out waiting for pod/b"), *gone]
+    unavailable = [errors.Unavailable("connection refused"), errors.Unavailable("connection refused")]
+    failures = [CtlError("timed out waiting for pod/a"), CtlError("timed out waiting for pod/b"), *unavailable]
     assert report(ExceptionGroup("unhandled errors in a TaskGroup", failures)) == 1
     first, second, *server = capsys.readouterr().err.splitlines()
     assert (first, second) == ("error: timed out waiting for pod/a", "error: timed out waiting for pod/b")
@@ -51,13 +51,13 @@ def test_simultaneous_failures_are_reported_together(capsys: pytest.CaptureFixtu
 async def test_several_documents_are_one_list(
     manifest: Callable[[str], Any], capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Without anything between them, a YAML reader would see the last only."""
+    """Without a separator between the documents, a YAML parser would see only the last one."""
 
     async def write(name: str) -> tuple[Any, str]:
         return manifest(f"apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}"), "applied"
 
     await write_each(["a", "b"], write, "yaml", "none")
     document = yaml.safe_load(capsys.readouterr().out)
-    assert [each["metadata"]["name"] for each in document["items"]] == ["a", "b"]
+    assert [item["metadata"]["name"] for item in document["items"]] == ["a", "b"]
     await write_each(["a", "b"], write, "", "server")
     assert capsys.readouterr().out == "configmap/a applied (server dry run)\nconfigmap/b applied (server dry run)\n"

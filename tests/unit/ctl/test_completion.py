@@ -19,10 +19,10 @@ from ctl.lib.parsing.completion_scripts import SCRIPTS
 from ctl.main import FLAGS, ROOT, run
 
 BREAKS = " \t\n\"'><=;|&(:"
-"""bash's own."""
+"""The default word break characters of bash."""
 
 
-def offered(capsys: pytest.CaptureFixture[str], line: str, shell: str = "bash") -> list[str]:
+def completions(capsys: pytest.CaptureFixture[str], line: str, shell: str = "bash") -> list[str]:
     run(["__complete", shell, line, BREAKS if shell == "bash" else ""])
     return capsys.readouterr().out.splitlines()
 
@@ -56,28 +56,30 @@ def offered(capsys: pytest.CaptureFixture[str], line: str, shell: str = "bash") 
         ("ctl run x --image=kubia -- sh --he", ""),
     ],
 )
-def test_a_word_is_completed_by_where_it_stands(capsys: pytest.CaptureFixture[str], line: str, expected: str) -> None:
-    assert sorted(offered(capsys, line)) == sorted(expected.split())
+def test_completions_depend_on_the_cursor_position(
+    capsys: pytest.CaptureFixture[str], line: str, expected: str
+) -> None:
+    assert sorted(completions(capsys, line)) == sorted(expected.split())
 
 
 def test_names_of_contexts_come_from_the_config(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     (tmp_path / "config").write_text(json.dumps(render_config("x:1", *[Path("f")] * 3, name="far")))
-    assert offered(capsys, f"ctl --config {tmp_path}/config config use-context ") == ["far"]
-    assert offered(capsys, f"ctl get --config={tmp_path}/config --context=f") == ["far"]
+    assert completions(capsys, f"ctl --config {tmp_path}/config config use-context ") == ["far"]
+    assert completions(capsys, f"ctl get --config={tmp_path}/config --context=f") == ["far"]
 
 
 def test_without_a_server_there_is_nothing_to_offer_and_no_error(capsys: pytest.CaptureFixture[str]) -> None:
-    assert offered(capsys, "ctl --server=127.0.0.1:1 --state-dir /no/such get pods ") == []
-    assert offered(capsys, "ctl --runtime-endpoint=unix:///no/such image rm ") == []
+    assert completions(capsys, "ctl --server=127.0.0.1:1 --state-dir /no/such get pods ") == []
+    assert completions(capsys, "ctl --runtime-endpoint=unix:///no/such image rm ") == []
 
 
-def test_each_shell_gets_its_form() -> None:
-    spot = Cursor(ROOT, "kubia:v")
-    offered = [("kubia:v1", "an image"), ("other", "")]
-    assert render(offered, spot, "bash", BREAKS) == "v1\n"
-    assert render(offered, spot, "bash", "") == "kubia:v1\n"
-    assert render(offered, spot, "zsh", "") == "kubia\\:v1:an image\n"
-    assert render(offered, spot, "fish", "") == "kubia:v1\tan image\n"
+def test_each_shell_gets_its_output_format() -> None:
+    cursor = Cursor(ROOT, "kubia:v")
+    candidates = [("kubia:v1", "an image"), ("other", "")]
+    assert render(candidates, cursor, "bash", BREAKS) == "v1\n"
+    assert render(candidates, cursor, "bash", "") == "kubia:v1\n"
+    assert render(candidates, cursor, "zsh", "") == "kubia\\:v1:an image\n"
+    assert render(candidates, cursor, "fish", "") == "kubia:v1\tan image\n"
 
 
 def test_lines_are_split_as_shells_do() -> None:
@@ -86,20 +88,20 @@ def test_lines_are_split_as_shells_do() -> None:
     assert split("ctl a\\") == ["ctl", "a"]
 
 
-def test_commands_that_are_not_loaded_have_no_name_of_a_global_option() -> None:
+def test_options_of_lazy_commands_do_not_shadow_global_options() -> None:
     taken = {name for option in FLAGS for name in option.names}
     for command in LAZY_COMMANDS:
-        place = ROOT.commands[command]
-        own = load(place)
-        assert not isinstance(own, Group)
-        assert not taken & {name for option in own.parameters if option.kind == "option" for name in option.names}
-    spot = locate_cursor(ROOT, ["get", "-n", "web", ""])
-    assert spot.place and spot.given == {"namespace": ["web"]}
+        reference = ROOT.commands[command]
+        loaded = load(reference)
+        assert not isinstance(loaded, Group)
+        assert not taken & {name for option in loaded.parameters if option.kind == "option" for name in option.names}
+    cursor = locate_cursor(ROOT, ["get", "-n", "web", ""])
+    assert cursor.place and cursor.given == {"namespace": ["web"]}
 
 
 @pytest.mark.parametrize("shell", SCRIPTS)
 def test_a_real_shell_completes_commands_values_and_files(shell: str, tmp_path: Path) -> None:
-    """One line with four of them. The shell runs it, which proves each."""
+    """Completes several words of one line. The shell then runs the line, which verifies each completion."""
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")
     (tmp_path / "kubeconfig.test").write_text(json.dumps(render_config("x:1", *[Path("f")] * 3, name="it-worked")))
@@ -124,15 +126,15 @@ def test_a_real_shell_completes_commands_values_and_files(shell: str, tmp_path: 
         os.waitpid(pid, 0)
 
 
-def _type(terminal: int, text: str, awaited: str) -> str:
+def _type(terminal: int, text: str, expected: str) -> str:
     """Type, and read until the terminal shows ``awaited``."""
     os.write(terminal, text.encode())
-    seen, ends_at = "", time.monotonic() + 30
-    while awaited not in seen:
-        ready, _, _ = select.select([terminal], [], [], ends_at - time.monotonic())
-        assert ready, f"not within 30 s: {awaited!r} in {seen!r}"
-        seen += os.read(terminal, 65536).decode(errors="replace")
-    return seen
+    output, deadline = "", time.monotonic() + 30
+    while expected not in output:
+        ready, _, _ = select.select([terminal], [], [], deadline - time.monotonic())
+        assert ready, f"not within 30 s: {expected!r} in {output!r}"
+        output += os.read(terminal, 65536).decode(errors="replace")
+    return output
 
 
 @pytest.mark.parametrize(
@@ -144,7 +146,7 @@ def _type(terminal: int, text: str, awaited: str) -> str:
         ("fish_complete", "ctl unc", "unc", "plain,uncordon\tMark a node as schedulable\n"),
     ],
 )
-def test_scripts_of_earlier_versions_are_answered(
+def test_scripts_of_earlier_versions_still_work(
     kind: str, words: str, place: str, answer: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("_CTL_COMPLETE", kind)

@@ -1,4 +1,4 @@
-"""Cleanup removes only what knarr created, and knarr does not move into a directory whose files it would overwrite."""
+"""Cleanup removes only what knarr created, and knarr refuses a directory whose files it would overwrite."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.settings import Settings, write_settings
 
-USERS = ["photos/1.jpg", ".profile", "notes.new", "certs.d/example.test/ca.crt", "store.txt"]
+USER_FILES = ["photos/1.jpg", ".profile", "notes.new", "certs.d/example.test/ca.crt", "store.txt"]
 
 
 def write(directory, *names):
@@ -35,11 +35,18 @@ def use(layout):
 
 
 def test_purge_keeps_the_users_files_from_before_and_after(layout):
-    write(layout.state_dir, *USERS[:3])
+    write(layout.state_dir, *USER_FILES[:3])
     use(layout)
-    write(layout.state_dir, *USERS[3:], "pki/ca.key", "up.new", "0a1b2c.lock", f"{owned_files.SCRATCH_PREFIX}x/ca.key")
+    write(
+        layout.state_dir,
+        *USER_FILES[3:],
+        "pki/ca.key",
+        "up.new",
+        "0a1b2c.lock",
+        f"{owned_files.SCRATCH_PREFIX}x/ca.key",
+    )
     assert purge_state(layout) == [".profile", "certs.d", "notes.new", "photos", "store.txt"]
-    assert files_in(layout.state_dir) == sorted(USERS)
+    assert files_in(layout.state_dir) == sorted(USER_FILES)
 
 
 def test_purge_follows_no_link(layout, tmp_path):
@@ -52,7 +59,7 @@ def test_purge_follows_no_link(layout, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["config", "logs/app.log", "run/start.sh", "volumes/db/data", "lock"])
-def test_a_directory_in_which_one_of_our_names_is_taken_is_refused(layout, name):
+def test_a_directory_with_a_conflicting_name_is_refused(layout, name):
     write(layout.state_dir, name, "other")
     with pytest.raises(LabError, match=f"contains {name.partition('/')[0]}, which knarr would overwrite"):
         use(layout)
@@ -65,7 +72,7 @@ def test_a_prepared_registries_file_is_accepted(layout):
     assert layout.settings.exists()
 
 
-def test_every_path_of_the_layout_is_known_as_ours(layout):
+def test_every_path_of_the_layout_is_recognized_as_owned(layout):
     paths = [getattr(layout, name) for name, member in vars(Layout).items() if isinstance(member, property)]
     direct = [path for path in paths if getattr(path, "parent", None) == layout.state_dir]
     assert len(direct) > 15 and [path.name for path in direct if not owned_files.is_ours(path)] == []

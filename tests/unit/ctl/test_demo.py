@@ -1,4 +1,4 @@
-"""The demo's parts that need no cluster: its proof, its terminal, its traffic."""
+"""The parts of the demo that need no cluster: leak detection, the terminal session and the traffic generator."""
 
 import http.server
 import os
@@ -28,13 +28,13 @@ def marks() -> Markers:
     return instance
 
 
-def new_things(marks: Markers, *new: leaks.Resource, strict: bool = False) -> list[leaks.Resource]:
+def leaks_among(marks: Markers, *new: leaks.Resource, strict: bool = False) -> list[leaks.Resource]:
     before = HostSnapshot(frozenset({("mount", "/proc (proc, mount 1)")}))
     return find_leaks(before, HostSnapshot(before.things | set(new)), marks, strict)[0]
 
 
-def test_nothing_new_is_nothing_left(marks: Markers) -> None:
-    assert new_things(marks, strict=True) == []
+def test_an_unchanged_host_has_no_leaks(marks: Markers) -> None:
+    assert leaks_among(marks, strict=True) == []
 
 
 @pytest.mark.parametrize(
@@ -54,8 +54,8 @@ def test_nothing_new_is_nothing_left(marks: Markers) -> None:
     ],
     ids=lambda thing: thing[1],
 )
-def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Markers, thing: leaks.Resource) -> None:
-    assert new_things(marks, thing) == [thing]
+def test_a_resource_with_a_marker_of_the_cluster_is_a_leak(marks: Markers, thing: leaks.Resource) -> None:
+    assert leaks_among(marks, thing) == [thing]
 
 
 @pytest.mark.parametrize(
@@ -75,37 +75,37 @@ def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Markers
     ],
     ids=lambda thing: thing[1],
 )
-def test_things_of_others_count_only_in_strict_mode(marks: Markers, thing: leaks.Resource) -> None:
-    assert new_things(marks, thing) == []
-    assert new_things(marks, thing, strict=True) == [thing]
+def test_unrelated_resources_are_leaks_only_in_strict_mode(marks: Markers, thing: leaks.Resource) -> None:
+    assert leaks_among(marks, thing) == []
+    assert leaks_among(marks, thing, strict=True) == [thing]
 
 
-def test_this_machine_has_some_of_each_sort(tmp_path: Path) -> None:
-    things = leaks.take_snapshot(tmp_path)
-    counts = things.counts()
-    assert all(counts[sort] > 0 for sort in ("process", "mount", "network namespace", "link", "file"))
-    assert any(str(os.getpid()) == name.split()[0] for sort, name in things.things if sort == "process")
+def test_a_snapshot_contains_every_kind_of_resource(tmp_path: Path) -> None:
+    snapshot = leaks.take_snapshot(tmp_path)
+    counts = snapshot.counts()
+    assert all(counts[kind] > 0 for kind in ("process", "mount", "network namespace", "link", "file"))
+    assert any(str(os.getpid()) == name.split()[0] for kind, name in snapshot.things if kind == "process")
 
 
-def test_expect_fails_a_step_with_a_sentence() -> None:
+def test_expect_fails_a_step_with_its_message() -> None:
     expect(1, "never said")
     with pytest.raises(StepFailed, match="what was seen"):
         expect([], "what was seen")
 
 
-def test_a_person_types_reads_and_resizes() -> None:
+def test_a_terminal_session_types_reads_and_resizes() -> None:
     script = (
         "import os\n"
         "input(f'columns {os.get_terminal_size().columns}? ')\n"
         "raise SystemExit(int(input(f'now {os.get_terminal_size().columns}, code? ')))\n"
     )
-    with TerminalSession([sys.executable, "-c", script], os.environ, width=70) as person:
-        assert person.read_until(r"columns (\d+)\? ")[1] == "70"
-        person.resize(100, 30)
-        person.type("\n")
-        assert person.read_until(r"now (\d+), code\? ")[1] == "100"
-        person.type("5\n")
-        assert person.exit_code() == 5
+    with TerminalSession([sys.executable, "-c", script], os.environ, width=70) as session:
+        assert session.read_until(r"columns (\d+)\? ")[1] == "70"
+        session.resize(100, 30)
+        session.type("\n")
+        assert session.read_until(r"now (\d+), code\? ")[1] == "100"
+        session.type("5\n")
+        assert session.exit_code() == 5
 
 
 @pytest.fixture
@@ -126,11 +126,11 @@ def service() -> Iterator[int]:
         server.shutdown()
 
 
-def test_traffic_counts_answers_and_failures(service: int) -> None:
+def test_traffic_counts_responses_and_failures(service: int) -> None:
     assert http_get("127.0.0.1", service) == "hit"
     with Traffic("127.0.0.1", service) as traffic:
         assert traffic.settle(5)
     assert traffic.answers["hit"] >= 5 and not traffic.failures
-    with Traffic("127.0.0.1", 1) as nobody:
-        assert nobody.settle(2)
-    assert nobody.failures and "Connection refused" in nobody.failures[0]
+    with Traffic("127.0.0.1", 1) as refused:
+        assert refused.settle(2)
+    assert refused.failures and "Connection refused" in refused.failures[0]

@@ -211,7 +211,7 @@ def test_field_names_are_spelled_out(key: str, name: str) -> None:
     assert title(key) == name
 
 
-def test_a_job_that_is_over(manifest: Manifest, now_s: float) -> None:
+def test_a_completed_job(manifest: Manifest, now_s: float) -> None:
     job = manifest("""
 apiVersion: batch/v1
 kind: Job
@@ -291,7 +291,7 @@ PolicyRule:
     )
 
 
-def test_a_binding_and_an_account(manifest: Manifest, now_s: float) -> None:
+def test_a_role_binding_and_a_service_account(manifest: Manifest, now_s: float) -> None:
     binding = manifest("""
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -326,7 +326,7 @@ Events:              <none>
     )
 
 
-def test_the_small_kinds_around_services(manifest: Manifest, now_s: float) -> None:
+def test_endpoint_slices_ingress_classes_ip_addresses_and_service_cidrs(manifest: Manifest, now_s: float) -> None:
     endpoint_slice = manifest("""
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice

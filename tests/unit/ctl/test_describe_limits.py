@@ -25,7 +25,7 @@ spec: {limits: [{type: Pod, max: {memory: 2Gi}, maxLimitRequestRatio: {cpu: "4"}
 """
 
 
-def test_a_quota_tells_its_scopes_and_what_is_used(manifest: Manifest, now_s: float) -> None:
+def test_a_quota_shows_its_scopes_and_usage(manifest: Manifest, now_s: float) -> None:
     quota = manifest(QUOTA)
     lines = tabwriter.layout(describe_quota(quota, [], now_s)).splitlines()
     assert lines[:3] == ["Name:       few", "Namespace:  default", "Scopes:     BestEffort, NotTerminating"]
@@ -41,10 +41,15 @@ def test_a_quota_tells_its_scopes_and_what_is_used(manifest: Manifest, now_s: fl
     assert "  Scopes:  BestEffort, NotTerminating\n  * Matches" in text and "\nResource Limits\n Type " in text
 
 
-def test_a_namespace_tells_what_keeps_it(manifest: Manifest) -> None:
-    left = {"type": "NamespaceContentRemaining", "status": "True", "reason": "SomeResourcesRemain", "message": "pods."}
+def test_a_terminating_namespace_shows_its_conditions(manifest: Manifest) -> None:
+    condition = {
+        "type": "NamespaceContentRemaining",
+        "status": "True",
+        "reason": "SomeResourcesRemain",
+        "message": "pods.",
+    }
     namespace = manifest("apiVersion: v1\nkind: Namespace\nmetadata: {name: old}\nstatus: {phase: Terminating}")
-    namespace.status.conditions.add(**left)
+    namespace.status.conditions.add(**condition)
     lines = tabwriter.layout(describe_namespace(namespace, [], [])).splitlines()
     start = lines.index("Conditions:")
     assert lines[start - 1].split() == ["Status:", "Terminating"]
@@ -60,7 +65,7 @@ def test_a_limit_range_is_a_table(manifest: Manifest, now_s: float) -> None:
     ]
 
 
-def test_a_pod_tells_of_its_ephemeral_containers(make_pod: Callable[..., Any], now_s: float) -> None:
+def test_a_pod_shows_its_ephemeral_containers(make_pod: Callable[..., Any], now_s: float) -> None:
     pod = make_pod(
         "{ephemeralContainerStatuses: [{name: look, restartCount: 0, state: {terminated: {exitCode: 3}}}]}",
         ", ephemeralContainers: [{name: look, image: busybox}]",

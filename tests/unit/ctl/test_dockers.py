@@ -46,12 +46,12 @@ def options_of(*path: str) -> set[str]:
         (("image", "import"), "change message platform", {}),
     ],
 )
-def test_each_flag_of_docker_is_there_or_explained(path: tuple[str, ...], flags: str, table: dict[str, str]) -> None:
+def test_each_docker_flag_is_supported_or_has_a_hint(path: tuple[str, ...], flags: str, table: dict[str, str]) -> None:
     known = options_of(*path)
     assert {f"--{name}" for name in flags.split()} - known - table.keys() == set()
 
 
-def test_nothing_is_explained_that_is_there() -> None:
+def test_supported_flags_have_no_hint() -> None:
     assert options_of("container", "run") & RUN.keys() <= {"--attach", "-a"}
     assert options_of("image", "build") & BUILD.keys() == set()
     assert ROOT.commands.keys() & COMMANDS.keys() == {
@@ -62,7 +62,7 @@ def test_nothing_is_explained_that_is_there() -> None:
     }  # not in 'ctl container'
 
 
-def test_commands_that_are_named_exist() -> None:
+def test_commands_named_in_hints_exist() -> None:
     for words in set(re.findall(r"'ctl ([a-z ]+)", " ".join([*COMMANDS.values(), *RUN.values(), *BUILD.values()]))):
         command: object = ROOT
         for word in words.split():
@@ -82,10 +82,10 @@ def test_commands_that_are_named_exist() -> None:
         (["image", "build", "--no-cash", "."], "did you mean --no-cache"),
     ],
 )
-def test_the_error_says_what_to_use_instead(words: list[str], says: str) -> None:
+def test_the_error_suggests_a_replacement(words: list[str], says: str) -> None:
     with pytest.raises(UsageError, match=re.escape(says)):
         run(words)
 
 
-def test_other_commands_have_flags_of_their_own() -> None:
+def test_kubectl_style_commands_get_no_docker_hints() -> None:
     assert advice(["run"], "--annotation") == advice(["get"], "images") == ""

@@ -1,4 +1,4 @@
-"""Which pods leave a node that is drained, and which give pause."""
+"""Which pods a drain evicts, and which pods block it."""
 
 import pytest
 
@@ -29,15 +29,15 @@ PODS = {
 @pytest.mark.parametrize(
     ("name", "flag"), [("lonely", "--force"), ("daemon", "--ignore-daemonsets"), ("scratch", "--delete-emptydir-data")]
 )
-def test_a_refusal_names_the_flag_that_lifts_it(name: str, flag: str) -> None:
+def test_a_refusal_names_the_flag_that_overrides_it(name: str, flag: str) -> None:
     refused = plan([PODS["plain"], PODS[name]], Rules())
-    assert [each.metadata.name for each in refused.evicted] == ["plain"]
+    assert [obj.metadata.name for obj in refused.evicted] == ["plain"]
     [(reason, pods)] = refused.refusals.items()
     assert flag in reason and pods == [PODS[name]]
     allowed = plan([PODS[name]], ALL)
     assert not allowed.refusals and len(allowed.evicted) == (name != "daemon")
 
 
-def test_an_ended_pod_is_deleted_without_a_question() -> None:
-    ended = [pod("a", owner="", scratch=True, phase="Succeeded"), pod("b", owner="DaemonSet", phase="Failed")]
-    assert plan(ended, Rules()).evicted == ended
+def test_a_terminated_pod_never_blocks_a_drain() -> None:
+    terminated = [pod("a", owner="", scratch=True, phase="Succeeded"), pod("b", owner="DaemonSet", phase="Failed")]
+    assert plan(terminated, Rules()).evicted == terminated

@@ -1,4 +1,4 @@
-"""Env files as people save them; docker's and kubectl's rules for the same lines."""
+"""Env files in common encodings, under the parsing rules of docker and of kubectl."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def test_lines_are_the_same_however_a_file_is_saved(encoding: str, end: str) -> 
     assert list(env_lines(CLEAN.replace("\n", end).encode(encoding))) == LINES
 
 
-def test_only_line_ends_end_a_line() -> None:
+def test_unicode_separators_do_not_split_lines() -> None:
     assert list(env_lines("A=1\u20282\x0b3\x854".encode())) == ["A=1\u20282\x0b3\x854"]
 
 
@@ -29,7 +29,7 @@ def test_a_file_that_is_not_text_is_reported(data: bytes, text: str) -> None:
         list(env_lines(data))
 
 
-def saved(directory: Path, text: str) -> Path:
+def write_env_file(directory: Path, text: str) -> Path:
     path = directory / "env"
     path.write_text(text)
     return path
@@ -38,7 +38,7 @@ def saved(directory: Path, text: str) -> Path:
 def test_a_bare_name_takes_its_value_from_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOKEN", "abc")
     monkeypatch.delenv("GONE", raising=False)
-    path = saved(tmp_path, "TOKEN\nGONE\nEMPTY=\n")
+    path = write_env_file(tmp_path, "TOKEN\nGONE\nEMPTY=\n")
     assert flags.parse_env([], [path], {"TOKEN": "abc"}) == ["TOKEN=abc", "EMPTY="]
     assert entries((), (), [str(path)]) == {"TOKEN": b"abc", "GONE": b"", "EMPTY": b""}
 
@@ -51,16 +51,16 @@ def test_a_bare_name_takes_its_value_from_the_environment(tmp_path: Path, monkey
         ("=1", "no variable name on line '=1'", '"" is not a valid key name'),
     ],
 )
-def test_each_tool_refuses_names_in_its_words(tmp_path: Path, text: str, docker: str, kubectl: str) -> None:
-    path = saved(tmp_path, text)
+def test_invalid_names_get_the_error_message_of_each_tool(tmp_path: Path, text: str, docker: str, kubectl: str) -> None:
+    path = write_env_file(tmp_path, text)
     with pytest.raises(CtlError, match=docker):
         flags.parse_env([], [path], {})
     with pytest.raises(CtlError, match=kubectl):
         entries((), (), [str(path)])
 
 
-def test_digits_begin_names_for_docker_alone(tmp_path: Path) -> None:
-    path = saved(tmp_path, "1A=1")
+def test_only_docker_allows_a_leading_digit(tmp_path: Path) -> None:
+    path = write_env_file(tmp_path, "1A=1")
     assert flags.parse_env([], [path], {}) == ["1A=1"]
     with pytest.raises(CtlError, match="must not start with a digit"):
         entries((), (), [str(path)])

@@ -1,4 +1,4 @@
-"""``ctl up --store-endpoints``: which flags and which etcd clusters it takes, and what it says of others."""
+"""``ctl up --store-endpoints``: the accepted flags and etcd clusters, and the errors for all others."""
 
 import asyncio
 from collections.abc import Iterator
@@ -69,7 +69,9 @@ def test_a_cluster_does_not_change_its_store_silently(tmp_path: Path) -> None:
 
 def test_no_store_runs_and_the_api_server_gets_the_files_for_etcd(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    argv = {each.name: each.argv for each in components.components(layout, replace(ETCD, store_prefix="/a"))}
+    argv = {
+        component.name: component.argv for component in components.components(layout, replace(ETCD, store_prefix="/a"))
+    }
     assert "store" not in argv
     assert {f"--store-endpoints={URL}", f"--store-cafile={layout.pki}/etcd-ca.crt", "--store-prefix=/a"} <= {
         *argv["apiserver"]
@@ -78,20 +80,20 @@ def test_no_store_runs_and_the_api_server_gets_the_files_for_etcd(tmp_path: Path
     assert not any(word.startswith("--store-") and "file=" in word for word in plain)
 
 
-def test_files_and_urls_must_fit(tmp_path: Path) -> None:
+def test_tls_files_must_match_the_url_scheme(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("x")
     plain = replace(ETCD, store="http://192.0.2.7:2379")
-    for settings, files, why in (
+    for settings, files, message in (
         (plain, flags.Files(ca=file), "are for URLs with https://"),
         (ETCD, flags.Files(), "needs --store-ca"),
         (ETCD, flags.Files(ca=file, key=file), "specified together"),
         (ETCD, flags.Files(ca=tmp_path / "none"), "cannot read .*none: No such file"),
     ):
-        with pytest.raises(LabError, match=why):
+        with pytest.raises(LabError, match=message):
             flags.install_tls_files(tmp_path / "pki", settings, files)
     flags.install_tls_files(tmp_path / "pki", ETCD, flags.Files(ca=file))
-    assert {each.name for each in (tmp_path / "pki").iterdir()} == {"etcd-ca.crt", "etcd.crt", "etcd.key"}
+    assert {path.name for path in (tmp_path / "pki").iterdir()} == {"etcd-ca.crt", "etcd.crt", "etcd.key"}
 
 
 @pytest.mark.parametrize(
@@ -104,27 +106,29 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
         ("", 0, True, "has none of this cluster's objects"),
     ],
 )
-def test_the_objects_of_others_are_left_alone(marked: str, count: int, was_up: bool, why: str) -> None:
-    said = ownership.ownership_conflict(ETCD, marked, count, "sha256:own", was_up)
-    assert why in said and bool(why) == bool(said)
+def test_a_prefix_owned_by_another_cluster_or_application_is_a_conflict(
+    marked: str, count: int, was_up: bool, why: str
+) -> None:
+    conflict = ownership.ownership_conflict(ETCD, marked, count, "sha256:own", was_up)
+    assert why in conflict and bool(why) == bool(conflict)
 
 
 def test_a_transaction_is_no_larger_than_etcd_accepts() -> None:
     objects = [(b"%d" % number, bytes(size)) for number, size in enumerate([1] * 250 + [700_000] * 3 + [2_000_000])]
     parts = transfer.batches(objects)
-    assert [each for part in parts for each in part] == objects
+    assert [item for part in parts for item in part] == objects
     assert [len(part) for part in parts] == [100, 100, 51, 1, 1, 1]
     assert transfer.batches([]) == []
 
 
-def test_a_copy_has_only_what_another_store_can_use() -> None:
+def test_a_copy_omits_leased_journal_and_unrelated_keys() -> None:
     keys = {b"/registry/pods/a": 0, b"/registry/events/a": 7, b"/registry/.journal/1": 0, b"/other": 0}
     assert [key for key, lease in keys.items() if transfer.is_copied(KeyValue(key=key, lease=lease))] == [
         b"/registry/pods/a"
     ]
 
 
-def test_a_further_control_plane_uses_the_same_etcd() -> None:
+def test_an_additional_control_plane_uses_the_same_etcd() -> None:
     joining = Settings("b", "192.0.2.2", joined="192.0.2.1:7443")
     joined = settings_of(
         joining, JoinBundle({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a")))
@@ -134,7 +138,7 @@ def test_a_further_control_plane_uses_the_same_etcd() -> None:
     assert "the loss of any one, as long as etcd is available" in fault_tolerance_on_etcd(2)
 
 
-def test_no_control_plane_needs_another() -> None:
+def test_control_planes_on_etcd_do_not_depend_on_each_other() -> None:
     planes = [Machine("192.0.2.1", None, True, Member(0, 5, 1, 1), "a"), Machine("192.0.2.2", None, True, None, "b")]
     assert [row[7] for row in rows(planes, 0)] == ["etcd", "no response"]
     assert [sentence.partition(":")[0] for sentence in advice(planes)] == ["b does not respond"]
@@ -143,7 +147,7 @@ def test_no_control_plane_needs_another() -> None:
 
 
 class Old(rpc.MaintenanceServicer):
-    """An etcd of a version that Debian has no longer."""
+    """An etcd version that Debian no longer ships."""
 
     def Status(self, request: Any, context: Any) -> pb.StatusResponse:
         return pb.StatusResponse(version="3.3.27")
@@ -161,9 +165,9 @@ def old_etcd() -> Iterator[str]:
     server.stop(None).wait()
 
 
-def test_an_old_etcd_and_a_silent_one_are_reported(old_etcd: str, tmp_path: Path) -> None:
+def test_an_outdated_or_unreachable_etcd_is_reported(old_etcd: str, tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"is etcd 3\.3\.27, and knarr needs 3\.4"):
         asyncio.run(connection.member_statuses(Layout(tmp_path), replace(ETCD, store=old_etcd)))
-    nobody = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")
+    unreachable = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")
     with pytest.raises(connection.EtcdUnavailable, match="Connection refused"):
-        asyncio.run(connection.member_statuses(Layout(tmp_path), nobody))
+        asyncio.run(connection.member_statuses(Layout(tmp_path), unreachable))

@@ -15,8 +15,8 @@ def explain(capfd: pytest.CaptureFixture[str], tmp_path: Path, monkeypatch: pyte
     """The output of the command, without a cluster."""
     monkeypatch.setenv("KNARR_STATE_DIR", str(tmp_path))
 
-    def output(*words: str) -> str:
-        run(["explain", *words])
+    def output(*args: str) -> str:
+        run(["explain", *args])
         return capfd.readouterr().out
 
     return output

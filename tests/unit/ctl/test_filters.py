@@ -1,4 +1,4 @@
-"""A cluster's warnings about the packet filters of others, and its clean-up after a killed proxy."""
+"""Warnings about the host's firewall rules, and cleanup after a killed proxy."""
 
 import ctypes
 import json
@@ -30,7 +30,7 @@ SETTINGS = Settings("node", "127.0.0.1")
 
 @pytest.fixture
 def machine() -> Iterator[None]:
-    """This thread in a network namespace of its own."""
+    """Move this thread into a new network namespace."""
     home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.unshare(0x40000000) == 0
@@ -41,26 +41,26 @@ def machine() -> Iterator[None]:
 
 def test_an_obstacle_is_reported_with_its_remedy(machine: None) -> None:
     load("docker")
-    assert firewall.obstacles(SETTINGS) == []  # it is down
+    assert firewall.obstacles(SETTINGS) == []  # the cluster is down
     with Netlink() as kernel:
         kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
-    messages = [str(each) for each in firewall.obstacles(SETTINGS)]
+    messages = [str(obstacle) for obstacle in firewall.obstacles(SETTINGS)]
     assert len(
         messages
     ) == 3 and "pods cannot reach external hosts: chain FORWARD of table ip filter drops" in "\n".join(messages)
-    assert all("Run: nft insert rule ip filter FORWARD" in each for each in messages)
+    assert all("Run: nft insert rule ip filter FORWARD" in message for message in messages)
     assert firewall.predict_obstacles(SETTINGS) == []  # the cluster opens it
 
 
-def test_filters_of_services_count_when_there_is_a_proxy(machine: None) -> None:
-    """Before, as beside containers without a cluster, its rules against them are missing."""
+def test_blocked_services_are_reported_only_if_there_is_a_proxy(machine: None) -> None:
+    """Without a proxy, as with standalone containers, no rules that allow service traffic are expected."""
     load("ufw")
     with Netlink() as kernel:
         kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
-    assert "services" not in "".join(str(each) for each in firewall.obstacles(SETTINGS))
+    assert "services" not in "".join(str(obstacle) for obstacle in firewall.obstacles(SETTINGS))
     with ServiceFilter([SETTINGS.service_cidr]):
-        load("ufw")  # a reload takes the proxy's rule away
-        assert "services" in "".join(str(each) for each in firewall.obstacles(SETTINGS))
+        load("ufw")  # a reload removes the proxy's rule
+        assert "services" in "".join(str(obstacle) for obstacle in firewall.obstacles(SETTINGS))
 
 
 def test_up_and_status_end_with_a_warning(

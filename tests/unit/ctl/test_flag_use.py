@@ -82,26 +82,26 @@ class Function:
     def receiver(self, use):
         """The function of ctl that ``use`` is an argument of, and the name of its parameter; None for other uses."""
         call = use.parent.parent if isinstance(use.parent, ast.keyword) else use.parent
-        if not isinstance(call, ast.Call) or not is_ours(callee := self.resolve(call.func)):
+        if not isinstance(call, ast.Call) or not is_ctl_function(callee := self.resolve(call.func)):
             return None
         signature = Function(callee)
-        given = dict(zip(signature.positional, takewhile(is_plain, call.args), strict=False))
-        given |= {keyword.arg: keyword.value for keyword in call.keywords if keyword.arg in signature.keywords}
-        function = Function(callee, {name: self.resolve(node) for name, node in given.items()})
-        return next(((function, name) for name, node in given.items() if node is use), None)
+        arguments = dict(zip(signature.positional, takewhile(is_plain, call.args), strict=False))
+        arguments |= {keyword.arg: keyword.value for keyword in call.keywords if keyword.arg in signature.keywords}
+        function = Function(callee, {name: self.resolve(node) for name, node in arguments.items()})
+        return next(((function, name) for name, node in arguments.items() if node is use), None)
 
 
 def is_plain(argument):
     return not isinstance(argument, ast.Starred)
 
 
-def is_ours(callee):
+def is_ctl_function(callee):
     return inspect.isfunction(callee) and callee.__module__.startswith(("ctl.", __name__))
 
 
 def reads_keyword(callee, name):
     """Whether ``callee(name=...)`` reads that value."""
-    if not is_ours(callee):  # a request or a message sends all its arguments
+    if not is_ctl_function(callee):  # a request or a message sends all its arguments
         return not dataclasses.is_dataclass(callee) or name in attributes_read()
     function = Function(callee)
     return reads_variable(function, name) if name in function.keywords else reads_item(function, function.rest, name)
@@ -140,7 +140,7 @@ def use_reads_item(function, use, name):
             if isinstance(key, ast.Constant):
                 return key.value == name
             prefix = getattr(key.values[0], "value", "") if isinstance(key, ast.JoinedStr) else ""
-            return name.removeprefix(str(prefix)) in words_in(function.module)  # a table or a loop has the key
+            return name.removeprefix(str(prefix)) in strings_in(function.module)  # a table or a loop has the key
         case ast.Dict() | ast.IfExp() | ast.BinOp():
             return use_reads_item(function, parent, name)
         case ast.Attribute(attr="items", parent=ast.Call(parent=ast.comprehension(parent=ast.DictComp() as copy))):
@@ -148,14 +148,14 @@ def use_reads_item(function, use, name):
         case ast.Assign(targets=[ast.Name(id=variable)]):
             return variable != getattr(use, "id", "") and reads_item(function, variable, name)
         case ast.Assign(targets=[ast.Attribute()]):  # a group keeps its options in the context
-            return name in attributes_read() or name in words_in(function.module)
+            return name in attributes_read() or name in strings_in(function.module)
         case ast.Attribute(attr="items") | ast.Call(func=ast.Attribute(attr="update")):  # all items are used alike
             return True
     return False
 
 
 @functools.cache
-def words_in(module):
+def strings_in(module):
     """The strings of a module, as names, without those that declare parameters."""
     declarations = {
         id(node)
@@ -194,7 +194,7 @@ def test_every_global_flag_is_read_from_the_context():
     assert names - attributes_read() == set()
 
 
-def test_a_flag_that_is_only_passed_on_is_found():
+def test_a_flag_that_is_only_forwarded_is_detected():
     def helper(values, dropped):
         return values["used"]
 

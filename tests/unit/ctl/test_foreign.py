@@ -1,4 +1,4 @@
-"""``ctl up --runtime-endpoint``: a runtime that runs already, as that of the node."""
+"""``ctl up --runtime-endpoint``: using an external container runtime for the node."""
 
 import json
 from dataclasses import replace
@@ -19,16 +19,16 @@ SOCKET = "/run/containerd/containerd.sock"
 ON_CONTAINERD = Settings("a", "192.0.2.1", runtime=f"unix://{SOCKET}")
 
 
-def test_the_kubelet_uses_it_and_none_of_ours_starts(tmp_path: Path) -> None:
+def test_the_kubelet_uses_the_external_runtime_and_the_built_in_one_is_not_started(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    argv = {each.name: each.argv for each in components(layout, ON_CONTAINERD)}
+    argv = {component.name: component.argv for component in components(layout, ON_CONTAINERD)}
     assert "cri_runtime" not in argv
     assert {f"--runtime-endpoint=unix://{SOCKET}", "--shared-runtime", "--pod-cidr=10.244.255.0/24"} <= {
         *argv["kubelet"]
     }
     assert "--pods-masqueraded-beyond=10.244.0.0/16,10.96.0.0/16,10.98.0.0/24" in argv["proxy"]
-    beside = runtime(layout, ON_CONTAINERD, nodes(ON_CONTAINERD)[0])  # for 'ctl image' and 'ctl container'
-    assert beside == runtime(layout, replace(ON_CONTAINERD, runtime=""), nodes(Settings("a", "192.0.2.1"))[0])
+    builtin = runtime(layout, ON_CONTAINERD, nodes(ON_CONTAINERD)[0])  # for 'ctl image' and 'ctl container'
+    assert builtin == runtime(layout, replace(ON_CONTAINERD, runtime=""), nodes(Settings("a", "192.0.2.1"))[0])
 
 
 def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
@@ -64,7 +64,7 @@ def test_commands_use_the_runtime_of_the_node(tmp_path: Path, monkeypatch: pytes
     assert context.neighbours() == [f"unix://{SOCKET}"]
     named = Context(
         state_dir=tmp_path, runtime_flag=f"unix://{SOCKET}"
-    )  # by the user, who is told that it has no images
+    )  # set by the user, who gets an error because this runtime has no image API
     assert (named.ensure_runtime(), named.neighbours()) == (f"unix://{SOCKET}", [])
 
 

@@ -1,4 +1,4 @@
-"""The objects that ``run``, ``expose`` and ``autoscale`` make."""
+"""The objects that ``run``, ``expose`` and ``autoscale`` generate."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 
 
-def test_run_makes_a_replication_controller_that_selects_its_pods_by_run() -> None:
+def test_run_generates_a_replication_controller_that_selects_by_the_run_label() -> None:
     obj = to_json(replication_controller("kubia", container("kubia", "luksa/kubia", 8080), 3))
     assert obj["spec"]["selector"] == {"run": "kubia"}
     assert obj["spec"]["template"]["metadata"]["labels"] == {"run": "kubia"}
@@ -21,7 +21,7 @@ def test_run_makes_a_replication_controller_that_selects_its_pods_by_run() -> No
     assert only["ports"][0]["containerPort"] == 8080
 
 
-def test_run_with_restart_never_makes_a_pod() -> None:
+def test_run_with_restart_never_generates_a_pod() -> None:
     obj = pod("once", container("once", "python:host", arguments=["-c", "print(1)"]), "Never")
     assert obj.spec.restartPolicy == "Never"
     assert list(obj.spec.containers[0].args) == ["-c", "print(1)"]
@@ -97,13 +97,13 @@ def test_pairs_are_read_from_repeated_and_comma_separated_flags() -> None:
         parse_pairs(["a"], "--labels")
 
 
-def test_autoscale_takes_shares_and_amounts() -> None:
+def test_autoscale_accepts_percentages_and_quantities() -> None:
     obj = to_json(autoscaler(by_name("deploy"), "kubia", "kubia", 2, 5, {"cpu": "80%", "memory": "200"}))
     assert obj["spec"]["scaleTargetRef"] == {"apiVersion": "apps/v1", "kind": "Deployment", "name": "kubia"}
     assert [metric["resource"] for metric in obj["spec"]["metrics"]] == [
         {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}},
         {"name": "memory", "target": {"type": "AverageValue", "averageValue": "200Mi"}},
     ]
-    assert not autoscaler(by_name("rc"), "a", "a", None, 2, {"cpu": ""}).spec.metrics  # the server knows what is usual
+    assert not autoscaler(by_name("rc"), "a", "a", None, 2, {"cpu": ""}).spec.metrics  # the server sets the default
     with pytest.raises(CtlError, match=r"--cpu 'much' is not a quantity.* or a percentage as in 80%"):
         autoscaler(by_name("rc"), "a", "a", None, 2, {"cpu": "much"})

@@ -19,8 +19,8 @@ SERVICE = "10.96.0.5"
 def test_a_connection_that_comes_too_early_waits_for_the_listener() -> None:
     def work() -> None:
         libc("unshare", CLONE_NEWNET)
-        for words in ("link set lo up", "route add local 10.96.0.0/16 dev lo"):
-            subprocess.run(["ip", *words.split()], check=True)
+        for args in ("link set lo up", "route add local 10.96.0.0/16 dev lo"):
+            subprocess.run(["ip", *args.split()], check=True)
         with hold_connections(Settings("a", "127.0.0.1")):
             client = socket.socket()
             client.setblocking(False)

@@ -1,4 +1,4 @@
-"""A container may end before anybody has joined it."""
+"""A container may exit before the client has attached to it."""
 
 from collections.abc import AsyncIterator, Callable
 from types import SimpleNamespace
@@ -12,7 +12,7 @@ from ctl.verbs import attach_session
 
 
 class Server:
-    """Knows one pod, whose containers have said "all"."""
+    """Serves one pod, whose containers have logged "all"."""
 
     def __init__(self, pod: Any) -> None:
         self.pod = pod
@@ -28,16 +28,16 @@ class Server:
 
 
 @pytest.mark.parametrize("refusal", [errors.BadRequest("it is not running"), CtlError("it is EXITED, not RUNNING")])
-async def test_the_output_of_a_container_is_read_when_it_has_ended(
+async def test_the_log_is_printed_if_the_container_has_already_exited(
     make_pod: Callable[..., Any], refusal: Exception, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """The server refuses to join it, or, if it does not know yet, the node does."""
+    """The API server rejects the attach request or, if its status is stale, the node does."""
 
     async def refuse(*_: Any) -> int:
         raise refusal
 
     monkeypatch.setattr(attach_session, "attach_to", refuse)
-    ended = "{name: tools, state: {terminated: {exitCode: 3}}}"
-    server: Any = Server(make_pod(f"{{ephemeralContainerStatuses: [{ended}]}}"))
+    terminated = "{name: tools, state: {terminated: {exitCode: 3}}}"
+    server: Any = Server(make_pod(f"{{ephemeralContainerStatuses: [{terminated}]}}"))
     assert await attach_session.attach_or_print_log(server, server.pod, "tools", stdin=True, tty=False) == 3
     assert capfd.readouterr().out == "all\n"

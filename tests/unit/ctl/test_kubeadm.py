@@ -1,4 +1,4 @@
-"""A machine joins a cluster that kubeadm has set up, with the command that kubeadm prints."""
+"""A host joins a kubeadm cluster with the command that kubeadm prints."""
 
 import json
 import ssl
@@ -24,7 +24,7 @@ from ctl.local.state.pki import ensure_pki
 from ctl.local.state.settings import Settings, check
 
 TOKEN = jointokens.Token("abcdef", "0123456789abcdef")
-MACHINE = Settings("b", "192.0.2.2")
+HOST = Settings("b", "192.0.2.2")
 CLUSTER = """\
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
@@ -45,7 +45,7 @@ MAPS = {"kubeadm-config": {"ClusterConfiguration": CLUSTER}, "kubelet-config": {
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[tuple[str, bytes, dict[str, Any]]]:
-    """The address of a server with the public ConfigMaps of a kubeadm cluster, its CA, and these by their names."""
+    """The address of a server that has a kubeadm cluster's public ConfigMaps, its CA, and the ConfigMaps by name."""
     layout = Layout(tmp_path)
     ensure_pki(layout.pki, Settings("a", "127.0.0.1"))
     tls = layout.tls("apiserver")
@@ -100,21 +100,23 @@ def test_damaged_settings_are_reported() -> None:
 @pytest.mark.parametrize("has_proxy", [False, True])
 def test_the_components_use_the_http_api(tmp_path: Path, has_proxy: bool) -> None:
     published = kubeadm.read({**MAPS, **({"kube-proxy": {}} if has_proxy else {})})
-    parts = components(Layout(tmp_path), check(kubeadm.settings_of(MACHINE, "https://api.test:6443", published)))
-    assert [each.name for each in parts] == ["cri_runtime", *([] if has_proxy else ["proxy"]), "kubelet"]
-    for each in parts[1:]:
-        assert f"--kubeconfig={tmp_path}/kubeconfig" in each.argv and "--cluster-dns=10.96.0.10" in each.argv
-        assert not any(flag.startswith("--server") for flag in each.argv)
+    parts = components(Layout(tmp_path), check(kubeadm.settings_of(HOST, "https://api.test:6443", published)))
+    assert [part.name for part in parts] == ["cri_runtime", *([] if has_proxy else ["proxy"]), "kubelet"]
+    for component in parts[1:]:
+        assert f"--kubeconfig={tmp_path}/kubeconfig" in component.argv and "--cluster-dns=10.96.0.10" in component.argv
+        assert not any(flag.startswith("--server") for flag in component.argv)
     assert "--cluster-cidr=10.32.0.0/16,10.96.0.0/12" in parts[0].argv
 
 
 @pytest.mark.parametrize("approves", [False, True])
-def test_the_kubelet_asks_for_a_certificate_only_if_somebody_approves_it(tmp_path: Path, approves: bool) -> None:
+def test_the_kubelet_requests_a_serving_certificate_only_with_server_tls_bootstrap(
+    tmp_path: Path, approves: bool
+) -> None:
     text = f"{KUBELET}serverTLSBootstrap: {str(approves).lower()}\n"
     published = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": text}})
     key = nodecertificates.generate_key()
     own = NodeCertificate(tmp_path / "crt", tmp_path / "key", nodecertificates.SERVING)
-    own.cert.write_bytes(kubeadm.serving_certificate(MACHINE, key, published))
+    own.cert.write_bytes(kubeadm.serving_certificate(HOST, key, published))
     certificate = x509.load_pem_x509_certificate(own.cert.read_bytes())
     now = kubeadm.datetime.now(kubeadm.UTC)
     assert certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
@@ -123,12 +125,12 @@ def test_the_kubelet_asks_for_a_certificate_only_if_somebody_approves_it(tmp_pat
 
 
 @pytest.mark.parametrize("approves", [False, True])
-def test_a_machine_with_a_new_address_signs_a_new_certificate(tmp_path: Path, approves: bool) -> None:
+def test_a_host_with_a_new_address_signs_a_new_certificate(tmp_path: Path, approves: bool) -> None:
     published = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": f"{KUBELET}serverTLSBootstrap: {approves}\n"}})
-    layout, moved = Layout(tmp_path), replace(MACHINE, node_ip="192.0.2.200")
+    layout, moved = Layout(tmp_path), replace(HOST, node_ip="192.0.2.200")
     layout.pki.mkdir()
     tls = layout.tls("kubelet-server")
-    tls.cert.write_bytes(kubeadm.serving_certificate(MACHINE, nodecertificates.generate_key(), published))
+    tls.cert.write_bytes(kubeadm.serving_certificate(HOST, nodecertificates.generate_key(), published))
     own = NodeCertificate(tls.cert, tls.key, nodecertificates.SERVING, address=moved.node_ip)
     assert own.renew_at() == 0
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""Which cluster a command means, and what ``ctl up`` and ``ctl down`` do to kubectl's config."""
+"""Cluster selection for commands, and how ``ctl up`` and ``ctl down`` change the user's kubeconfig."""
 
 import base64
 import json
@@ -31,7 +31,7 @@ from ctl.main import run
 
 KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.environ.get('PATH', '')}")
 
-THEIRS = """\
+EXISTING = """\
 apiVersion: v1
 kind: Config
 current-context: prod
@@ -55,7 +55,7 @@ preferences: {}
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A home of our own, and a cluster's files below it, in the place of the default cluster's."""
+    """A temporary home directory, and a state directory that replaces the default one."""
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     for name in ("KUBECONFIG", "KNARR_STATE_DIR", "SUDO_UID"):
         monkeypatch.delenv(name, raising=False)
@@ -66,109 +66,114 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "home"
 
 
-def tell(state: Path, **wishes: Any) -> str:
-    """The closing message of ``ctl up``."""
-    settings = Settings("node", "127.0.0.1", rest=wishes.pop("rest", True))
+def add_cluster(state: Path, **options: Any) -> str:
+    """Add the cluster to the kubeconfig as ``ctl up`` does, and return the closing message."""
+    settings = Settings("node", "127.0.0.1", rest=options.pop("rest", True))
     return "\n".join(
-        cluster_kubeconfig.add_cluster(Layout(state), settings, wishes.get("kubeconfig"), wishes.get("keep_context"))
+        cluster_kubeconfig.add_cluster(Layout(state), settings, options.get("kubeconfig"), options.get("keep_context"))
     )
 
 
-def without_ours(text: str) -> Any:
+def without_knarr_entries(text: str) -> Any:
     config = parse(text)
     for section in ("clusters", "users", "contexts"):
-        config[section] = [each for each in config[section] if "extensions" not in str(each)]
+        config[section] = [entry for entry in config[section] if "extensions" not in str(entry)]
     return render(config)
 
 
-def test_up_adds_to_what_others_have_and_purge_takes_back_only_that(home: Path) -> None:
+def test_up_merges_into_an_existing_kubeconfig_and_purge_removes_only_its_entries(home: Path) -> None:
     file = home / ".kube/config"
     file.parent.mkdir(parents=True)
-    file.write_text(THEIRS)
+    file.write_text(EXISTING)
     file.chmod(0o640)
-    assert "previously prod" in tell(home.parent / "state")
+    assert "previously prod" in add_cluster(home.parent / "state")
     text = file.read_text()
     assert file.stat().st_mode & 0o777 == 0o640
     assert parse(text)["current-context"] == "knarr-2", "the name knarr is another's"
-    assert [*parse(text)] == [*parse(THEIRS)]
+    assert [*parse(text)] == [*parse(EXISTING)]
     for line in ("token: 0755", 'username: "yes"', "token: theirs", "insecure-skip-tls-verify: true", '"007"'):
         assert line in text
-    assert without_ours(text.replace("current-context: knarr-2", "current-context: prod")) == render(parse(THEIRS))
-    assert tell(home.parent / "state").endswith(f"(context knarr-2 in {file})")
+    assert without_knarr_entries(text.replace("current-context: knarr-2", "current-context: prod")) == render(
+        parse(EXISTING)
+    )
+    assert add_cluster(home.parent / "state").endswith(f"(context knarr-2 in {file})")
     assert file.read_text() == text, "twice is once"
     assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=False)) == []
     assert file.read_text() == text.replace("current-context: knarr-2", "current-context: prod")
     assert list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=True)) == []
-    assert file.read_text() == render(parse(THEIRS))
+    assert file.read_text() == render(parse(EXISTING))
 
 
-def test_a_context_that_its_user_has_changed_stays_so(home: Path) -> None:
-    tell(home.parent / "state")
+def test_user_changes_to_the_context_are_preserved(home: Path) -> None:
+    add_cluster(home.parent / "state")
     file = home / ".kube/config"
     assert file.stat().st_mode & 0o777 == 0o600
     file.write_text(
         file.read_text().replace("name: knarr\n  context", "name: mine\n  context").replace("default", "team")
     )
-    tell(home.parent / "state")
+    add_cluster(home.parent / "state")
     contexts = entries(parse(file.read_text()), "contexts")
-    assert [(name, said["namespace"]) for name, said in contexts.items()] == [("mine", "team")]
+    assert [(name, context["namespace"]) for name, context in contexts.items()] == [("mine", "team")]
 
 
 @pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
-def test_kubectl_reads_writes_and_keeps_it(home: Path) -> None:
-    tell(home.parent / "state")
+def test_the_kubeconfig_round_trips_through_kubectl(home: Path) -> None:
+    add_cluster(home.parent / "state")
 
-    def ask(*words: str) -> str:
-        return subprocess.run([str(KUBECTL), "config", *words], capture_output=True, text=True, check=True).stdout
+    def kubectl_config(*args: str) -> str:
+        return subprocess.run([str(KUBECTL), "config", *args], capture_output=True, text=True, check=True).stdout
 
-    assert ask("current-context") == "knarr\n"
-    ask("set-context", "--current", "--namespace=team")
-    ask("set-cluster", "other", "--server=https://other.test")
-    assert '"https://127.0.0.1:6443"' in ask("view", "--minify", "-o", "json")
-    tell(home.parent / "state")
-    assert ask("view", "-o", "jsonpath={.contexts[*].context.namespace} {.clusters[*].name}") == "team knarr other"
+    assert kubectl_config("current-context") == "knarr\n"
+    kubectl_config("set-context", "--current", "--namespace=team")
+    kubectl_config("set-cluster", "other", "--server=https://other.test")
+    assert '"https://127.0.0.1:6443"' in kubectl_config("view", "--minify", "-o", "json")
+    add_cluster(home.parent / "state")
+    assert (
+        kubectl_config("view", "-o", "jsonpath={.contexts[*].context.namespace} {.clusters[*].name}")
+        == "team knarr other"
+    )
     list(cluster_kubeconfig.release_context(Layout(home.parent / "state"), is_purged=True))
-    assert ask("view", "-o", "jsonpath={.clusters[*].name}{.users}{.contexts}") in ("other", "othernullnull")
+    assert kubectl_config("view", "-o", "jsonpath={.clusters[*].name}{.users}{.contexts}") in ("other", "othernullnull")
 
 
-def test_another_cluster_takes_no_ones_place_and_flags_are_remembered(home: Path, tmp_path: Path) -> None:
+def test_a_second_cluster_keeps_the_current_context_and_flags_are_remembered(home: Path, tmp_path: Path) -> None:
     shutil.copytree(tmp_path / "state", other := tmp_path / "other")
-    tell(tmp_path / "state")
-    assert "--context=knarr-other get pods" in tell(other)
-    assert "--kubeconfig=" in tell(other, kubeconfig=False)
+    add_cluster(tmp_path / "state")
+    assert "--context=knarr-other get pods" in add_cluster(other)
+    assert "--kubeconfig=" in add_cluster(other, kubeconfig=False)
     file = home / ".kube/config"
     file.unlink()
-    assert "--kubeconfig=" in tell(other) and not file.exists()
-    assert "HTTP API is off" in tell(tmp_path / "state", rest=False) and not file.exists()
-    file.write_text(THEIRS)
-    assert "is still prod" in tell(tmp_path / "state", keep_context=True)
+    assert "--kubeconfig=" in add_cluster(other) and not file.exists()
+    assert "HTTP API is off" in add_cluster(tmp_path / "state", rest=False) and not file.exists()
+    file.write_text(EXISTING)
+    assert "is still prod" in add_cluster(tmp_path / "state", keep_context=True)
 
 
-def test_clusters_with_the_same_last_name_keep_apart_in_all_files_that_kubectl_merges(
+def test_clusters_with_the_same_basename_get_unique_names_across_merged_files(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second, third = (shutil.copytree(tmp_path / "state", tmp_path / name / "k") for name in ("a", "b", "c/b"))
-    tell(first)
+    add_cluster(first)
     assert (
-        tell(second)
+        add_cluster(second)
         == f"kubectl --context=knarr-b-k get pods (the current context is still knarr-k, the cluster in {first})"
     )
     (tmp_path / "front").touch()
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/front:{home}/.kube/config")
-    assert "--context=knarr-b-k-2 get pods (the current context is still knarr-k," in tell(third)
+    assert "--context=knarr-b-k-2 get pods (the current context is still knarr-k," in add_cluster(third)
     assert "current-context" not in read_config(tmp_path / "front")
 
 
-def test_down_goes_back_only_to_a_context_that_up_has_replaced(
+def test_down_restores_only_a_context_that_up_replaced(
     home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file, state = home / ".kube/config", tmp_path / "state"
     file.parent.mkdir(parents=True)
 
     def current_after_down(edit: Any) -> str:
-        file.write_text(THEIRS)
-        tell(state)
-        tell(state)
+        file.write_text(EXISTING)
+        add_cluster(state)
+        add_cluster(state)
         change(file, edit)
         assert list(cluster_kubeconfig.release_context(Layout(state), is_purged=True)) == []
         return str(read_config(file)["current-context"])
@@ -179,29 +184,29 @@ def test_down_goes_back_only_to_a_context_that_up_has_replaced(
     assert current_after_down(lambda config: config["contexts"].pop(0)) == ""
 
 
-def test_a_new_user_gets_a_context_that_takes_nobodys_name(home: Path, tmp_path: Path) -> None:
+def test_a_new_user_gets_a_context_with_an_unused_name(home: Path, tmp_path: Path) -> None:
     file, layout = home / ".kube/config", Layout(tmp_path / "state")
     file.parent.mkdir(parents=True)
-    file.write_text(THEIRS)
+    file.write_text(EXISTING)
     write_settings(layout, Settings("node", "127.0.0.1", rest=True))
-    tell(layout.state_dir)
+    add_cluster(layout.state_dir)
     for user in ("ann", "prod", "ann"):
         assert list(cluster_kubeconfig.add_user(layout, user, layout.admin_tls())) == []
-    tell(layout.state_dir)
-    users = {name: said["user"] for name, said in entries(read_config(file), "contexts").items()}
+    add_cluster(layout.state_dir)
+    users = {name: context["user"] for name, context in entries(read_config(file), "contexts").items()}
     assert users == {name: name for name in ("prod", "knarr-2", "ann", "knarr-2-prod")}
     change(file, lambda config: config.update({"current-context": "ann"}))
     list(cluster_kubeconfig.release_context(layout, is_purged=True))
-    assert file.read_text() == render(parse(THEIRS))
+    assert file.read_text() == render(parse(EXISTING))
 
 
 @pytest.mark.parametrize("line", ["status", "down", "image ls", "container ps", "container volume ls"])
-def test_a_second_terminal_learns_whose_the_context_is_and_starts_nothing(
+def test_a_command_without_the_state_directory_names_the_contexts_cluster_and_starts_nothing(
     home: Path, tmp_path: Path, line: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("ctl.client.context.RUNTIME_SOCKET", str(tmp_path / "none.sock"))
     monkeypatch.setattr("ctl.local.state.layout.DEFAULT_RUN_DIR", tmp_path / "run")
-    tell(other := (tmp_path / "state").rename(tmp_path / "other"))
+    add_cluster(other := (tmp_path / "state").rename(tmp_path / "other"))
     with suppress(Failure):
         run(line.split())
     assert f"the context knarr-other belongs to the cluster in {other}" in capsys.readouterr().err
@@ -213,9 +218,9 @@ def test_a_file_that_cannot_be_changed_is_left_alone_and_reported(home: Path) ->
     file.parent.mkdir(parents=True)
     for text in ("- a\n- list\n", "{broken: [", "clusters: text\n"):
         file.write_text(text)
-        assert "was left alone" in tell(home.parent / "state")
+        assert "was left alone" in add_cluster(home.parent / "state")
         assert file.read_text() == text
-    assert [each.name for each in file.parent.iterdir()] == ["config"]
+    assert [path.name for path in file.parent.iterdir()] == ["config"]
 
 
 def test_two_concurrent_writers_lose_nothing(tmp_path: Path) -> None:
@@ -231,7 +236,7 @@ def test_two_concurrent_writers_lose_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_under_sudo_it_is_the_callers_file_and_nobody_elses(
+def test_under_sudo_the_file_is_written_with_the_callers_permissions(
     home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     home = Path(tempfile.mkdtemp(dir="/tmp"))  # pytest's own directory is closed to other users
@@ -244,7 +249,7 @@ def test_under_sudo_it_is_the_callers_file_and_nobody_elses(
     monkeypatch.setattr("pwd.getpwuid", lambda uid: Nobody)
     monkeypatch.setenv("SUDO_UID", "65534")
     monkeypatch.setenv("SUDO_COMMAND", "/usr/bin/ctl up")
-    tell(tmp_path / "state")
+    add_cluster(tmp_path / "state")
     file = home / ".kube/config"
     assert (file.stat().st_uid, file.stat().st_mode & 0o777, os.geteuid()) == (65534, 0o600, 0)
     file.unlink()
@@ -252,7 +257,7 @@ def test_under_sudo_it_is_the_callers_file_and_nobody_elses(
     secret.write_text("")
     secret.chmod(0o600)
     file.symlink_to(secret)
-    assert "was left alone" in tell(tmp_path / "state") and secret.read_text() == ""
+    assert "was left alone" in add_cluster(tmp_path / "state") and secret.read_text() == ""
 
 
 @pytest.mark.parametrize(
@@ -265,12 +270,12 @@ def test_under_sudo_it_is_the_callers_file_and_nobody_elses(
         ("", 1000),
     ],
 )
-def test_a_root_shell_is_roots(command: str, expected: int | None) -> None:
+def test_a_root_shell_has_no_sudo_caller(command: str, expected: int | None) -> None:
     assert sudo.caller({"SUDO_UID": "1000", "SUDO_COMMAND": command}) == expected
     assert sudo.caller({}) is None
 
 
-# --- which cluster a command means ---------------------------------------------------------------------------------
+# --- cluster selection ---------------------------------------------------------------------------------------------
 
 
 def config_of(server: str, grpc: str = "", current: str = "") -> dict[str, Any]:
@@ -290,7 +295,7 @@ def config_of(server: str, grpc: str = "", current: str = "") -> dict[str, Any]:
 
 @pytest.fixture
 def files(home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """``state`` is the local cluster, ``far`` one of ours, ``prod`` another's."""
+    """``state`` is the local cluster, ``far`` a remote knarr cluster, and ``prod`` a third-party cluster."""
     monkeypatch.setattr("ctl.client.context.DEFAULT_STATE_DIR", str(tmp_path / "state"))
     state = tmp_path / "state"
     rendered = render_config("local:7443", *(state / "pki" / name for name in ("ca.crt", "admin.crt", "admin.key")))
@@ -305,7 +310,7 @@ def server(**flags: Any) -> str:
     return Context(**flags).target().server
 
 
-def test_kubeconfig_wins_over_the_local_cluster_when_it_names_one_of_ours(
+def test_kubeconfig_overrides_the_local_cluster_if_it_names_a_knarr_cluster(
     files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert server() == "local:7443"
@@ -318,7 +323,7 @@ def test_kubeconfig_wins_over_the_local_cluster_when_it_names_one_of_ours(
     assert tls is not None and tls.key.read_bytes() == b"pem"
 
 
-def test_a_program_that_knows_nothing_of_kubeconfig_stays_with_its_cluster(
+def test_an_unrelated_or_invalid_kubeconfig_does_not_override_the_local_cluster(
     files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (files / "broken").write_text("{")
@@ -331,14 +336,14 @@ def test_a_program_that_knows_nothing_of_kubeconfig_stays_with_its_cluster(
 
 
 def test_the_local_clusters_file_for_kubectl_changes_nothing(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever has set it for kubectl keeps the context and namespace that 'ctl config' has chosen."""
+    """A user who sets KUBECONFIG for kubectl keeps the context and namespace chosen with 'ctl config'."""
     (files / "state/kubeconfig").write_text((files / "far").read_text())
     monkeypatch.setenv("KUBECONFIG", str(files / "state/kubeconfig"))
     run(["config", "set-context", "--current", "--namespace=team"])
     assert (server(), Context().current_namespace()) == ("local:7443", "team")
 
 
-def test_several_files_are_one_and_the_first_counts(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_several_files_are_merged_and_the_first_takes_precedence(files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECONFIG", f"{files}/missing::{files}/prod:{files}/far")
     assert server() == "local:7443"
     assert server(context_name="far") == "far.test:7443"
@@ -362,12 +367,12 @@ def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
     with pytest.raises(NoCluster, match=r"permission denied reading the config .*: run sudo"):
         server()
     (files / "home/.kube/config").write_text((files / "prod").read_text())
-    tell(files / "state", keep_context=True)
+    add_cluster(files / "state", keep_context=True)
     assert server() == "127.0.0.1:7443", "although the current context is another's"
     assert server(state_dir=files / "state") == "127.0.0.1:7443"
 
 
-def test_without_a_local_cluster_the_users_own_config_counts(files: Path) -> None:
+def test_without_a_local_cluster_the_users_kubeconfig_is_used(files: Path) -> None:
     (files / "state/config").unlink()
     with pytest.raises(NoCluster, match="no cluster is up"):
         server()
@@ -383,24 +388,24 @@ def test_without_a_local_cluster_the_users_own_config_counts(files: Path) -> Non
         server()
 
 
-# --- whether there is something that kubectl can speak to ------------------------------------------------------------
+# --- whether the HTTP API is served for kubectl ----------------------------------------------------------------------
 
 
 def test_a_new_cluster_serves_the_http_api_and_an_older_one_stays_as_it_is(tmp_path: Path) -> None:
     layout, settings = Layout(tmp_path), Settings("node", "127.0.0.1", port_offset=free_port() - 6443)
-    served, why = decide(layout, settings, None)
-    assert (served.rest, served.tokens, why) == (True, True, "")
+    served, reason = decide(layout, settings, None)
+    assert (served.rest, served.tokens, reason) == (True, True, "")
     assert decide(layout, settings, False) == (settings, "")
     with socket.create_server(("127.0.0.1", settings.port("rest"))):
-        off, why = decide(layout, settings, None)
-        assert not off.rest and "the port is taken by" in why
+        off, reason = decide(layout, settings, None)
+        assert not off.rest and "the port is taken by" in reason
     layout.config.touch()  # it has been up
     assert decide(layout, settings, None) == (settings, "")
     assert decide(layout, off, None) == (served, ""), "the port is free now"
     assert decide(layout, off, False) == (settings, "")
 
 
-def test_names_stay_as_they_are_in_any_locale(tmp_path: Path) -> None:
+def test_names_are_preserved_in_any_locale(tmp_path: Path) -> None:
     path = tmp_path / "config"
     path.write_text("contexts:\n- name: Büro\n  context: {cluster: x}\n", encoding="utf-8")
     edit = "config.update({'current-context': 'x'})"
@@ -411,14 +416,14 @@ def test_names_stay_as_they_are_in_any_locale(tmp_path: Path) -> None:
     assert "- name: Büro\n" in path.read_text(encoding="utf-8")
 
 
-def test_a_config_in_yaml_with_braces_is_read(tmp_path: Path) -> None:
-    """In a process of its own, as the short way of ``ctl get`` loads no module for JSON."""
+def test_a_config_in_yaml_flow_style_is_read(tmp_path: Path) -> None:
+    """Runs in a separate process, because the fast path of ``ctl get`` imports no JSON module."""
     config = tmp_path / "config"
     config.write_text(
         "clusters: [{name: c, cluster: {server: 'http://127.0.0.1:1'}}]\n"
         "contexts: [{name: c, context: {cluster: c}}]\ncurrent-context: c\n"
     )
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "ctl", f"--config={config}", "get", "pods"], capture_output=True, text=True, timeout=60
     )
-    assert "127.0.0.1:1" in done.stderr and "Traceback" not in done.stderr
+    assert "127.0.0.1:1" in result.stderr and "Traceback" not in result.stderr

@@ -44,7 +44,7 @@ def certificate(directory: Path, name: str) -> x509.Certificate:
 
 
 def attribute(cert: x509.Certificate, oid: x509.ObjectIdentifier) -> list[str | bytes]:
-    return [each.value for each in cert.subject.get_attributes_for_oid(oid)]
+    return [entry.value for entry in cert.subject.get_attributes_for_oid(oid)]
 
 
 # --- layout and settings -------------------------------------------------------------------------------------------
@@ -60,7 +60,7 @@ def test_any_other_cluster_lives_below_its_directory() -> None:
     assert layout.log("store") == Path("/tmp/x/logs/store.log")
 
 
-def test_settings_come_back_as_they_were_written(tmp_path: Path) -> None:
+def test_settings_round_trip(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, SETTINGS)
     assert read_settings(layout) == SETTINGS
@@ -70,7 +70,7 @@ def test_an_earlier_version_can_read_what_a_later_one_wrote(tmp_path: Path) -> N
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, history="24h"))
     written = json.loads(layout.settings.read_text())
-    assert written["history"] == "24h" and "hollow" not in written  # which was not always known
+    assert written["history"] == "24h" and "hollow" not in written  # unknown to earlier versions
     layout.settings.write_text(json.dumps({**written, "of-later": 1}))
     assert read_settings(layout) == replace(SETTINGS, history="24h")
 
@@ -95,7 +95,7 @@ def test_the_files_of_containers_are_for_root_only(tmp_path: Path, monkeypatch: 
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
 
 
-def test_purge_removes_no_directory_that_is_not_a_clusters(tmp_path: Path) -> None:
+def test_purge_refuses_a_directory_without_a_cluster(tmp_path: Path) -> None:
     (tmp_path / "thesis").write_text("years of work")
     (tmp_path / "lock").touch()  # a refused command leaves this
     with pytest.raises(LabError, match="nothing was removed"):
@@ -130,16 +130,16 @@ def test_the_offset_shifts_every_port() -> None:
         ({"nodes": 0}, "out of range: 1 to 50"),
     ],
 )
-def test_settings_that_cannot_work_are_refused(changes: dict[str, object], message: str) -> None:
+def test_invalid_settings_are_rejected(changes: dict[str, object], message: str) -> None:
     with pytest.raises(LabError) as caught:
         check(replace(SETTINGS, **changes))  # type: ignore[arg-type]
     assert message in str(caught.value)
 
 
-def test_clusters_beside_each_other_have_networks_of_their_own() -> None:
-    everyone = [replace(SETTINGS, network=number) for number in range(10)]
-    for what in ("bridge", "pod_cidr", "service_cidr", "load_balancer_cidr"):
-        assert len({getattr(each, what) for each in everyone}) == 10
+def test_clusters_on_one_host_have_separate_networks() -> None:
+    clusters = [replace(SETTINGS, network=number) for number in range(10)]
+    for name in ("bridge", "pod_cidr", "service_cidr", "load_balancer_cidr"):
+        assert len({getattr(settings, name) for settings in clusters}) == 10
 
 
 def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
@@ -151,12 +151,12 @@ def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
     with subprocess.Popen([sys.executable, "-c", code], stdin=PIPE, stdout=PIPE, text=True) as other:
         assert other.stdin and other.stdout
         theirs = int(other.stdout.readline())
-        ours = free_network(nobody)
-        assert ours != theirs and free_network(nobody) == ours
+        own = free_network(nobody)
+        assert own != theirs and free_network(nobody) == own
         other.stdin.write("\n")
 
 
-def test_a_network_is_kept_for_a_cluster_until_that_is_gone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_network_is_reserved_until_its_cluster_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     settings = tmp_path / "up.json"
     settings.touch()
@@ -189,7 +189,7 @@ def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
         other.stdin.write("\n")
 
 
-def test_a_port_that_only_the_http_api_would_need_is_left_alone_too(tmp_path: Path) -> None:
+def test_an_offset_is_skipped_if_its_http_api_port_is_in_use(tmp_path: Path) -> None:
     first = free_offset(Layout(tmp_path), OFFSETS)
     with socket.create_server(("127.0.0.1", 6443 + first)):
         release_offset(first)
@@ -198,7 +198,7 @@ def test_a_port_that_only_the_http_api_would_need_is_left_alone_too(tmp_path: Pa
     assert offset != first
 
 
-def test_nodes_go_only_with_the_whole_cluster(tmp_path: Path) -> None:
+def test_the_node_count_cannot_shrink_while_the_cluster_is_up(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1", nodes=3))
     assert resolve_settings(layout, nodes=1).nodes == 1
@@ -208,7 +208,7 @@ def test_nodes_go_only_with_the_whole_cluster(tmp_path: Path) -> None:
         resolve_settings(layout, nodes=1)
 
 
-def test_pods_that_have_tokens_get_them_also_without_the_http_api(tmp_path: Path) -> None:
+def test_service_account_tokens_stay_enabled_when_the_http_api_is_disabled(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, SETTINGS)
     for rest, tokens in ((None, False), (True, True), (False, True)):
@@ -223,7 +223,7 @@ def test_without_a_network_pods_reach_the_api_at_their_bridge(tmp_path: Path) ->
     assert "cri_runtime" in server.needs and "10.244.0.1:6443" not in server.listens
 
 
-def test_a_machine_takes_its_address_once_it_has_a_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_adopts_its_address_once_it_has_a_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1"))
     monkeypatch.setattr("ctl.local.state.settings.node_address", lambda: "192.0.2.9")
@@ -233,11 +233,11 @@ def test_a_machine_takes_its_address_once_it_has_a_network(tmp_path: Path, monke
 
 
 def test_the_first_free_network_is_taken() -> None:
-    there, anyone = {"knarr0", "knarr1"}.__contains__, lambda bridge: True
-    assert free_network(there, anyone, lambda bridge: False) == 2
-    assert free_network(there, anyone, {"knarr2", "knarr3"}.__contains__) == 4  # clusters that are down keep theirs
-    assert free_network(there, anyone, lambda bridge: False, [IPv4Address("10.246.0.9")]) == 3  # the machine's own
-    assert free_network(there, anyone, lambda bridge: True) == 2  # while there are others
+    exists, always = {"knarr0", "knarr1"}.__contains__, lambda bridge: True
+    assert free_network(exists, always, lambda bridge: False) == 2
+    assert free_network(exists, always, {"knarr2", "knarr3"}.__contains__) == 4  # clusters that are down keep theirs
+    assert free_network(exists, always, lambda bridge: False, [IPv4Address("10.246.0.9")]) == 3  # used by the host
+    assert free_network(exists, always, lambda bridge: True) == 2  # while there are others
     with pytest.raises(LabError, match="all 10 networks are taken"):
         free_network(lambda bridge: True)
 
@@ -265,7 +265,7 @@ def test_every_component_gets_the_identity_kubernetes_gives_it(tmp_path: Path) -
     assert attribute(certificate(tmp_path, "admin"), NameOID.ORGANIZATION_NAME) == ["system:masters"]
 
 
-def test_servers_answer_to_their_names_and_clients_cannot_serve(tmp_path: Path) -> None:
+def test_server_certificates_have_sans_and_client_certificates_cannot_serve(tmp_path: Path) -> None:
     ensure_pki(tmp_path, SETTINGS)
     names = certificate(tmp_path, "kubelet").extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert {str(ip) for ip in names.get_values_for_type(x509.IPAddress)} == {"192.0.2.7", "127.0.0.1"}
@@ -311,14 +311,14 @@ def test_certificates_are_renewed_before_they_expire(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [b"", b"not a certificate"])
-def test_a_damaged_pair_is_made_anew(tmp_path: Path, damage: bytes) -> None:
+def test_a_corrupt_certificate_is_reissued(tmp_path: Path, damage: bytes) -> None:
     ensure_pki(tmp_path, SETTINGS)
     (tmp_path / "proxy.crt").write_bytes(damage)
     ensure_pki(tmp_path, SETTINGS)
     certificate(tmp_path, "proxy").verify_directly_issued_by(certificate(tmp_path, "ca"))
 
 
-def test_a_signing_key_stays_for_what_it_signed(tmp_path: Path) -> None:
+def test_a_signing_key_is_kept_unless_it_is_truncated(tmp_path: Path) -> None:
     file = tmp_path / "key"
     ensure_key(file)
     before = file.read_bytes()
@@ -332,7 +332,7 @@ def test_a_signing_key_stays_for_what_it_signed(tmp_path: Path) -> None:
 # --- components ----------------------------------------------------------------------------------------------------
 
 
-def test_components_need_only_what_is_started_before_them() -> None:
+def test_components_start_after_their_dependencies() -> None:
     started: set[str] = set()
     for component in parts.components(Layout(Path("/x")), SETTINGS):
         assert set(component.needs) <= started
@@ -340,11 +340,11 @@ def test_components_need_only_what_is_started_before_them() -> None:
 
 
 def test_nodes_share_no_name_address_device_or_directory() -> None:
-    layout, everyone = Layout(Path("/x")), nodes(replace(SETTINGS, nodes=3))
-    assert [node.name for node in everyone] == ["node-1", "node-1-2", "node-1-3"]
-    for what in ("name", "ip", "bridge", "pod_cidr", "kubelet", "runtime"):
-        assert len({getattr(node, what) for node in everyone}) == 3, what
-    assert len({node.files(layout).cgroup_root for node in everyone}) == 3
+    layout, all_nodes = Layout(Path("/x")), nodes(replace(SETTINGS, nodes=3))
+    assert [node.name for node in all_nodes] == ["node-1", "node-1-2", "node-1-3"]
+    for name in ("name", "ip", "bridge", "pod_cidr", "kubelet", "runtime"):
+        assert len({getattr(node, name) for node in all_nodes}) == 3, name
+    assert len({node.files(layout).cgroup_root for node in all_nodes}) == 3
 
 
 def test_no_two_components_listen_on_one_address() -> None:

@@ -1,4 +1,4 @@
-"""The machines of ``ctl lab``, without a cluster on them: what reaches whom, and what is left."""
+"""The machines of ``ctl lab``, without a cluster: connectivity, lifecycle and cleanup."""
 
 import asyncio
 import os
@@ -42,26 +42,26 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
 
 
 def endpoint(machine: Machine) -> socket.socket:
-    """A socket on a machine, in this process."""
+    """Return a socket in the machine's network namespace, owned by this process."""
     sock = machine.socket(socket.SOCK_DGRAM)
     sock.bind((machine.address, PORT))
-    sock.settimeout(0.5)  # a packet may take long on a busy processor
+    sock.settimeout(0.5)  # a packet may be delayed on a busy CPU
     return sock
 
 
-def reached(lab: Lab) -> set[str]:
-    """Which machine reaches which now, such as ``ab``."""
+def reachable_pairs(lab: Lab) -> set[str]:
+    """Return the pairs of machines that can communicate; ``ab`` means that a reaches b."""
     pairs = set()
     running = [machine for machine in lab.machines().values() if machine.is_on]
     for receiver in running:
-        with closing(endpoint(receiver)) as ear:
+        with closing(endpoint(receiver)) as listener:
             for sender in running:
                 if sender != receiver:
-                    with closing(endpoint(sender)) as mouth:
-                        mouth.sendto(sender.name.encode(), (receiver.address, PORT))
+                    with closing(endpoint(sender)) as client:
+                        client.sendto(sender.name.encode(), (receiver.address, PORT))
             with suppress(TimeoutError):
                 for _ in running[1:]:
-                    pairs.add(f"{ear.recv(10).decode()}{receiver.name}")
+                    pairs.add(f"{listener.recv(10).decode()}{receiver.name}")
     return pairs
 
 
@@ -69,16 +69,16 @@ ALL = {"ab", "ac", "ba", "bc", "ca", "cb"}
 
 
 @pytest.mark.root
-def test_a_cut_loses_packets_until_it_is_mended(lab: Lab) -> None:
-    assert reached(lab) == ALL
+def test_a_cut_link_drops_packets_until_it_is_healed(lab: Lab) -> None:
+    assert reachable_pairs(lab) == ALL
     assert lab.cut("a", "b") == "a is cut off from b"
-    assert reached(lab) == ALL - {"ab", "ba"}
+    assert reachable_pairs(lab) == ALL - {"ab", "ba"}
     assert lab.heal("a", "b") == "a and b reach each other again"
     assert lab.cut("c", one_way=True) == "nothing that c sends reaches a and b"
-    assert reached(lab) == ALL - {"ca", "cb"}
+    assert reachable_pairs(lab) == ALL - {"ca", "cb"}
     assert "no link is cut there" in lab.heal("a", "b")
     assert lab.heal() == "all machines reach each other again"
-    assert reached(lab) == ALL
+    assert reachable_pairs(lab) == ALL
     assert lab.heal() == "no link is cut"
 
 
@@ -87,7 +87,7 @@ def test_a_killed_machine_starts_again_with_its_files(lab: Lab) -> None:
     machine = lab.machine("b")
     machine.run("sh", "-c", f"mkdir -p {machine.state_dir}/run; echo kept >{machine.state_dir}/file")
     assert lab.kill("b") == "machine b was killed"
-    assert (lab.status("b"), reached(lab)) == ("Off", {"ac", "ca"})
+    assert (lab.status("b"), reachable_pairs(lab)) == ("Off", {"ac", "ca"})
     with pytest.raises(LabError, match="machine b is off: 'ctl lab start b' starts it"):
         lab.machine("b")
     assert lab.revive("b") == "machine b was started"
@@ -95,20 +95,20 @@ def test_a_killed_machine_starts_again_with_its_files(lab: Lab) -> None:
     assert machine.run("cat", f"{machine.state_dir}/file").stdout == "kept\n"
     assert machine.run("hostname").stdout == "b\n"
     assert not (machine.state_dir / "run").exists()  # as after a reboot
-    assert reached(lab) == ALL
+    assert reachable_pairs(lab) == ALL
 
 
 @pytest.mark.root
-def test_a_paused_machine_goes_on_where_it_was(lab: Lab) -> None:
+def test_a_paused_machine_resumes_where_it_stopped(lab: Lab) -> None:
     # Not a shell loop: a shell whose child is stopped between vfork and exec is never shown as stopped itself.
     loop = "import time\nwhile True: print(flush=True); time.sleep(0.01)"
     counter = lab.machine("c").start(sys.executable, "-c", loop)
     assert counter.stdout is not None and counter.stdout.readline()
     lab.pause("c")
     (child,) = Path(f"/proc/{counter.pid}/task/{counter.pid}/children").read_text().split()
-    end = time.monotonic() + 10
+    deadline = time.monotonic() + 10
     while Path(f"/proc/{child}/stat").read_text().split()[2] != "T":  # the signal needs a moment on a busy CPU
-        assert time.monotonic() < end, "it is not stopped"
+        assert time.monotonic() < deadline, "it is not stopped"
     with pytest.raises(LabError, match="machine c is paused: 'ctl lab resume c' resumes it"):
         lab.machine("c")
     assert lab.resume("c") == "machine c was resumed"
@@ -119,41 +119,41 @@ def test_a_paused_machine_goes_on_where_it_was(lab: Lab) -> None:
 
 
 @pytest.mark.root
-def test_this_computer_reaches_the_machines(lab: Lab) -> None:
-    with closing(endpoint(lab.machine("a"))) as ear, closing(socket.socket(type=socket.SOCK_DGRAM)) as mouth:
-        mouth.sendto(b"here", (lab.machine("a").address, PORT))
-        assert ear.recv(10) == b"here"
+def test_the_host_reaches_the_machines(lab: Lab) -> None:
+    with closing(endpoint(lab.machine("a"))) as listener, closing(socket.socket(type=socket.SOCK_DGRAM)) as client:
+        client.sendto(b"here", (lab.machine("a").address, PORT))
+        assert listener.recv(10) == b"here"
 
 
 @pytest.mark.root
-async def test_this_computer_reaches_what_listens_on_loopback_there(lab: Lab) -> None:
+async def test_the_host_reaches_a_loopback_port_of_a_machine(lab: Lab) -> None:
     machine = lab.machine("b")
-    with closing(machine.socket(socket.SOCK_STREAM)) as ear:
-        ear.bind(("127.0.0.1", PORT))
-        ear.listen()
+    with closing(machine.socket(socket.SOCK_STREAM)) as listener:
+        listener.bind(("127.0.0.1", PORT))
+        listener.listen()
         async with await forward(machine, PORT) as server:
             reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
-            there, _ = await asyncio.to_thread(ear.accept)
+            accepted, _ = await asyncio.to_thread(listener.accept)
             writer.write(b"hello")
-            assert await asyncio.to_thread(there.recv, 5) == b"hello"
-            there.sendall(b"goodbye")
-            there.close()
+            assert await asyncio.to_thread(accepted.recv, 5) == b"hello"
+            accepted.sendall(b"goodbye")
+            accepted.close()
             assert await reader.read() == b"goodbye"
             writer.close()
 
 
 @pytest.mark.root
-def test_the_first_process_reaps_what_others_leave(lab: Lab) -> None:
+def test_the_init_process_reaps_orphans(lab: Lab) -> None:
     machine = lab.machine("a")
     machine.run("sh", "-c", "(sleep 0.05 &)")
-    shown = machine.run("sh", "-c", "sleep 0.3; grep -l '^State:.Z' /proc/[0-9]*/status").stdout
-    assert shown == ""
+    zombies = machine.run("sh", "-c", "sleep 0.3; grep -l '^State:.Z' /proc/[0-9]*/status").stdout
+    assert zombies == ""
 
 
 @pytest.mark.root
-def test_a_wrong_use_is_reported_and_changes_nothing(lab: Lab) -> None:
+def test_a_usage_error_is_reported_and_changes_nothing(lab: Lab) -> None:
     before = timeline.read(lab.directory)
-    for act, why in {
+    for action, message in {
         lambda: lab.cut("a", "x"): "there is no machine x: the lab has a, b and c",
         lambda: lab.cut("a", "a"): "a cannot be cut off from itself: name two machines",
         lambda: lab.start(99): "a lab has 1 to 20 machines, not 99",
@@ -161,17 +161,17 @@ def test_a_wrong_use_is_reported_and_changes_nothing(lab: Lab) -> None:
         lambda: Cluster(state_dir=lab.directory).cut("a", "b"): "create it with Cluster\\(machines=3\\)",
         lambda: Cluster(nodes=2, machines=3): "either 'nodes' or 'machines'",
     }.items():
-        with pytest.raises(CtlError, match=why):
-            act()
+        with pytest.raises(CtlError, match=message):
+            action()
     assert timeline.read(lab.directory) == before
 
 
 @pytest.mark.root
-def test_the_command_finds_the_machines_of_an_earlier_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    own = ("--state-dir", str(tmp_path / "s"), "lab")
+def test_machines_persist_between_commands(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    base_args = ("--state-dir", str(tmp_path / "s"), "lab")
 
-    def ctl(*words: str) -> str:
-        run([*own, *words])
+    def ctl(*args: str) -> str:
+        run([*base_args, *args])
         return capsys.readouterr().out
 
     with pytest.raises(LabError, match="there is no lab"):
@@ -185,17 +185,17 @@ def test_the_command_finds_the_machines_of_an_earlier_one(tmp_path: Path, capsys
         ctl("up", "--machines", "2", "--control-planes", "5")
     assert "2 machines, 2 started now" in ctl("up", "--machines", "2", "--control-planes", "0")
     try:
-        there = [sys.executable, "-m", "ctl", *own, "run", "b", "--", "sh", "-c", "hostname; exit 7"]
-        done = subprocess.run(there, capture_output=True, text=True, timeout=60)
-        assert (done.stdout, done.returncode) == ("b\n", 7)
+        argv = [sys.executable, "-m", "ctl", *base_args, "run", "b", "--", "sh", "-c", "hostname; exit 7"]
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+        assert (result.stdout, result.returncode) == ("b\n", 7)
         with pytest.raises(LabError, match="there is no machine x"):
             ctl("kill", "a", "x")
         assert ctl("cut", "a", "b", "--one-way") == "nothing that a sends reaches b\n"
         assert ctl("kill", "b") == "machine b was killed\n"
         rows = [line.split() for line in ctl("list").splitlines()[1:]]
         assert [(row[0], *row[2:]) for row in rows] == [("a", "On", "b"), ("b", "Off")]
-        happened = [line.split()[1] for line in ctl("events").splitlines()[1:]]
-        assert happened == ["MachineStarted", "MachineStarted", "LinkCut", "MachineKilled"]
+        reasons = [line.split()[1] for line in ctl("events").splitlines()[1:]]
+        assert reasons == ["MachineStarted", "MachineStarted", "LinkCut", "MachineKilled"]
     finally:
         assert ctl("down") == "removed 2 machines and all their data\n"
     assert list(tmp_path.iterdir()) == []
@@ -215,7 +215,7 @@ def test_an_entry_becomes_an_event_of_the_node() -> None:
     assert event_of(Entry(1.0, timeline.HEALED, "c", "")).type == "Normal"
 
 
-def test_the_history_has_what_was_done_to_machines() -> None:
+def test_the_history_includes_lab_events() -> None:
     changes = [pb.Version(time=f"2025-12-21T06:53:{second}Z", user="admin") for second in (30, 10)]
     event = event_of(Entry(1766300000.5, timeline.KILLED, "c", "machine c was killed"))  # at 06:53:20
     merged = merge_lab_events(changes, [event], 20)

@@ -1,4 +1,4 @@
-"""Where manifests may be: in directories, on servers."""
+"""Reading manifests from directories and URLs."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -14,7 +14,7 @@ from ctl.lib.errors import CtlError
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
-    """Two manifests, one in a directory of the other's, and a file that is none."""
+    """Two manifests, one of them in a subdirectory, and a file that is not a manifest."""
     (tmp_path / "below").mkdir()
     for path in ("a.yaml", "below/b.json", "below/c.txt"):
         (tmp_path / path).write_text(f'{{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {{"name": "{path}"}}}}')
@@ -23,7 +23,7 @@ def tree(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def server(tree: Path) -> Iterator[str]:
-    """The URL at which they are served."""
+    """The URL at which the manifests are served."""
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=str(tree))) as serving:
         thread = Thread(target=serving.serve_forever)
         thread.start()
@@ -33,19 +33,19 @@ def server(tree: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize(("recursive", "names"), [(False, ["a.yaml"]), (True, ["a.yaml", "below/b.json"])])
-def test_directories_in_directories_are_read_when_asked_for(tree: Path, recursive: bool, names: list[str]) -> None:
+def test_subdirectories_are_read_only_in_recursive_mode(tree: Path, recursive: bool, names: list[str]) -> None:
     assert [obj.metadata.name for obj in read_objects([str(tree)], recursive)] == names
 
 
 def test_a_manifest_may_be_at_a_url(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # it is not asked for this machine
+    monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # the proxy is bypassed for localhost
     [obj] = read_objects([f"{server}/a.yaml"])
     assert obj.metadata.name == "a.yaml"
     with pytest.raises(CtlError, match=f'unable to read URL "{server}/none", server reported 404 .*status code=404'):
         read_objects([f"{server}/none"])
 
 
-def test_doubtful_fields_are_refused_by_default(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_fields_are_rejected_by_default(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     manifest = tmp_path / "m.yaml"
     manifest.write_text("apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {tipe: x}\n")
     with pytest.raises(CtlError, match=r"spec\.tipe: unknown field"):
@@ -56,7 +56,7 @@ def test_doubtful_fields_are_refused_by_default(tmp_path: Path, capsys: pytest.C
     assert capsys.readouterr().err == 'Warning: unknown field "spec.tipe"\n'
 
 
-def test_a_kustomization_is_no_manifest(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_kustomization_is_not_a_manifest(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     text = "apiVersion: kustomize.config.k8s.io/v1beta1\nkind: Kustomization\nresources: [a.yaml]\n"
     (tmp_path / "kustomization.yaml").write_text(text)
     with pytest.raises(CtlError, match=r"kustomization\.yaml is a kustomization: specify its directory with -k"):
@@ -66,7 +66,7 @@ def test_a_kustomization_is_no_manifest(tmp_path: Path, capsys: pytest.CaptureFi
     assert "has a kustomization, which only -k applies" in capsys.readouterr().err
 
 
-def test_a_server_that_does_not_answer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # it is not asked for this machine
+def test_an_unreachable_url_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # the proxy is bypassed for localhost
     with pytest.raises(CtlError, match=r'^unable to read URL "http://127.0.0.1:1/x": Connection refused$'):
         read_objects(["http://127.0.0.1:1/x"])

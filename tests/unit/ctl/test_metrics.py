@@ -1,4 +1,4 @@
-"""Where the metrics are, and what Prometheus and Grafana are told of them."""
+"""The metrics endpoints, and the configuration generated for Prometheus and Grafana."""
 
 from pathlib import Path
 from typing import Any
@@ -12,12 +12,12 @@ from ctl.metrics.dashboard import dashboard
 from ctl.metrics.targets import scrape_config, targets
 
 
-def test_prometheus_gets_every_component_and_logs_in_where_it_must() -> None:
+def test_prometheus_scrapes_every_component_with_the_required_credentials() -> None:
     layout = Layout(Path("/state"))
     endpoints = targets(components(layout, Settings("vm", "192.0.2.7", nodes=2)))
-    logins = layout.admin_tls(), layout.tls("store-client")
+    credentials = layout.admin_tls(), layout.tls("store-client")
     jobs: dict[str, Any] = {
-        job["job_name"]: job for job in yaml.safe_load(scrape_config(endpoints, *logins))["scrape_configs"]
+        job["job_name"]: job for job in yaml.safe_load(scrape_config(endpoints, *credentials))["scrape_configs"]
     }
     assert {*jobs} == {
         *("registry", "cri_runtime", "store", "apiserver", "scheduler", "controllers", "proxy"),

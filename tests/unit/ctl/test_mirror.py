@@ -22,11 +22,11 @@ MIRRORING = Settings("node-1", "192.0.2.7", port_offset=100, mirror="docker.io")
         ("http://lab.test:5000", "lab.test:5000", "http://lab.test:5000"),
     ],
 )
-def test_a_name_or_an_url_says_which_registry(given: str, name: str, url: str) -> None:
+def test_a_registry_is_specified_by_name_or_url(given: str, name: str, url: str) -> None:
     assert (mirror.name_of(given), mirror.url_of(given)) == (name, url)
 
 
-def test_the_local_registry_mirrors_and_the_runtime_asks_it_first(tmp_path: Path) -> None:
+def test_the_local_registry_mirrors_and_the_runtime_tries_it_first(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     argv = components.registry(layout, MIRRORING).argv
     assert argv[-2:] == ["--mirror=https://registry-1.docker.io", f"--registries={layout.registries}"]
@@ -40,11 +40,11 @@ def test_without_a_mirror_nothing_changes(tmp_path: Path) -> None:
     assert not [flag for flag in components.registry(layout, PLAIN).argv if flag.startswith("--mirror")]
     mirror.write_registries(layout, PLAIN)
     assert tomllib.loads(layout.registries.read_text()) == {}
-    mirror.write_registries(layout, MIRRORING)  # an untouched file is ours to fill
+    mirror.write_registries(layout, MIRRORING)  # an unedited file may be overwritten
     assert "docker.io" in tomllib.loads(layout.registries.read_text())
 
 
-def test_a_file_that_someone_edited_stays_and_what_it_lacks_is_reported(tmp_path: Path) -> None:
+def test_an_edited_file_is_preserved_and_a_missing_mirror_is_reported(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     layout.registries.write_text('["lab.test"]\ninsecure = true\n')
     with pytest.raises(LabError, match=r'add this to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:5100"\]'):

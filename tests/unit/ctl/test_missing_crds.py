@@ -1,4 +1,4 @@
-"""A user who names a Gateway API kind without its CRD is told how to install it."""
+"""The error for a Gateway API kind without its CRD explains how to install the CRD."""
 
 import json
 from pathlib import Path
@@ -24,7 +24,7 @@ def no_custom_kinds(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("word", ["gateways", "HTTPRoute/shop", "pods,gtw", "grpcroutes.gateway.networking.k8s.io"])
-def test_a_type_on_the_command_line(word: str) -> None:
+def test_a_type_on_the_command_line_gets_the_hint(word: str) -> None:
     with pytest.raises(CtlError) as caught:
         parse_requests([word])
     assert str(caught.value).endswith(f"ctl apply --server-side -f {INSTALL_URL}")
@@ -41,7 +41,7 @@ def test_a_file_gets_the_hint_once(tmp_path: Path) -> None:
     ("version", "kind"),
     [("networking.istio.io/v1", "Gateway"), (f"{VERSION}alpha9", "Gateway"), (VERSION, "HttpRoute")],
 )
-def test_other_mistakes_do_not_get_it(version: str, kind: str) -> None:
+def test_other_unknown_kinds_get_no_hint(version: str, kind: str) -> None:
     kinds = Kinds()
     for definition in map(from_json, crds()):
         set_defaults(definition)

@@ -1,4 +1,4 @@
-"""Moments in the past as people write them."""
+"""Parsing and formatting of points in time, absolute and relative."""
 
 from datetime import datetime, timedelta, timezone
 
@@ -26,22 +26,22 @@ NOW = datetime(2026, 3, 5, 14, 0, tzinfo=timezone(timedelta(hours=1)))
         ("2026-03-01T10:00:00Z", "time", "2026-03-01T10:00:00Z"),
     ],
 )
-def test_a_moment(text: str, field: str, value: object) -> None:
+def test_valid_times_are_parsed(text: str, field: str, value: object) -> None:
     [(descriptor, actual)] = parse_moment(text, NOW).ListFields()
     assert (descriptor.name, actual) == (field, value)
 
 
 @pytest.mark.parametrize("text", ["tomorrow", "10 x", "25:00", "-5m", "ago", "2026-13-01"])
-def test_no_moment(text: str) -> None:
+def test_invalid_times_are_rejected(text: str) -> None:
     with pytest.raises(CtlError, match="is not a valid time: use"):
         parse_moment(text, NOW)
 
 
-def test_now_is_no_condition() -> None:
+def test_now_sets_no_field() -> None:
     assert not parse_moment("now", NOW).ListFields()
 
 
-def test_times_are_shown_on_the_users_clock() -> None:
+def test_times_are_shown_in_the_local_time_zone() -> None:
     assert format_local("2026-03-05T12:00:00.500000Z", NOW) == "13:00:00"
     assert format_local("2026-03-04T23:30:00Z", NOW) == "00:30:00"
     assert format_local("2026-03-04T22:30:00Z", NOW) == "2026-03-04 23:30:00"

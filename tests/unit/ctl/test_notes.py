@@ -20,7 +20,7 @@ def state(path, *files, is_old=True):
     return layout
 
 
-def printed(layout):
+def printed_notes(layout):
     lines = []
     with upgrade_notes.report_after(layout, lines.append):
         (layout.pki / "store.crt").unlink(missing_ok=True)  # as the upgrade does
@@ -28,29 +28,29 @@ def printed(layout):
 
 
 def test_a_new_state_directory_has_no_notes(tmp_path):
-    assert printed(state(tmp_path, "pki/ca.crt", "containers/a/log", is_old=False)) == ""
+    assert printed_notes(state(tmp_path, "pki/ca.crt", "containers/a/log", is_old=False)) == ""
 
 
 def test_notes_are_printed_once(tmp_path):
     layout = state(tmp_path, "pki/ca.crt", "pki/store.crt")
-    text = printed(layout)
+    text = printed_notes(layout)
     assert all(word in text for word in ("ctl env", "--registry-pushes", "view, edit and admin", "ReadWriteOncePod"))
-    assert printed(layout) == ""
+    assert printed_notes(layout) == ""
 
 
 def test_only_the_notes_that_apply_are_printed(tmp_path):
-    text = printed(state(tmp_path, "pki/ca.crt"))
+    text = printed_notes(state(tmp_path, "pki/ca.crt"))
     assert "ReadWriteOncePod" in text and "ctl env" not in text and "Docker" not in text
-    text = printed(state(tmp_path, "containers/a/log"))
+    text = printed_notes(state(tmp_path, "containers/a/log"))
     assert "restart running Docker containers" in text and "Additional nodes" not in text
-    assert "Additional nodes" in printed(state(tmp_path, "nodes/node-2/cri/lock"))
+    assert "Additional nodes" in printed_notes(state(tmp_path, "nodes/node-2/cri/lock"))
 
 
-def test_notes_stay_due_after_a_failed_upgrade(tmp_path):
+def test_notes_remain_pending_after_a_failed_upgrade(tmp_path):
     layout = state(tmp_path, "pki/ca.crt")
     with pytest.raises(OSError), upgrade_notes.report_after(layout, pytest.fail):
         raise OSError
-    assert "ReadWriteOncePod" in printed(layout)
+    assert "ReadWriteOncePod" in printed_notes(layout)
 
 
 def test_the_manual_has_a_section_for_each_note():

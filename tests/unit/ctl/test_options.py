@@ -1,4 +1,4 @@
-"""The declaration of a setting decides its flag and its receivers."""
+"""The declaration of a setting determines its flag and where the setting is propagated."""
 
 import json
 from dataclasses import asdict, fields
@@ -10,12 +10,12 @@ from ctl.local.membership.cluster_info import read_shared, write_shared
 from ctl.local.state.options import BACKUPS, PLANES
 from ctl.local.state.settings import Settings, settings_for
 
-MACHINE = Settings("b", "192.0.2.2")
+HOST = Settings("b", "192.0.2.2")
 
 
 def test_ctl_up_has_every_declared_flag_once() -> None:
-    names = [each.name for each in up.parameters]
-    assert {names.count(each.name) for each in fields(Settings) if each.metadata.get("flag")} == {1}
+    names = [parameter.name for parameter in up.parameters]
+    assert {names.count(field.name) for field in fields(Settings) if field.metadata.get("flag")} == {1}
 
 
 def test_the_shared_settings_have_the_released_format() -> None:
@@ -27,7 +27,7 @@ def test_the_shared_settings_have_the_released_format() -> None:
 
 def test_a_node_ignores_settings_that_are_unknown_or_not_meant_for_it() -> None:
     data = {"settings.json": json.dumps({"network": 3, "api": "192.0.2.1:7443", "node_name": "a", "later": 1})}
-    assert read_shared(MACHINE, data) == Settings("b", "192.0.2.2", network=3, joined="192.0.2.1:7443")
+    assert read_shared(HOST, data) == Settings("b", "192.0.2.2", network=3, joined="192.0.2.1:7443")
 
 
 @pytest.mark.parametrize(
@@ -38,4 +38,4 @@ def test_a_node_ignores_settings_that_are_unknown_or_not_meant_for_it() -> None:
     ],
 )
 def test_control_planes_and_backups_get_the_released_settings(receiver: str, names: str) -> None:
-    assert settings_for(receiver, asdict(MACHINE)).keys() >= set(names.split())
+    assert settings_for(receiver, asdict(HOST)).keys() >= set(names.split())

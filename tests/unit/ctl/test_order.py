@@ -1,4 +1,4 @@
-"""Which machine may be upgraded, and when."""
+"""The order in which hosts and components are upgraded."""
 
 import pytest
 
@@ -23,32 +23,32 @@ def machine(name: str, release: str = "", is_plane: bool = True, member: Member 
 
 
 def test_control_planes_come_first() -> None:
-    everyone = [machine("a", NEW), machine("b", OLD), machine("c"), machine("d", OLD, False, None)]
-    [why] = upgrade_blockers(NEW, "d", everyone)
-    assert why == f"control planes come first: upgrade b and c from {OLD} to {NEW}"
-    assert [*upgrade_blockers(NEW, "b", everyone)] == []
-    assert [*upgrade_blockers(NEW, "d", [machine("a", NEW), *everyone[3:]])] == []
+    hosts = [machine("a", NEW), machine("b", OLD), machine("c"), machine("d", OLD, False, None)]
+    [blocker] = upgrade_blockers(NEW, "d", hosts)
+    assert blocker == f"control planes come first: upgrade b and c from {OLD} to {NEW}"
+    assert [*upgrade_blockers(NEW, "b", hosts)] == []
+    assert [*upgrade_blockers(NEW, "d", [machine("a", NEW), *hosts[3:]])] == []
 
 
-def test_another_control_plane_that_is_down_comes_before_an_upgrade() -> None:
-    [why] = upgrade_blockers(NEW, "a", [machine("a", OLD), machine("b", OLD, member=None), machine("c", OLD)])
-    assert "the cluster needs b during the upgrade" in why
+def test_another_control_plane_that_is_down_blocks_the_upgrade() -> None:
+    [blocker] = upgrade_blockers(NEW, "a", [machine("a", OLD), machine("b", OLD, member=None), machine("c", OLD)])
+    assert "the cluster needs b during the upgrade" in blocker
 
 
-def test_further_nodes_of_this_machine_are_upgraded_with_it() -> None:
-    everyone = [machine("a", OLD), machine("a-2", OLD, False, None), machine("b", OLD, False, None)]
-    assert next_steps(Settings("a", "192.0.2.1", nodes=2), everyone[:2]) == []
-    assert next_steps(Settings("a", "192.0.2.1", nodes=2), everyone) == [
+def test_additional_nodes_are_upgraded_with_their_host() -> None:
+    hosts = [machine("a", OLD), machine("a-2", OLD, False, None), machine("b", OLD, False, None)]
+    assert next_steps(Settings("a", "192.0.2.1", nodes=2), hosts[:2]) == []
+    assert next_steps(Settings("a", "192.0.2.1", nodes=2), hosts) == [
         "next: install it on b, and run 'ctl upgrade' there"
     ]
 
 
-def test_versions_far_apart_do_not_work_together() -> None:
-    [why] = upgrade_blockers("0.4.0", "a", [machine("a", OLD), machine("b", NEW)])
-    assert why.startswith(f"b runs knarr {NEW}, which is not compatible with 0.4.0")
-    foreign = machine("b", is_plane=False, member=None)
-    foreign.node.status.nodeInfo.kubeletVersion = "v1.36.2"
-    assert [*upgrade_blockers("0.4.0", "a", [machine("a", OLD), foreign])] == []
+def test_excessive_version_skew_blocks_the_upgrade() -> None:
+    [blocker] = upgrade_blockers("0.4.0", "a", [machine("a", OLD), machine("b", NEW)])
+    assert blocker.startswith(f"b runs knarr {NEW}, which is not compatible with 0.4.0")
+    external = machine("b", is_plane=False, member=None)
+    external.node.status.nodeInfo.kubeletVersion = "v1.36.2"
+    assert [*upgrade_blockers("0.4.0", "a", [machine("a", OLD), external])] == []
 
 
 @pytest.mark.parametrize(
@@ -62,11 +62,11 @@ def test_versions_far_apart_do_not_work_together() -> None:
         ("0.3.0", "", False),
     ],
 )
-def test_one_minor_version_apart_is_fine(one: str, other: str, do: bool) -> None:
+def test_a_skew_of_one_minor_version_is_allowed(one: str, other: str, do: bool) -> None:
     assert are_compatible(one, other) is are_compatible(other, one) is do
 
 
-def test_a_machine_that_is_silent_is_not_being_upgraded_any_more() -> None:
+def test_the_upgrade_lock_expires_unless_it_is_renewed() -> None:
     lease = Lease(spec={"holderIdentity": "a", "leaseDurationSeconds": LEASE_S, "renewTime": {"seconds": 1000}})
     assert holder(Lease(), 1000) == ""
     assert holder(lease, 1000 + LEASE_S) == "a"
@@ -75,15 +75,15 @@ def test_a_machine_that_is_silent_is_not_being_upgraded_any_more() -> None:
 
 def test_an_api_server_stops_before_its_store_if_there_are_others() -> None:
     names = ("cri_runtime", "store", "apiserver", "scheduler")
-    runtime, store, apiserver, scheduler = everyone = [Component(name, [], "", Probe.GRPC) for name in names]
-    assert restart_groups(everyone, everyone, together=True) == [[runtime], [store, apiserver], [scheduler]]
-    assert restart_groups([store], everyone, together=True) == [[store, apiserver]], "it has been replaced before"
-    assert restart_groups(everyone, everyone, together=False) == [[each] for each in everyone]
+    runtime, store, apiserver, scheduler = components = [Component(name, [], "", Probe.GRPC) for name in names]
+    assert restart_groups(components, components, together=True) == [[runtime], [store, apiserver], [scheduler]]
+    assert restart_groups([store], components, together=True) == [[store, apiserver]], "it has been replaced before"
+    assert restart_groups(components, components, together=False) == [[component] for component in components]
 
 
 def test_the_runtime_of_an_additional_node_is_replaced_with_its_kubelet() -> None:
     names = ("cri_runtime", "cri_runtime-2", "apiserver", "kubelet", "kubelet-2")
-    first, second, apiserver, kubelet, other = everyone = [Component(name, [], "", Probe.GRPC) for name in names]
-    assert restart_groups(everyone, everyone, together=False) == [[first], [apiserver], [kubelet], [second, other]]
-    assert restart_groups([first, second], everyone, together=False) == [[first], [second]]
-    assert restart_groups([other], everyone, together=False) == [[other]]
+    first, second, apiserver, kubelet, other = components = [Component(name, [], "", Probe.GRPC) for name in names]
+    assert restart_groups(components, components, together=False) == [[first], [apiserver], [kubelet], [second, other]]
+    assert restart_groups([first, second], components, together=False) == [[first], [second]]
+    assert restart_groups([other], components, together=False) == [[other]]

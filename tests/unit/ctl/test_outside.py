@@ -1,4 +1,4 @@
-"""Which ports of a cluster without root appear on the machine, and the reverse."""
+"""The ports that are forwarded between a rootless cluster and the host, in both directions."""
 
 from ctl.local.host.port_forwarder.plan import Port, plan_inward, plan_outward
 
@@ -14,8 +14,8 @@ def inward(*texts: str, lowest: int = 1024) -> dict[str, str]:
 
 
 def test_ports_keep_their_address_and_those_of_pods_and_cluster_ips_stay_inside() -> None:
-    kept = ["127.0.0.1:6443", "0.0.0.0:30080", "192.0.2.5:10250"]
-    assert inward(*kept, "10.96.0.1:443", "10.244.0.1:6443") == {each: each for each in kept}
+    forwarded = ["127.0.0.1:6443", "0.0.0.0:30080", "192.0.2.5:10250"]
+    assert inward(*forwarded, "10.96.0.1:443", "10.244.0.1:6443") == {address: address for address in forwarded}
 
 
 def test_the_lowest_load_balancer_gets_localhost_and_each_gets_an_address() -> None:
@@ -31,12 +31,12 @@ def test_a_load_balancer_does_not_take_the_port_of_a_component_or_a_published_on
     assert inward("10.98.0.1:8080", "0.0.0.0:8080") == {"0.0.0.0:8080": "0.0.0.0:8080"}
 
 
-def test_a_low_port_moves_unless_the_user_may_have_it_or_its_new_number_is_taken() -> None:
+def test_a_privileged_port_is_shifted_unless_it_is_permitted_or_the_shifted_port_is_taken() -> None:
     assert inward("0.0.0.0:80") == {"0.0.0.0:20080": "0.0.0.0:80"}
     assert inward("0.0.0.0:80", lowest=80) == {"0.0.0.0:80": "0.0.0.0:80"}
     assert inward("0.0.0.0:80", "0.0.0.0:20080") == {"0.0.0.0:20080": "0.0.0.0:20080"}
 
 
-def test_a_port_on_all_addresses_of_the_machine_leaves_those_of_services_free() -> None:
+def test_a_wildcard_port_of_the_host_is_not_bound_on_service_addresses() -> None:
     plan = plan_outward(ports("0.0.0.0:53", "127.0.0.53:53", "198.51.100.1:53"), OWN)
     assert sorted(map(str, plan)) == ["127.0.0.1:53", "127.0.0.53:53", "192.0.2.5:53"]

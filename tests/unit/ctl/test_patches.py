@@ -48,7 +48,7 @@ def test_the_object_that_run_creates_can_be_patched(
     assert (result.spec.nodeName, result.spec.containers[0].image) == ("a", image)
 
 
-def test_a_wrong_override_is_named(make_pod: Callable[..., Any]) -> None:
+def test_an_invalid_override_is_reported(make_pod: Callable[..., Any]) -> None:
     with pytest.raises(CtlError, match=r"cannot apply the patch: spec\.nodeNam: unknown field"):
         apply_patch(make_pod(), '{"spec": {"nodeNam": "a"}}', "merge")
 
@@ -63,7 +63,7 @@ def test_label_without_a_change_is_refused() -> None:
         split_changes(["pods", "x"])
 
 
-def test_a_label_that_is_there_is_not_overwritten_silently() -> None:
+def test_an_existing_label_is_not_overwritten_silently() -> None:
     check_overwrites({"a": "b"}, {"a": "b", "c": "d"})
     with pytest.raises(CtlError, match=r"'a' already has a value \(b\), and --overwrite is false"):
         check_overwrites({"a": "b"}, {"a": "c"})
@@ -79,5 +79,5 @@ def test_a_label_that_is_there_is_not_overwritten_silently() -> None:
         ({"a": None, "b": "2"}, "labeled"),
     ],
 )
-def test_label_says_what_it_did(changes: dict[str, str | None], word: str) -> None:
+def test_label_reports_the_outcome(changes: dict[str, str | None], word: str) -> None:
     assert outcome("labels", {"a": "1"}, changes) == word

@@ -1,4 +1,4 @@
-"""``ctl up`` waits for a component as long as it works."""
+"""``ctl up`` extends its readiness timeout while a component is starved of resources."""
 
 import asyncio
 import os
@@ -15,7 +15,7 @@ async def work() -> str:
 
 
 @pytest.mark.parametrize("starved", [True, False])
-async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
+async def test_time_spent_starved_does_not_count_toward_the_timeout(
     monkeypatch: pytest.MonkeyPatch, starved: bool
 ) -> None:
     monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
@@ -28,7 +28,7 @@ async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
             await waiting
 
 
-async def test_a_component_without_a_process_is_not_waited_for_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_wait_times_out_for_a_component_without_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
     with pytest.raises(TimeoutError):
         await readiness.wait_adjusted_for_load(work(), lambda: None, 0.1)

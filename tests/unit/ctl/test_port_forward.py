@@ -1,4 +1,4 @@
-"""One connection of ``ctl port-forward``: whatever becomes of it, the command goes on and says so in a line."""
+"""Connections of ``ctl port-forward``: a failed connection is reported in one line and does not stop the command."""
 
 import asyncio
 from collections.abc import Callable
@@ -12,7 +12,7 @@ from ctl.verbs.port_forward import Forward, _listen, find_port, parse_forward
 
 
 class Server:
-    """An apiserver that answers each question with ``answer``."""
+    """An API server that responds to every request with the result of ``answer``."""
 
     def __init__(self, answer: Any) -> None:
         self._answer = answer
@@ -21,49 +21,49 @@ class Server:
         return await self._answer()
 
 
-async def gone() -> None:
+async def not_found() -> None:
     raise errors.NotFound('pods "web" not found')
 
 
 async def connect(server: Server, capfd: pytest.CaptureFixture[str]) -> tuple[asyncio.Task[None], Any, int]:
-    """(the command, a connection that it has taken, its port)."""
+    """Return the command's task, a connection that it has accepted, and its port."""
     serving = asyncio.create_task(_listen(server, "web", "default", "127.0.0.1", 0, 80, 80))  # type: ignore[arg-type]
-    said = ""
-    while "\n" not in said:
+    output = ""
+    while "\n" not in output:
         await asyncio.sleep(0)
-        said += capfd.readouterr().out
-    port = int(said.partition(" ->")[0].rpartition(":")[2])
+        output += capfd.readouterr().out
+    port = int(output.partition(" ->")[0].rpartition(":")[2])
     return serving, await asyncio.open_connection("127.0.0.1", port), port
 
 
-async def end(serving: asyncio.Task[None]) -> None:
+async def stop(serving: asyncio.Task[None]) -> None:
     serving.cancel()
     await asyncio.gather(serving, return_exceptions=True)
 
 
-async def test_a_pod_that_is_gone_ends_the_connection_with_a_sentence(capfd: pytest.CaptureFixture[str]) -> None:
-    serving, (reader, writer), port = await connect(Server(gone), capfd)
+async def test_a_deleted_pod_closes_the_connection_with_an_error_message(capfd: pytest.CaptureFixture[str]) -> None:
+    serving, (reader, writer), port = await connect(Server(not_found), capfd)
     assert await reader.read() == b""
     writer.close()
-    await end(serving)
-    said = capfd.readouterr()
-    assert said.out == f"Handling connection for {port}\n"
-    assert said.err == 'error forwarding port 80: pods "web" not found\n'
+    await stop(serving)
+    output = capfd.readouterr()
+    assert output.out == f"Handling connection for {port}\n"
+    assert output.err == 'error forwarding port 80: pods "web" not found\n'
 
 
-def test_ctrl_c_prints_nothing_of_open_connections(
+def test_ctrl_c_logs_no_errors_for_open_connections(
     capfd: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     async def interrupted() -> None:
-        asked = asyncio.Event()
+        requested = asyncio.Event()
 
         async def silent() -> None:
-            asked.set()
+            requested.set()
             await asyncio.Event().wait()
 
         serving, _, _ = await connect(Server(silent), capfd)
-        await asked.wait()
-        serving.cancel()  # and what the loop's end cancels: the connection
+        await requested.wait()
+        serving.cancel()  # closing the loop then cancels the connection
 
     asyncio.run(interrupted())
     assert not caplog.records  # asyncio would log on stderr, with a traceback
@@ -82,7 +82,7 @@ def test_ports_are_given_by_number_or_name(text: str, forward: Forward) -> None:
     assert parse_forward(text) == forward
 
 
-def test_a_port_is_the_pods_or_the_services(manifest: Callable[[str], Any]) -> None:
+def test_a_port_is_resolved_against_the_pod_or_the_service(manifest: Callable[[str], Any]) -> None:
     ports = "[{name: web, containerPort: 8080}, {name: admin, containerPort: 9}]"
     pod = manifest(
         f"apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec: {{containers: [{{name: c, ports: {ports}}}]}}"

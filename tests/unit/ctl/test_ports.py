@@ -1,4 +1,4 @@
-"""Which ports a cluster is advised when its own are taken."""
+"""The port offset that is suggested when a cluster's ports are in use."""
 
 from itertools import permutations, product
 
@@ -11,14 +11,14 @@ from ctl.local.host.ports import PORT_OFFSETS, free_shift, shift_of, with_port_o
 from ctl.local.state.settings import PORTS, Settings, avoid_port_collisions
 
 
-def test_no_port_of_one_cluster_meets_a_port_of_another() -> None:
+def test_ports_of_different_offsets_never_collide() -> None:
     distances = {abs(one - other) for one, other in product(PORTS.values(), repeat=2)} - {0}
     assert 1000 in distances  # the REST port of one, and the apiserver of the next
     assert not distances & {abs(one - other) for one, other in product(PORT_OFFSETS, repeat=2)}
     assert max(PORTS.values()) + PORT_OFFSETS[-1] < 30_000 and min(PORTS.values()) + OFFSETS[0] > max(PORTS.values())
 
 
-def test_the_first_shift_is_taken_that_meets_nobody() -> None:
+def test_the_first_offset_without_a_collision_is_chosen() -> None:
     assert shift_of(set()) == 0
     assert shift_of({7443}) == 300
     assert shift_of({7443, 10259 + 300, 5600}) == 900
@@ -36,11 +36,11 @@ def test_the_first_shift_is_taken_that_meets_nobody() -> None:
         ("tests -q", "up --port-offset 300"),
     ],
 )
-def test_the_advised_command_is_the_typed_one(typed: str, advised: str) -> None:
+def test_the_suggested_command_keeps_the_original_arguments(typed: str, advised: str) -> None:
     assert with_port_offset(typed.split(), 300) == advised.split()
 
 
-def test_advice_goes_by_sudo_where_the_command_did(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_suggested_command_uses_sudo_if_the_original_did(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SUDO_UID", raising=False)
     assert as_typed(["up"]) == "ctl up"
     monkeypatch.setenv("SUDO_UID", "1000")
@@ -50,10 +50,10 @@ def test_advice_goes_by_sudo_where_the_command_did(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.parametrize("order", [*permutations((0, 1000, 2000, 3000))])
 def test_clusters_whose_offsets_differ_by_a_thousand_share_no_port(order: tuple[int, ...]) -> None:
-    everyone = [
-        avoid_port_collisions(Settings("n", "192.0.2.1", offset), order[:at]) for at, offset in enumerate(order)
+    clusters = [
+        avoid_port_collisions(Settings("n", "192.0.2.1", offset), order[:index]) for index, offset in enumerate(order)
     ]
-    ports = [each.port(listener) for each in everyone for listener in PORTS]
+    ports = [settings.port(listener) for settings in clusters for listener in PORTS]
     assert len({*ports}) == len(ports)
-    assert everyone[0] == Settings("n", "192.0.2.1", order[0]), "a cluster without such a neighbour has the usual ones"
-    assert all(api_server_of(each.store_peer) == each.address("apiserver") for each in everyone)
+    assert clusters[0] == Settings("n", "192.0.2.1", order[0]), "a cluster without such a neighbour has the usual ones"
+    assert all(api_server_of(settings.store_peer) == settings.address("apiserver") for settings in clusters)

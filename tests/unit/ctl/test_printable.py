@@ -1,4 +1,4 @@
-"""Text of others stays text on the terminal."""
+"""Control characters in untrusted text are escaped before they reach the terminal."""
 
 from collections.abc import Callable
 
@@ -25,7 +25,7 @@ RED, TITLE, CLEAR = "\x1b[31m", "\x1b]0;mine\x07", "\x1b[2J\x9b2J"
         ("two\n\tlines, 🚀 and é", "two\n\tlines, 🚀 and é"),
     ],
 )
-def test_control_characters_are_written_out(text: str, shown: str) -> None:
+def test_control_characters_are_escaped(text: str, shown: str) -> None:
     assert printable(text) == shown
 
 
@@ -38,14 +38,14 @@ def test_a_cell_is_one_line_and_as_wide_as_it_looks() -> None:
 
 
 @pytest.mark.parametrize("table", [formatting.table, docker_format.table])
-def test_containers_and_images_are_listed_without_codes_of_others(table: Callable[..., str]) -> None:
-    """An image says what its command is, and who built it what its name is."""
+def test_container_and_image_tables_escape_control_characters(table: Callable[..., str]) -> None:
+    """The command and the name of an image are chosen by its author."""
     text = table([("COMMAND", "NAME"), (f"{RED}run", f"a\nb{CLEAR}")])
     assert "^[[31mrun   " in text and "\x1b" not in text
     assert text.count("\n") == 2
 
 
-def test_events_descriptions_warnings_and_errors_keep_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_events_descriptions_warnings_and_errors_escape_control_characters(capsys: pytest.CaptureFixture[str]) -> None:
     event = from_json(
         {"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"}, "message": f"{RED}a\r\nb", "reason": TITLE}
     )

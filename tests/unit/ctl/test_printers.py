@@ -84,7 +84,7 @@ GATED = ", conditions: [{type: PodScheduled, status: 'False', reason: Scheduling
         (status("Pending", more=GATED), "SchedulingGated"),
     ],
 )
-def test_a_pods_status_is_the_word_kubectl_shows(make_pod: Callable[..., Any], status: str, word: str) -> None:
+def test_the_pod_status_matches_kubectl(make_pod: Callable[..., Any], status: str, word: str) -> None:
     assert status_of(make_pod(status)) == word
 
 
@@ -98,7 +98,7 @@ def test_a_pods_status_is_the_word_kubectl_shows(make_pod: Callable[..., Any], s
         (["waiting: {reason: CrashLoopBackOff}", "waiting: {}"], "Init:CrashLoopBackOff"),
     ],
 )
-def test_init_containers_show_until_they_are_through(
+def test_init_containers_are_shown_until_they_complete(
     make_pod: Callable[..., Any], states: list[str], word: str
 ) -> None:
     statuses = ", ".join(one_status(state, name=name) for state, name in zip(states, "ab", strict=True))
@@ -106,7 +106,7 @@ def test_init_containers_show_until_they_are_through(
     assert status_of(make_pod(f"{{phase: Pending, initContainerStatuses: [{statuses}]}}", spec=inits)) == word
 
 
-def test_a_sidecar_that_ends_after_the_others_changes_nothing(make_pod: Callable[..., Any]) -> None:
+def test_a_sidecar_that_exits_last_does_not_change_the_status(make_pod: Callable[..., Any]) -> None:
     done, sidecar = one_status(terminated(0, "Completed")), one_status(terminated(137, "Error"), name="a")
     initialized = "conditions: [{type: Initialized, status: 'True'}]"
     status = f"{{phase: Succeeded, initContainerStatuses: [{sidecar}], containerStatuses: [{done}], {initialized}}}"
@@ -118,7 +118,7 @@ def test_a_pod_being_deleted_is_terminating(make_pod: Callable[..., Any]) -> Non
     assert status_of(make_pod("{phase: Running}", meta=', deletionTimestamp: "CREATED"')) == "Terminating"
 
 
-def test_restarts_say_when_the_last_one_was(make_pod: Callable[..., Any], now_s: float) -> None:
+def test_restarts_show_the_age_of_the_last_restart(make_pod: Callable[..., Any], now_s: float) -> None:
     pod = make_pod(
         "{phase: Running, containerStatuses: [{name: kubia, ready: true, restartCount: 3, image: '', imageID: '', "
         'state: {running: {}}, lastState: {terminated: {exitCode: 1, finishedAt: "CREATED"}}}]}'
@@ -197,7 +197,7 @@ status:
     )
 
 
-def test_a_node_nobody_heard_of_is_not_ready(manifest: Manifest, now_s: float) -> None:
+def test_a_node_with_unknown_status_is_not_ready(manifest: Manifest, now_s: float) -> None:
     node = manifest(
         "apiVersion: v1\nkind: Node\nmetadata: {name: n}\nstatus: {conditions: [{type: Ready, status: Unknown}]}"
     )
@@ -268,8 +268,8 @@ kubia   Deployment/kubia   cpu: 50%/80%, 7/10 + 2 more...   <unset>   5         
 """
     )
     text = tabwriter.layout(describe_autoscaler(scaler, [], now_s))
-    shown = [" ".join(line.split()) for line in text.partition("target )\n")[2].splitlines()[:4]]
-    assert shown == [
+    lines = [" ".join(line.split()) for line in text.partition("target )\n")[2].splitlines()[:4]]
+    assert lines == [
         'resource cpu of container "c" on pods (as a percentage of request): 50% (50m) / 80%',
         '"length" on pods: 7 / 10',
         '"length" on Service/web (target value): <unknown> / 10',

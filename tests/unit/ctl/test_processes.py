@@ -1,4 +1,4 @@
-"""Daemons are started, found again, and stopped by what they are, never by a number alone."""
+"""Daemons are started, found and stopped by their identity, never by PID alone."""
 
 import asyncio
 import json
@@ -43,16 +43,16 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     yield instance
     for path in instance.run.glob("*.pid"):
         if process := processes.read_pid_file(path):
-            end = os.pidfd_open(process.pid)
+            pidfd = os.pidfd_open(process.pid)
             os.kill(process.pid, signal.SIGKILL)
-            select.select([end], [], [])  # until then the next test would find it by its command line
-            os.close(end)
+            select.select([pidfd], [], [])  # until then the next test would find it by its command line
+            os.close(pidfd)
 
 
 def sleeper(name: str = "sleeper") -> Component:
-    """A component that listens nowhere; as with real ones, no other state directory's has the same command line."""
-    words = [PYTHON, "-c", "import time; time.sleep(60)", name, f"--of={os.getpid()}"]
-    return Component(name, words, "127.0.0.1:1", Probe.HTTP)
+    """A component without a listener. As with real ones, its command line is unique to the state directory."""
+    argv = [PYTHON, "-c", "import time; time.sleep(60)", name, f"--of={os.getpid()}"]
+    return Component(name, argv, "127.0.0.1:1", Probe.HTTP)
 
 
 def server(name: str, port: int, needs: tuple[str, ...] = ()) -> Component:
@@ -66,7 +66,7 @@ def test_a_started_component_is_found_by_its_pid_file(layout: Layout) -> None:
     assert os.getsid(started.process.pid) == started.process.pid
 
 
-def test_a_lost_pid_file_is_made_up_for_by_the_command_line(layout: Layout) -> None:
+def test_a_lost_pid_file_is_restored_from_the_command_line(layout: Layout) -> None:
     started = processes.start(sleeper(), layout)
     layout.pid_file("sleeper").unlink()
     assert processes.find(sleeper(), layout) == started.process
@@ -83,20 +83,20 @@ def test_a_component_is_started_and_found_though_its_pid_file_cannot_be_written(
     assert processes.find(sleeper(), layout) == processes.read_pid_file(layout.pid_file("sleeper"))
 
 
-def test_a_started_process_can_be_known_by_its_words_at_once(layout: Layout) -> None:
+def test_the_command_line_is_readable_as_soon_as_start_returns(layout: Layout) -> None:
     for number in range(20):
         started = processes.start(sleeper(f"s{number}"), layout)
         assert processes.command_line(started.process.pid), f"start {number} returned within execve"
 
 
-def test_a_pid_that_belongs_to_somebody_else_now_is_nobody(layout: Layout) -> None:
+def test_a_reused_pid_is_ignored(layout: Layout) -> None:
     path = layout.pid_file("other")
     path.write_text(json.dumps({"pid": os.getpid(), "started_ticks": 1}))
     assert processes.read_pid_file(path) is None
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"pid": "x"}'])
-def test_a_damaged_pid_file_is_none(layout: Layout, text: str) -> None:
+def test_a_corrupt_pid_file_is_ignored(layout: Layout, text: str) -> None:
     layout.pid_file("other").write_text(text)
     assert processes.read_pid_file(layout.pid_file("other")) is None
 
@@ -116,7 +116,7 @@ async def test_stop_kills_a_process_that_ignores_the_signal(layout: Layout) -> N
     assert await started.ended() == "was killed by signal 9"
 
 
-async def test_stopping_an_ended_process_is_no_error(layout: Layout) -> None:
+async def test_stopping_an_exited_process_succeeds(layout: Layout) -> None:
     started = processes.start(sleeper(), layout)
     started.child.kill()
     started.child.wait()
@@ -124,40 +124,40 @@ async def test_stopping_an_ended_process_is_no_error(layout: Layout) -> None:
 
 
 def test_uptime_and_memory_are_those_of_the_process() -> None:
-    me = processes.identify(os.getpid())
-    assert me is not None and me.alive()
-    assert 0 < me.uptime_s() < time.clock_gettime(time.CLOCK_BOOTTIME)
-    assert me.memory_bytes() > 1 << 20
+    process = processes.identify(os.getpid())
+    assert process is not None and process.alive()
+    assert 0 < process.uptime_s() < time.clock_gettime(time.CLOCK_BOOTTIME)
+    assert process.memory_bytes() > 1 << 20
 
 
 async def test_converge_starts_in_order_and_only_what_is_missing(layout: Layout) -> None:
-    wanted = [server("first", free_port()), server("second", free_port(), needs=("first",))]
-    said: list[str] = []
-    assert await converge(layout, wanted, said.append) == ["first", "second"]
-    assert [line.split()[0] for line in said] == ["first", "second"]
-    assert await converge(layout, wanted, said.append) == []
-    first = processes.find(wanted[0], layout)
+    desired = [server("first", free_port()), server("second", free_port(), needs=("first",))]
+    messages: list[str] = []
+    assert await converge(layout, desired, messages.append) == ["first", "second"]
+    assert [line.split()[0] for line in messages] == ["first", "second"]
+    assert await converge(layout, desired, messages.append) == []
+    first = processes.find(desired[0], layout)
     assert first is not None
     await processes.stop(first, 5.0)
-    assert await converge(layout, wanted, said.append) == ["first"]
+    assert await converge(layout, desired, messages.append) == ["first"]
 
 
 async def test_converge_undoes_what_it_started_when_one_fails(layout: Layout) -> None:
     broken = Component(
         "broken", [PYTHON, "-c", "print('no such luck'); raise SystemExit(3)"], "127.0.0.1:1", Probe.HTTP
     )
-    wanted = [server("good", free_port()), replace(broken, needs=["good"])]
+    desired = [server("good", free_port()), replace(broken, needs=["good"])]
     with pytest.raises(ExceptionGroup) as caught:
-        await converge(layout, wanted, lambda line: None)
+        await converge(layout, desired, lambda line: None)
     [failure] = caught.value.exceptions
     assert isinstance(failure, ComponentFailed)
     assert "broken exited with code 3" in str(failure) and "| no such luck" in str(failure)
     assert str(layout.log("broken")) in str(failure)
-    assert processes.find(wanted[0], layout) is None
+    assert processes.find(desired[0], layout) is None
     assert not list(layout.run.glob("*.pid"))
 
 
-async def test_converge_leaves_alone_what_ran_before(layout: Layout) -> None:
+async def test_a_failed_converge_keeps_components_that_were_already_running(layout: Layout) -> None:
     good = server("good", free_port())
     await converge(layout, [good], lambda line: None)
     broken = Component("broken", [PYTHON, "-c", "raise SystemExit(3)"], "127.0.0.1:1", Probe.HTTP)
@@ -174,8 +174,8 @@ async def test_a_taken_port_is_reported_before_anything_is_started(layout: Layou
     assert processes.find(sleeper(), layout) is None
 
 
-def test_a_network_that_another_cluster_got_meanwhile_is_reported(layout: Layout) -> None:
-    """Two clusters on one bridge would take each other's addresses, and the first to go down would take all away."""
+def test_a_network_taken_by_another_cluster_is_reported(layout: Layout) -> None:
+    """Two clusters on one bridge would assign the same addresses, and the first to stop would remove the bridge."""
 
     def runtime(root: str) -> Component:
         flags = [f"--root={root}/cri", f"--bridge=taken{os.getpid()}"]
@@ -188,8 +188,8 @@ def test_a_network_that_another_cluster_got_meanwhile_is_reported(layout: Layout
         check_network(runtime("theirs"))
 
 
-def test_a_network_is_taken_also_without_a_runtime_of_ours(layout: Layout) -> None:
-    """Then only the proxy shows whose it is."""
+def test_a_network_conflict_is_detected_with_an_external_runtime(layout: Layout) -> None:
+    """With an external runtime, only the proxy identifies the owner of the network."""
 
     def runtime(root: str) -> Component:
         flags = [f"--root={root}/cri", "--bridge=none", f"--cluster-cidr=10.0.0.0/16,{os.getpid()}"]
@@ -203,7 +203,7 @@ def test_a_network_is_taken_also_without_a_runtime_of_ours(layout: Layout) -> No
         check_network(runtime("theirs"))
 
 
-def test_a_network_that_is_being_given_back_is_waited_for(layout: Layout) -> None:
+def test_the_network_check_waits_for_a_teardown_in_progress(layout: Layout) -> None:
     bridge = f"--bridge=back{os.getpid()}"
     leaving = [PYTHON, "-c", "import time; time.sleep(0.3)", "--root=theirs/cri", bridge, "--teardown"]
     started = processes.start(Component("leaving", leaving, "127.0.0.1:1", Probe.HTTP), layout)

@@ -1,4 +1,4 @@
-"""Files in the forms in which people save them mean the same."""
+"""Input files are read the same in all common encodings and line endings."""
 
 import json
 import os
@@ -37,13 +37,13 @@ FORMS = {
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_a_manifest_is_read_as_people_save_it(form: str, tmp_path: Path) -> None:
+def test_a_manifest_is_read_in_any_encoding_and_layout(form: str, tmp_path: Path) -> None:
     (tmp_path / "a.YAML").write_bytes(FORMS[form])
     [obj] = read_objects([str(tmp_path)])
     assert dict(obj.data) == {"text": "one\ntwo é\n"}
 
 
-def test_marked_files_joined_to_one_are_read(tmp_path: Path) -> None:
+def test_concatenated_files_with_byte_order_marks_are_read(tmp_path: Path) -> None:
     (tmp_path / "all.yaml").write_bytes(MANIFEST.encode("utf-8-sig") + b"---\n" + MANIFEST.encode("utf-8-sig"))
     assert len(read_objects([str(tmp_path / "all.yaml")])) == 2
 
@@ -54,7 +54,7 @@ def test_a_file_in_a_code_page_is_refused_with_its_line(tmp_path: Path) -> None:
         read_objects([str(tmp_path / "a.yml")])
 
 
-def test_an_empty_file_among_others_is_no_mistake_and_alone_it_is(tmp_path: Path) -> None:
+def test_an_empty_file_is_an_error_only_if_it_is_the_only_input(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text(MANIFEST, encoding="utf-8")
     (tmp_path / "b.yaml").write_text("# to be written\n")
     assert len(read_objects([str(tmp_path / "*.yaml")])) == 1
@@ -63,17 +63,17 @@ def test_an_empty_file_among_others_is_no_mistake_and_alone_it_is(tmp_path: Path
 
 
 @pytest.mark.parametrize("between", ["", "\n", "\n---\n", " \r\n\n"])
-def test_json_documents_follow_one_another(between: str) -> None:
+def test_concatenated_json_documents_are_read(between: str) -> None:
     documents = [{"a": "🚀 é", "b": [1.5, None]}, {"c": {}}, {"d": "\u2028"}]
     assert yaml_documents(between.join(map(json.dumps, documents)) + "\n") == documents
 
 
 @pytest.mark.parametrize("items", ["", "[]", "\n-\n- ~\n"])
-def test_a_list_may_be_empty_or_have_empty_parts(items: str) -> None:
+def test_a_list_may_be_empty_or_have_null_items(items: str) -> None:
     assert from_yaml_documents(f"apiVersion: v1\nkind: List\nitems: {items}") == []
 
 
-def test_json_that_no_text_can_hold_is_refused() -> None:
+def test_an_unpaired_surrogate_is_rejected() -> None:
     with pytest.raises(DecodeError, match=r"\\ud800 is an unpaired surrogate"):
         yaml_documents('{"a": "\\ud800"}')
 
@@ -117,12 +117,12 @@ def test_a_hint_about_a_secret_names_no_value() -> None:
         ("a: 1\nb: c: d\n", "line 2, column 5: mapping values are not allowed in this context"),
     ],
 )
-def test_a_mistake_in_yaml_is_reported_with_its_line(text: str, message: str) -> None:
+def test_a_yaml_error_is_reported_with_its_line(text: str, message: str) -> None:
     with pytest.raises(DecodeError, match=message):
         yaml_documents(text)
 
 
-def test_a_kubeconfig_may_be_marked_and_in_any_unicode_encoding(tmp_path: Path) -> None:
+def test_a_kubeconfig_may_have_a_bom_and_any_unicode_encoding(tmp_path: Path) -> None:
     clusters, contexts = "[{name: é, cluster: {server: 'a:1'}}]", "[{name: c, context: {cluster: é}}]"
     text = f"clusters: {clusters}\r\ncontexts: {contexts}\r\ncurrent-context: c\r\n"
     for encoding in ("utf-8-sig", "utf-16"):
@@ -130,7 +130,7 @@ def test_a_kubeconfig_may_be_marked_and_in_any_unicode_encoding(tmp_path: Path) 
         assert read_target(tmp_path / "config").server == "a:1"
 
 
-def test_a_patch_keeps_what_yaml_would_change() -> None:
+def test_a_date_in_a_patch_stays_a_string() -> None:
     assert parse_patch("metadata: {annotations: {at: 2024-01-01}}", "merge") == {
         "metadata": {"annotations": {"at": "2024-01-01"}}
     }
@@ -143,8 +143,8 @@ def test_any_locale_reads_and_prints_utf_8(settings: dict[str, str], tmp_path: P
     (tmp_path / "a.yaml").write_text(MANIFEST, encoding="utf-8")
     command = [sys.executable, "-m", "ctl", "create", "-f", "a.yaml", "--dry-run=client", "-o", "json"]
     path = {"PATH": os.environ["PATH"]}
-    done = subprocess.run(command, cwd=tmp_path, env=path | settings, capture_output=True, timeout=60, check=True)
-    assert "two é" in done.stdout.decode()
+    result = subprocess.run(command, cwd=tmp_path, env=path | settings, capture_output=True, timeout=60, check=True)
+    assert "two é" in result.stdout.decode()
     command = [sys.executable, "-m", "ctl", "create", "configmap", "x", "--from-literal=é=🚀", "--dry-run=client", "-o"]
-    done = subprocess.run([*command, "yaml"], cwd=tmp_path, env=path | settings, capture_output=True, timeout=60)
-    assert 'é: "\\U0001F680"' in done.stdout.decode()
+    result = subprocess.run([*command, "yaml"], cwd=tmp_path, env=path | settings, capture_output=True, timeout=60)
+    assert 'é: "\\U0001F680"' in result.stdout.decode()

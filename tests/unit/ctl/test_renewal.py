@@ -1,4 +1,4 @@
-"""Certificates and CAs follow the clock in both directions, and ``ctl`` checks what servers present."""
+"""Certificates and CAs are renewed after clock jumps in either direction; ``ctl`` checks what servers present."""
 
 import asyncio
 import ssl
@@ -32,7 +32,7 @@ async def serving(context: ssl.SSLContext) -> AsyncIterator[str]:
 
 
 @pytest.mark.parametrize("days", [-5000, -400, 0.1, 5000])
-def test_certificates_of_another_time_are_reissued_by_the_same_ca(tmp_path: Path, days: float) -> None:
+def test_expired_and_future_certificates_are_reissued_by_the_same_ca(tmp_path: Path, days: float) -> None:
     layout = Layout(tmp_path)
     pki.ensure_pki(layout.pki, SETTINGS, in_days(days))
     ca = layout.admin_tls().ca.read_text()

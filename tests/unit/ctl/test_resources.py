@@ -1,4 +1,4 @@
-"""The spellings that a user may write for kinds and names."""
+"""The accepted spellings of kinds and names."""
 
 import pytest
 
@@ -7,11 +7,11 @@ from ctl.client.objects.resources import Request, format_name, one_object, parse
 from ctl.lib.errors import CtlError
 
 
-def kinds(*words: str) -> list[tuple[str, tuple[str, ...]]]:
-    return [(request.kind.plural, request.names) for request in parse_requests(words)]
+def kinds(*args: str) -> list[tuple[str, tuple[str, ...]]]:
+    return [(request.kind.plural, request.names) for request in parse_requests(args)]
 
 
-def test_a_kind_alone_means_all_of_it() -> None:
+def test_a_kind_without_names_selects_all_objects() -> None:
     assert kinds("po") == kinds("pods") == kinds("pod") == [("pods", ())]
 
 
@@ -42,7 +42,7 @@ def test_all_is_every_kind_of_that_category() -> None:
         ([], "Required resource not specified"),
     ],
 )
-def test_a_wrong_word_is_answered_in_kubectls_words(words: list[str], message: str) -> None:
+def test_an_invalid_argument_gets_kubectls_error_message(words: list[str], message: str) -> None:
     with pytest.raises(CtlError) as caught:
         parse_requests(words)
     assert message in str(caught.value)
@@ -61,7 +61,7 @@ def test_names_carry_the_group() -> None:
     assert Request(resolve_kind("po")).names == ()
 
 
-def test_a_printed_name_is_read_back() -> None:
+def test_a_printed_name_can_be_parsed() -> None:
     for kind in KINDS:
         assert kinds(format_name(kind, "x")) == [(kind.plural, ("x",))]
     assert kinds("deployment.v1.apps/x") == [("deployments", ("x",))]

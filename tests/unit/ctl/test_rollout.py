@@ -1,4 +1,4 @@
-"""How far a rollout is, in kubectl's words."""
+"""Rollout status, with kubectl's messages."""
 
 from collections.abc import Callable
 from typing import Any
@@ -42,7 +42,7 @@ WAITING = 'Waiting for deployment "web" rollout to finish: '
         ),
     ],
 )
-def test_progress_is_reported_until_it_is_over(
+def test_progress_is_reported_until_the_rollout_completes(
     deployment: Callable[[str], Any], status: str, text: str, over: bool
 ) -> None:
     if "observedGeneration" not in status:
@@ -50,7 +50,7 @@ def test_progress_is_reported_until_it_is_over(
     assert progress(deployment(status)) == (text, over)
 
 
-def test_a_rollout_that_took_too_long_has_failed(deployment: Callable[[str], Any]) -> None:
+def test_a_rollout_fails_after_its_progress_deadline(deployment: Callable[[str], Any]) -> None:
     stuck = (
         "{observedGeneration: 2, conditions: [{type: Progressing, status: 'False', reason: ProgressDeadlineExceeded}]}"
     )
@@ -95,7 +95,7 @@ def test_a_rollout_that_took_too_long_has_failed(deployment: Callable[[str], Any
         ),
     ],
 )
-def test_sets_tell_their_progress_too(
+def test_daemon_sets_and_stateful_sets_report_progress(
     manifest: Callable[[str], Any], kind: str, status: str, text: str, over: bool
 ) -> None:
     status = status if "observedGeneration" in status else f"observedGeneration: 2, {status}"
@@ -119,7 +119,7 @@ def test_a_controller_revision_keeps_a_template(manifest: Callable[[str], Any]) 
     assert template_in(revision) == {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}}
 
 
-def test_the_cause_of_a_change_comes_and_goes_with_it(manifest: Callable[[str], Any]) -> None:
+def test_a_rollback_restores_the_annotations_of_the_revision(manifest: Callable[[str], Any]) -> None:
     text = "apiVersion: apps/v1\nkind: {}\nmetadata: {{name: web, annotations: {{{}: '{}', cause: {}, {}: x}}}}"
     before = manifest(text.format("ReplicaSet", REVISION, 1, "first", "old"))
     now = manifest(text.format("Deployment", REVISION, 2, "second", "new"))

@@ -1,4 +1,4 @@
-"""The directories, ids and unit of a user's cluster."""
+"""The directories, ID mappings and systemd unit of a rootless cluster."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ def test_roots_directories_ignore_the_variables(monkeypatch: pytest.MonkeyPatch,
     assert directories(0) == ("/var/lib/knarr", "/run/knarr")
 
 
-def test_a_users_sockets_are_in_the_runtime_directory_unless_the_cluster_began_without(
+def test_sockets_are_in_the_runtime_directory_unless_the_cluster_was_created_without_one(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     state = tmp_path / "data/knarr"
@@ -29,14 +29,14 @@ def test_a_users_sockets_are_in_the_runtime_directory_unless_the_cluster_began_w
     assert directories(NO_LOGIN) == (str(state), f"{state}/run")
 
 
-def test_relative_and_missing_directories_do_not_count(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_relative_and_missing_directories_are_ignored(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("XDG_DATA_HOME", "data")
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "absent"))
     assert directories(NO_LOGIN) == (f"{tmp_path}/.local/share/knarr", f"{tmp_path}/.local/share/knarr/run")
 
 
-def test_the_users_ranges_follow_their_own_id_without_damaged_and_repeated_lines() -> None:
+def test_the_id_mapping_skips_malformed_and_duplicate_ranges() -> None:
     text = "bob:100000:65536\nann:200000:65536\n# note\nann:x:1\n1000:200000:65536\nann:5:0\n1000:400000:10\n"
     assert mapping(1000, ranges_in(text, {"ann", "1000"})) == [0, 1000, 1, 1, 200000, 65536, 65537, 400000, 10]
 

@@ -26,8 +26,8 @@ from ctl.verbs.diff import hide_values
 )
 def test_an_error_in_a_secret_does_not_repeat_its_value(content: dict[str, Any]) -> None:
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, **content}
-    listed = {"apiVersion": "v1", "kind": "SecretList", "items": [secret]}
-    for document in (secret, listed):
+    secret_list = {"apiVersion": "v1", "kind": "SecretList", "items": [secret]}
+    for document in (secret, secret_list):
         with pytest.raises(DecodeError) as failure:
             from_json(document)
         text = str(failure.value)
@@ -39,7 +39,7 @@ def test_errors_in_other_objects_name_the_value() -> None:
         from_yaml_documents("{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: {a: 5}}")
 
 
-def test_a_difference_tells_which_values_change() -> None:
+def test_a_diff_marks_changed_values_without_showing_them() -> None:
     encoded = {name: base64.b64encode(name.encode()).decode() for name in ("same", "old", "new")}
     before = {"data": {"a": encoded["same"], "b": encoded["old"], "gone": encoded["old"]}}
     after = {"data": {"a": encoded["same"], "b": encoded["new"], "more": encoded["new"]}}
@@ -48,7 +48,7 @@ def test_a_difference_tells_which_values_change() -> None:
     assert after["data"] == {"a": "***", "b": "*** (after)", "more": "***"}
 
 
-def test_a_shown_config_has_no_credentials() -> None:
+def test_a_displayed_kubeconfig_has_no_credentials() -> None:
     user = {
         "token": "hunter2",
         "client-key-data": "aHVudGVyMg==",
@@ -56,8 +56,8 @@ def test_a_shown_config_has_no_credentials() -> None:
         "username": "me",
         "password": "",
     }
-    shown = without_secrets({"users": [{"name": "me", "user": user}], "current-context": "c"})
-    assert shown["users"][0]["user"] == {
+    redacted = without_secrets({"users": [{"name": "me", "user": user}], "current-context": "c"})
+    assert redacted["users"][0]["user"] == {
         "token": "REDACTED",
         "client-key-data": "DATA+OMITTED",
         "client-key": "/a/key",
@@ -66,6 +66,6 @@ def test_a_shown_config_has_no_credentials() -> None:
     }
 
 
-def test_the_file_for_registries_is_for_its_owner(tmp_path: Path) -> None:
+def test_the_registries_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     write_registries(Layout(tmp_path), Settings("n1", "10.0.0.1"))
     assert Layout(tmp_path).registries.stat().st_mode & 0o777 == 0o600

@@ -1,4 +1,4 @@
-"""A command imports what it uses: told by names of modules, as times depend on the machine."""
+"""A command imports only what it uses. The tests check module names, because timings depend on the host."""
 
 import subprocess
 import sys
@@ -14,15 +14,15 @@ except BaseException:
     pass
 print(*sys.modules, file=sys.__stdout__)
 """
-NOBODY = ("--server", "127.0.0.1:1", "--runtime-endpoint", "unix:///no/such.sock", "--state-dir", "/no/such")
+UNREACHABLE = ("--server", "127.0.0.1:1", "--runtime-endpoint", "unix:///no/such.sock", "--state-dir", "/no/such")
 
 
-def modules_of(*words: str) -> set[str]:
-    """The modules that are imported once the command has found that nobody answers."""
-    done = subprocess.run(
-        [sys.executable, "-c", RUN, *NOBODY, *words], capture_output=True, text=True, timeout=60, check=True
+def modules_of(*args: str) -> set[str]:
+    """Return the modules that are loaded after the command has failed to reach a server."""
+    result = subprocess.run(
+        [sys.executable, "-c", RUN, *UNREACHABLE, *args], capture_output=True, text=True, timeout=60, check=True
     )
-    return set(done.stdout.splitlines()[-1].split())
+    return set(result.stdout.splitlines()[-1].split())
 
 
 @pytest.mark.parametrize(
@@ -66,11 +66,11 @@ def test_a_command_imports_what_it_uses(words: str, used: str, unused: str) -> N
     assert not {name for name in modules for part in unused.split() if name == part or name.startswith(f"{part}.")}
 
 
-def test_a_push_loads_no_module_that_takes_longer_than_the_push() -> None:
+def test_a_push_imports_no_slow_modules() -> None:
     def modules_after(statement: str) -> set[str]:
         command = [sys.executable, "-c", f"{statement}; import sys; print(*sys.modules)"]
         return set(subprocess.run(command, capture_output=True, text=True, timeout=60, check=True).stdout.split())
 
     loaded = modules_after("import ctl.main, ctl.lib.errors, ctl.image.transfer") - modules_after("pass")
-    foreign = {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")}
-    assert foreign <= {"__future__", "_socket", "_struct", "gc", "struct", "types"}
+    external = {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")}
+    assert external <= {"__future__", "_socket", "_struct", "gc", "struct", "types"}

@@ -1,4 +1,4 @@
-"""The sweep removes the leftovers of a killed proxy, and only those."""
+"""Cleanup removes the leftovers of a killed proxy, and nothing else."""
 
 import os
 import subprocess
@@ -25,12 +25,12 @@ pytestmark = [
 ]
 
 SETTINGS = Settings("node", "127.0.0.1", network=8)
-"""A network that tests of whole clusters do not come to: they take the first free one."""
+"""A network that cluster tests do not reach, because they take the first free one."""
 
 
 @pytest.fixture
 def routes() -> Iterator[list[str]]:
-    """The proxy's two routes, as it makes them."""
+    """The proxy's two routes, as the proxy creates them."""
     cidrs = [SETTINGS.service_cidr, SETTINGS.load_balancer_cidr]
     with IPRoute() as ip:
         for cidr in cidrs:
@@ -48,7 +48,7 @@ def test_the_proxys_routes_are_found_and_removed(routes: list[str], tmp_path: Pa
     cleanup.remove_routes(SETTINGS)
 
 
-def test_a_purge_takes_the_logs_of_its_pods_and_leaves_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_purge_removes_only_the_logs_of_its_own_pods(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     monkeypatch.setattr(cleanup, "POD_LOGS", str(tmp_path / "log/pods"))
     layout, settings = Layout(tmp_path / "state"), replace(SETTINGS, nodes=2)
@@ -74,16 +74,16 @@ def cgroup_of(layout: Layout) -> Path:
 
 def test_the_cgroups_of_pods_are_removed_and_another_clusters_stay(tmp_path: Path) -> None:
     layouts = Layout(tmp_path / "one"), Layout(tmp_path / "other")
-    mine, others = map(cgroup_of, layouts)
+    own, others = map(cgroup_of, layouts)
     for layout in layouts:
         assert f"--cgroup-root={layout.cgroup_root}" in kubelet(layout, SETTINGS, nodes(SETTINGS)[0]).argv
     try:
-        for cgroup in (mine, others):
+        for cgroup in (own, others):
             cgroup.mkdir(parents=True)
-        assert f"cgroup {mine.parents[2]}" in list(cleanup.leftovers(layouts[0], SETTINGS))
+        assert f"cgroup {own.parents[2]}" in list(cleanup.leftovers(layouts[0], SETTINGS))
         cleanup.remove_pod_cgroups(layouts[0])
         assert not list(cleanup.leftovers(layouts[0], SETTINGS))
-        assert others.is_dir() and not mine.parents[2].exists()
+        assert others.is_dir() and not own.parents[2].exists()
     finally:
         for layout in layouts:
             cleanup.remove_pod_cgroups(layout)
@@ -112,5 +112,5 @@ def test_mount_points_may_have_names_in_any_encoding(tmp_path: Path) -> None:
     name = "Büro".encode("latin-1")
     os.mkdir(os.fsencode(tmp_path) + b"/" + name)  # noqa: PTH102 - bytes
     script = 'mount -t tmpfs none "$3/$4" && exec "$1" -c "$2" "$3" "$4"'
-    words = ["unshare", "--mount", "sh", "-c", script, "sh", sys.executable, READ_MOUNTS, str(tmp_path), name]
-    subprocess.run(words, check=True)
+    argv = ["unshare", "--mount", "sh", "-c", script, "sh", sys.executable, READ_MOUNTS, str(tmp_path), name]
+    subprocess.run(argv, check=True)

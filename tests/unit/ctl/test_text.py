@@ -1,4 +1,4 @@
-"""Durations, tables and tab stops look as kubectl's do."""
+"""Durations, tables and tab stops are formatted as in kubectl."""
 
 import pytest
 
@@ -40,7 +40,7 @@ def test_an_age_has_at_most_two_units(seconds: float, text: str) -> None:
     assert human_duration(seconds) == text
 
 
-def test_a_duration_is_read_as_go_writes_it() -> None:
+def test_durations_are_parsed_in_go_syntax() -> None:
     assert parse_duration("1h30m") == 5400
     assert parse_duration("500ms") == 0.5
     assert parse_duration("-1s") == -1
@@ -48,7 +48,7 @@ def test_a_duration_is_read_as_go_writes_it() -> None:
         parse_duration("5")
 
 
-def test_columns_are_three_blanks_apart_and_lines_end_with_their_last_cell() -> None:
+def test_columns_are_three_spaces_apart_without_trailing_spaces() -> None:
     text = render(("NAME", "AGE", "LABELS"), [("a", "5s", "x=1"), ("kubia-abc", "10m", "<none>")])
     assert text == "NAME        AGE   LABELS\na           5s    x=1\nkubia-abc   10m   <none>\n"
 
@@ -66,5 +66,5 @@ def test_a_second_column_is_measured_inside_the_block_of_the_first() -> None:
     )
 
 
-def test_text_that_yaml_would_take_for_something_else_is_quoted() -> None:
+def test_ambiguous_yaml_strings_are_quoted() -> None:
     assert yamltext.dump({"n": "y", "a": "1", "b": "yet"}) == 'a: "1"\nb: yet\n"n": "y"\n'

@@ -1,4 +1,4 @@
-"""The picture in the terminal, and when a browser can open."""
+"""The text overview in the terminal, and when a browser can be opened."""
 
 import re
 
@@ -28,7 +28,7 @@ def pod(name: str, on: str = "", waits_for: str = "", message: str = "", cpu: st
     return obj
 
 
-def test_the_picture_says_where_pods_are_and_why_some_are_not() -> None:
+def test_the_overview_shows_pod_placement_and_problems() -> None:
     pods = [
         pod("web-1", on="a", cpu="1"),
         pod("web-2", on="a"),
@@ -38,10 +38,10 @@ def test_the_picture_says_where_pods_are_and_why_some_are_not() -> None:
     web = core.Service(metadata={"name": "web", "namespace": "default"}, spec={"selector": {"run": "web"}})
     web.spec.clusterIP = "10.96.0.7"
     web.spec.ports.add(port=80)
-    behind = EndpointSlice(metadata={"namespace": "default", "labels": {"kubernetes.io/service-name": "web"}})
-    behind.endpoints.add(addresses=["10.244.0.2"], conditions={"ready": True})
-    behind.endpoints.add(addresses=["10.244.0.3"], conditions={"ready": False})
-    lines = draw(Objects([node("a"), node("b", ready=False)], pods, [web], [behind]))
+    endpoint_slice = EndpointSlice(metadata={"namespace": "default", "labels": {"kubernetes.io/service-name": "web"}})
+    endpoint_slice.endpoints.add(addresses=["10.244.0.2"], conditions={"ready": True})
+    endpoint_slice.endpoints.add(addresses=["10.244.0.3"], conditions={"ready": False})
+    lines = draw(Objects([node("a"), node("b", ready=False)], pods, [web], [endpoint_slice]))
     assert [line.rstrip() for line in lines] == [
         "2 of 4 pods are ready, on 1 node. 1 failing. 1 waiting for a node. Nodes not ready: 1.",
         "",

@@ -1,4 +1,4 @@
-"""``ctl url``: the targets of objects, the shell's way to them, and the wait."""
+"""``ctl url``: the targets of objects, their reachability from the shell, and waiting."""
 
 import json
 import socket
@@ -38,8 +38,8 @@ def route_urls(*manifests: Any) -> list[Url]:
     return [Url(target, target.sockets[0]) for target in targets.route_targets(child.obj, listeners)]
 
 
-def matching(*matches: Any, **more: Any) -> Any:
-    return route("shop", {"matches": list(matches), "backendRefs": [backend()]}, **more)
+def matching(*matches: Any, **fields: Any) -> Any:
+    return route("shop", {"matches": list(matches), "backendRefs": [backend()]}, **fields)
 
 
 def test_a_route_has_a_url_per_listener_and_path() -> None:
@@ -71,7 +71,7 @@ def test_a_route_has_a_url_per_listener_and_path() -> None:
         ),
     ],
 )
-def test_what_a_match_requires(hostname: str, shop: Any, url: str, note: str) -> None:
+def test_the_url_and_notes_satisfy_the_route_match(hostname: str, shop: Any, url: str, note: str) -> None:
     [result] = route_urls(gateway(listener(hostname=hostname)), shop)
     assert str(result) == f"http://10.98.0.1{url}"
     assert "".join(result.notes()).endswith(note) and result.is_sufficient == (not note)
@@ -136,8 +136,8 @@ def test_the_first_socket_that_accepts_a_connection_is_used(ports: tuple[int, in
     assert have_same_listener(opened, opened) and not have_same_listener(opened, closed)
 
 
-def test_a_program_on_all_addresses_is_not_taken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reach, "_connect", lambda place: None)
+def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reach, "_connect", lambda address: None)
     listeners = [("0.0.0.0", 80, ""), ("0.0.0.0", 30080, "")]
     monkeypatch.setattr("ctl.local.host.ports._listeners", lambda: listeners)
     target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
@@ -146,8 +146,8 @@ def test_a_program_on_all_addresses_is_not_taken_for_the_proxy(monkeypatch: pyte
     assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
 
 
-def test_without_root_the_report_of_the_forwarder_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reach, "_connect", lambda place: None)
+def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reach, "_connect", lambda address: None)
     forwarded = [
         ("127.0.0.1:20080", "10.98.0.1:80", ""),
         ("127.98.0.1:20080", "10.98.0.1:80", ""),
@@ -210,7 +210,9 @@ def test_the_command_waits_and_prefers_a_url_that_needs_no_options(ports: tuple[
     assert len(subject.urls(60, every=True)) == 2
 
 
-def test_after_the_timeout(ports: tuple[int, int], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_timeout_fails_without_a_target_and_warns_without_backends(
+    ports: tuple[int, int], capsys: pytest.CaptureFixture[str]
+) -> None:
     with pytest.raises(CtlError, match=r"It has no status\. See why\."):
         Subject("has no status").urls(0)
     assert Subject([Target("http", (Socket("127.0.0.1", ports[0]),))], backends="has no ready pods").urls(0)

@@ -1,4 +1,4 @@
-"""``ctl up --encrypt``: a kernel without WireGuard is told apart, the key is made once."""
+"""``ctl up --encrypt``: a kernel without WireGuard is detected, and the key is generated once."""
 
 import os
 import subprocess
@@ -16,8 +16,8 @@ from ctl.local.state.wireguard import PROBE, check_kernel, ensure_key
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes a network device: run it as root")
 def test_a_kernel_without_wireguard_is_refused_with_a_remedy() -> None:
-    words = ("unshare", "--net", "ip", "link", "add", PROBE, "type", "wireguard")
-    if subprocess.run(words, capture_output=True).returncode == 0:
+    argv = ("unshare", "--net", "ip", "link", "add", PROBE, "type", "wireguard")
+    if subprocess.run(argv, capture_output=True).returncode == 0:
         check_kernel()
     else:
         with pytest.raises(LabError, match=r"modprobe wireguard.*CONFIG_WIREGUARD.*without --encrypt"):
@@ -25,7 +25,7 @@ def test_a_kernel_without_wireguard_is_refused_with_a_remedy() -> None:
     assert not Path("/sys/class/net", PROBE).exists()
 
 
-def test_a_key_is_made_once_and_only_its_owner_reads_it(tmp_path: Path) -> None:
+def test_the_key_is_generated_once_and_readable_only_by_its_owner(tmp_path: Path) -> None:
     file = tmp_path / "key"
     ensure_key(file)
     key = file.read_text()
@@ -33,9 +33,9 @@ def test_a_key_is_made_once_and_only_its_owner_reads_it(tmp_path: Path) -> None:
     assert file.read_text() == key and file.stat().st_mode & 0o777 == 0o600
 
 
-def test_machines_that_join_encrypt_too(tmp_path: Path) -> None:
+def test_joining_hosts_inherit_encryption(tmp_path: Path) -> None:
     first = Settings("a", "192.0.2.1", network=3, wireguard=True, kernel_path=True)
     own = read_shared(Settings("b", "192.0.2.2"), write_shared(first, "192.0.2.1:7443"))
     assert own == Settings("b", "192.0.2.2", network=3, joined="192.0.2.1:7443", wireguard=True)
-    port_flags = {each.name: {"--wireguard-port=51823"} & set(each.argv) for each in components(Layout(tmp_path), own)}
+    port_flags = {spec.name: {"--wireguard-port=51823"} & set(spec.argv) for spec in components(Layout(tmp_path), own)}
     assert {name for name, flags in port_flags.items() if flags} == {"proxy", "kubelet"}

@@ -1,4 +1,4 @@
-"""Command lines, by the rules of Go's flag library."""
+"""Command-line parsing, which follows the rules of Go's flag library."""
 
 import sys
 from collections.abc import Iterator
@@ -36,13 +36,13 @@ def start(context: Context, **values: Any) -> None:
     """Do nothing, with another program's words."""
 
 
-SOME = Group("Some commands.", {"probe": probe, "start": start}, {"try": "probe"}, parameters=ROOT.parameters)
+GROUP = Group("Some commands.", {"probe": probe, "start": start}, {"try": "probe"}, parameters=ROOT.parameters)
 
 
 def values(*words: str) -> dict[str, Any]:
-    """The parameters that are not the default."""
-    parsed = read(SOME, words, Context)[2]
-    defaults = read(SOME, ["probe", "x"], Context)[2]
+    """Return the parameters that differ from their defaults."""
+    parsed = read(GROUP, words, Context)[2]
+    defaults = read(GROUP, ["probe", "x"], Context)[2]
     return {name: value for name, value in parsed.items() if name not in defaults or value != defaults[name]}
 
 
@@ -76,17 +76,17 @@ def test_options_and_arguments(words: str, expected: dict[str, Any]) -> None:
     assert values("probe", *words.split()) == expected
 
 
-def test_the_words_of_another_program_are_left_alone() -> None:
-    assert read(SOME, ["start", "-h", "ls", "-l", "--", "--help"], Context)[2] == {
+def test_arguments_of_another_program_are_passed_through() -> None:
+    assert read(GROUP, ["start", "-h", "ls", "-l", "--", "--help"], Context)[2] == {
         "hostname": True,
         "words": ("ls", "-l", "--", "--help"),
     }
 
 
-def test_a_variable_is_a_default(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_environment_variable_sets_the_default(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PROBE_COUNT", "3")
-    assert values("probe", "x") == {} and read(SOME, ["probe", "x"], Context)[2]["count"] == 3
-    assert read(SOME, ["probe", "x", "--count=4"], Context)[2]["count"] == 4
+    assert values("probe", "x") == {} and read(GROUP, ["probe", "x"], Context)[2]["count"] == 3
+    assert read(GROUP, ["probe", "x", "--count=4"], Context)[2]["count"] == 4
 
 
 def test_a_flag_can_be_turned_off_by_a_variable(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,9 +107,9 @@ def test_a_flag_can_be_turned_off_by_a_variable(monkeypatch: pytest.MonkeyPatch)
         ("try", "Missing argument 'FIRST'"),
     ],
 )
-def test_a_wrong_line_names_its_fault_and_the_help(words: str, message: str) -> None:
+def test_a_usage_error_names_the_problem_and_refers_to_help(words: str, message: str) -> None:
     with pytest.raises(UsageError) as caught:
-        read(SOME, words.split(), Context)
+        read(GROUP, words.split(), Context)
     assert str(caught.value) == f"{message}\nSee 'ctl probe -h' for help and examples"
     assert caught.value.code == 125
 
@@ -118,25 +118,25 @@ def test_a_wrong_line_names_its_fault_and_the_help(words: str, message: str) -> 
     ("words", "path"),
     [("", ()), ("-h", ()), ("probe x -h", ("probe",)), ("try --help", ("probe",)), ("start --help", ("start",))],
 )
-def test_help_is_that_of_the_command(words: str, path: tuple[str, ...]) -> None:
+def test_help_is_shown_for_the_selected_command(words: str, path: tuple[str, ...]) -> None:
     with pytest.raises(HelpRequested) as caught:
-        read(SOME, words.split(), Context)
+        read(GROUP, words.split(), Context)
     assert caught.value.path == path
 
 
-def declared(group: Group) -> Iterator[Command]:
+def walk_commands(group: Group) -> Iterator[Command]:
     """Every command below ``group``."""
     for name in group.commands:
         command = group.find(name)
         if isinstance(command, Group):
             yield from [command.alone] if command.alone else []
-            yield from declared(command)
+            yield from walk_commands(command)
         else:
             yield command
 
 
 def test_every_command_can_be_reached() -> None:
-    reached = {*declared(ROOT)}
+    reached = {*walk_commands(ROOT)}
     modules = [module for name, module in sys.modules.items() if name.startswith("ctl.")]
-    commands = {each for module in modules for each in vars(module).values() if isinstance(each, Command)}
-    assert {each.name for each in commands - reached} == set()
+    commands = {value for module in modules for value in vars(module).values() if isinstance(value, Command)}
+    assert {command.name for command in commands - reached} == set()

@@ -1,4 +1,4 @@
-"""YAML and JSON are kubectl's to the byte: it prints the same config map."""
+"""YAML and JSON output is byte-identical to kubectl's for the same ConfigMap."""
 
 import subprocess
 import sys
@@ -50,12 +50,12 @@ TEXTS = (
 @pytest.mark.parametrize("form", ["yaml", "json"])
 def test_a_config_map_is_printed_as_kubectl_does(form: str) -> None:
     names = ["a10", "a2", "a-b", "a.b", "a_b", "aB", "ab", "B", "n", "yes", "1", "10", "9", "2a", "null"]
-    data = {**{f"k{at}": text for at, text in enumerate(TEXTS)}, **dict.fromkeys(names, "x")}
+    data = {**{f"k{index}": text for index, text in enumerate(TEXTS)}, **dict.fromkeys(names, "x")}
     command = [KUBECTL, "create", "configmap", "x", "--dry-run=client", "-o", form]
     literals = [f"--from-literal={key}={value}" for key, value in data.items()]
-    judged = subprocess.run([*command, *literals], capture_output=True, timeout=60, check=True).stdout.decode()
+    expected = subprocess.run([*command, *literals], capture_output=True, timeout=60, check=True).stdout.decode()
     document: dict[str, Any] = {"apiVersion": "v1", "data": data, "kind": "ConfigMap", "metadata": {"name": "x"}}
     if form == "yaml":
-        assert to_yaml(document) == judged
-    else:  # kubectl has another order of members here
-        assert all(line.rstrip(",") in judged for line in json_text(document, 4).split("\n"))
+        assert to_yaml(document) == expected
+    else:  # kubectl orders the keys differently here
+        assert all(line.rstrip(",") in expected for line in json_text(document, 4).split("\n"))

@@ -1,4 +1,4 @@
-"""docs/compatibility.md is what its generator writes."""
+"""docs/compatibility.md matches the output of its generator."""
 
 import runpy
 from pathlib import Path

@@ -11,34 +11,36 @@ from ctl import main
 from ctl.lib.parsing.cli import Command, Group
 
 ROOT = Path(__file__).resolve().parents[3]
-FOLDERS = ("control", "cri_runtime", "ctl", "docs", "examples", "knarr", "protos", "proxy", "raftstore", "tests")
-FILES = {str(path.relative_to(ROOT)) for folder in FOLDERS for path in (ROOT / folder).rglob("*")}
-DOCUMENTS = sorted([ROOT / "README.md", *(path for folder in FOLDERS for path in (ROOT / folder).rglob("*.md"))])
+DIRECTORIES = ("control", "cri_runtime", "ctl", "docs", "examples", "knarr", "protos", "proxy", "raftstore", "tests")
+FILES = {str(path.relative_to(ROOT)) for directory in DIRECTORIES for path in (ROOT / directory).rglob("*")}
+DOCUMENTS = sorted(
+    [ROOT / "README.md", *(path for directory in DIRECTORIES for path in (ROOT / directory).rglob("*.md"))]
+)
 
 CODE_BLOCK = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
-FULL_NAME = re.compile(rf"`((?:{'|'.join(FOLDERS)})/[\w./-]*)(?::\s(\w+))?`")
+FULL_NAME = re.compile(rf"`((?:{'|'.join(DIRECTORIES)})/[\w./-]*)(?::\s(\w+))?`")
 FILE_NAME = re.compile(r"`((?!\.)[\w./-]+\.(?:py|sh|S)|[\w/-]+/)`")
 PLACEHOLDER = re.compile(r"[A-Z]{4}")  # as in control/api/groups/GROUP.py
 LINK = re.compile(r"\]\((?!https?:)([^)\s#]*)#?([^)\s]*)\)")
 COMMAND = re.compile(r"(?:\$ )?((?:ctl|make|pytest|python3? -m) [^|;&#]+)")
 
-each_document = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
+for_all_documents = pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
 
 
-@each_document
+@for_all_documents
 def test_named_files_exist(document: Path) -> None:
-    """Full names from the repository's root; others from any folder of the package, or from one named in full."""
+    """Full paths are relative to the repository root; others to any directory of the package, or one named in full."""
     text = CODE_BLOCK.sub("", document.read_text())
     full = {path.rstrip("/") for path, _ in FULL_NAME.findall(text) if not PLACEHOLDER.search(path)}
-    folders = {document.relative_to(ROOT).parts[0], *(name if name in FILES else "" for name in full)}
-    folders |= {str(Path(name).parent) for name in full}
+    directories = {document.relative_to(ROOT).parts[0], *(name if name in FILES else "" for name in full)}
+    directories |= {str(Path(name).parent) for name in full}
     short = {name.strip("./") for name in FILE_NAME.findall(text) if not PLACEHOLDER.search(name)} - full
-    known = [f"/{path}" for path in FILES if path.startswith(tuple(folders - {"", "."}))]
+    known = [f"/{path}" for path in FILES if path.startswith(tuple(directories - {"", "."}))]
     missing = {name for name in short if not any(path.endswith(f"/{name}") for path in known)}
     assert missing | {name for name in full if not (ROOT / name).exists()} == set()
 
 
-@each_document
+@for_all_documents
 def test_named_functions_exist(document: Path) -> None:
     for path, name in FULL_NAME.findall(document.read_text()):
         if name:
@@ -46,8 +48,8 @@ def test_named_functions_exist(document: Path) -> None:
             assert re.search(defined, (ROOT / path).read_text(), re.MULTILINE), f"{path}: {name}"
 
 
-@each_document
-def test_links_lead_somewhere(document: Path) -> None:
+@for_all_documents
+def test_link_targets_exist(document: Path) -> None:
     for name, heading in LINK.findall(CODE_BLOCK.sub("", document.read_text())):
         target = document.parent / name if name else document
         assert target.exists(), name
@@ -55,13 +57,13 @@ def test_links_lead_somewhere(document: Path) -> None:
 
 
 def anchors(document: Path) -> set[str]:
-    """The names that GitHub gives to headings."""
+    """Return the anchors that GitHub generates for the headings."""
     headings = re.findall(r"^#+ (.*)$", document.read_text(), re.MULTILINE)
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@each_document
-def test_shown_commands_exist(document: Path) -> None:
+@for_all_documents
+def test_documented_commands_exist(document: Path) -> None:
     checks = {"ctl": unknown_to_ctl, "make": unknown_to_make}
     assert [
         f"{' '.join(words)}: {unknown}"
@@ -126,10 +128,10 @@ def missing_modules(words: list[str]) -> Iterator[str]:
             yield word
 
 
-def test_the_walk_through_a_request_names_files() -> None:
+def test_the_request_walkthrough_names_files() -> None:
     assert len(FULL_NAME.findall((ROOT / "docs" / "request.md").read_text())) > 30
 
 
 def test_make_help_lists_every_target() -> None:
-    shown = subprocess.run(["make", "-C", ROOT, "help"], capture_output=True, text=True, check=True).stdout
-    assert set(re.findall(r"^make ([\w-]+) ", shown, re.MULTILINE)) == targets() - {"help"}
+    output = subprocess.run(["make", "-C", ROOT, "help"], capture_output=True, text=True, check=True).stdout
+    assert set(re.findall(r"^make ([\w-]+) ", output, re.MULTILINE)) == targets() - {"help"}

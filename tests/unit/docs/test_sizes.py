@@ -1,4 +1,4 @@
-"""docs/packages.md gives the true sizes of the packages."""
+"""The package sizes in docs/packages.md are accurate."""
 
 import re
 from pathlib import Path
@@ -10,9 +10,9 @@ PACKAGES = ("control", "cri_runtime", "ctl", "knarr", "protos", "proxy", "raftst
 
 
 @pytest.mark.parametrize("package", [package for package in PACKAGES if package != "protos"])
-def test_the_size_of_a_package_is_right_within_a_tenth(package: str) -> None:
+def test_the_documented_package_size_is_within_ten_percent(package: str) -> None:
     row = re.search(rf"^\| `{package}` \| ([\d,]+) \|(.*)", (ROOT / "docs/packages.md").read_text(), re.MULTILINE)
     assert row
-    for folder, stated in [("", row[1]), *re.findall(r"`(\w+)` (\d+(?:,\d+)*)", row[2])]:
-        lines = sum(path.read_bytes().count(b"\n") for path in (ROOT / package / folder).rglob("*.py"))
-        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), f"{package}/{folder}"
+    for directory, stated in [("", row[1]), *re.findall(r"`(\w+)` (\d+(?:,\d+)*)", row[2])]:
+        lines = sum(path.read_bytes().count(b"\n") for path in (ROOT / package / directory).rglob("*.py"))
+        assert int(stated.replace(",", "")) == pytest.approx(lines, rel=0.1), f"{package}/{directory}"

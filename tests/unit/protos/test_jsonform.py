@@ -1,4 +1,4 @@
-"""The table of JSON forms: what the comments of a .proto file mean, and what is said about wrong ones."""
+"""The table of JSON forms: the annotations in .proto comments, and the errors for invalid ones."""
 
 from pathlib import Path
 
@@ -9,18 +9,18 @@ from control.api.serialization.scalars import DECODE, ENCODE
 from protos import jsonform
 
 
-def table(folder: Path, body: str) -> str:
+def table(directory: Path, body: str) -> str:
     """The table of a file that has ``body`` from line 5 on."""
-    (folder / "x.proto").write_text(f'syntax = "proto2";\n\npackage k8s.io.x;\n\n{body}')
-    arguments = [f"-I{folder}", f"--descriptor_set_out={folder / 'out'}", "--include_source_info", "x.proto"]
+    (directory / "x.proto").write_text(f'syntax = "proto2";\n\npackage k8s.io.x;\n\n{body}')
+    arguments = [f"-I{directory}", f"--descriptor_set_out={directory / 'out'}", "--include_source_info", "x.proto"]
     assert protoc.main(["protoc", *arguments]) == 0
-    jsonform.write(folder / "out", folder / "fields.tsv")
-    return (folder / "fields.tsv").read_text()
+    jsonform.write(directory / "out", directory / "fields.tsv")
+    return (directory / "fields.tsv").read_text()
 
 
-def field(folder: Path, declaration: str, comment: str = "") -> list[str]:
+def field(directory: Path, declaration: str, comment: str = "") -> list[str]:
     """The columns of a field: json, written, strategy, merge key, list type."""
-    text = table(folder, f"message M {{\n  {declaration} = 1;{comment and f'  // {comment}'}\n}}\n")
+    text = table(directory, f"message M {{\n  {declaration} = 1;{comment and f'  // {comment}'}\n}}\n")
     return text.splitlines()[1].split("\t")[1:]
 
 
@@ -62,16 +62,16 @@ def test_items_of_a_list_are_always_written(tmp_path: Path) -> None:
         ("map<string, string> a", "json: atomic", ["a", "", "", "", "map-atomic"]),
     ],
 )
-def test_comments_tell_the_difference(tmp_path: Path, declaration: str, comment: str, columns: list[str]) -> None:
+def test_annotations_override_the_defaults(tmp_path: Path, declaration: str, comment: str, columns: list[str]) -> None:
     assert field(tmp_path, declaration, comment) == columns
 
 
-def test_a_comment_may_stand_above_the_field(tmp_path: Path) -> None:
+def test_an_annotation_may_precede_the_field(tmp_path: Path) -> None:
     text = table(tmp_path, "message M {\n  // json: always\n  optional string a = 1;\n  optional string b = 2;\n}\n")
     assert text.splitlines()[1:] == ["a\ta\talways\t\t\t", "b\tb\t\t\t\t"]
 
 
-def test_a_message_may_be_one_value(tmp_path: Path) -> None:
+def test_a_message_may_be_encoded_as_a_scalar(tmp_path: Path) -> None:
     text = table(tmp_path, "message M {\n  message T {  // json: time\n    optional int64 s = 1;\n  }\n}\n")
     assert text == "k8s.io.x.M\n\nk8s.io.x.M.T\ttime\n"
     assert set(ENCODE) == set(DECODE) == set(jsonform.ENCODINGS)
@@ -90,13 +90,15 @@ def test_a_message_may_be_one_value(tmp_path: Path) -> None:
         ("optional string a", "json: always; pointer", '"always; pointer" contradict each other: remove one'),
     ],
 )
-def test_an_unknown_word_is_named_with_its_place(tmp_path: Path, declaration: str, comment: str, message: str) -> None:
+def test_an_invalid_annotation_is_reported_with_its_location(
+    tmp_path: Path, declaration: str, comment: str, message: str
+) -> None:
     with pytest.raises(SystemExit) as caught:
         field(tmp_path, declaration, comment)
     assert str(caught.value).startswith(f"x.proto:6: json: {message}")
 
 
-def test_an_unknown_encoding_is_named_with_its_place(tmp_path: Path) -> None:
+def test_an_unknown_encoding_is_reported_with_its_location(tmp_path: Path) -> None:
     with pytest.raises(SystemExit) as caught:
         table(tmp_path, "message M {  // json: tme\n}\n")
     assert str(caught.value).startswith(

@@ -1,8 +1,8 @@
 """Our .proto files against the fact tables in tests/wire: names, numbers, types, labels, oneofs, JSON names, streaming.
 
-Every package but knarr's own has a table. Whatever lies in a package of a table must agree with it; every rpc of etcd
-and CRI must be there. Rows that are in no release of their upstream yet are not demanded, and older forms of a field
-are accepted as they are in the wild.
+Every package except knarr's own has a table. Every declaration in a package must agree with its table, and every rpc of
+etcd and CRI must be declared. Rows that upstream has not released yet are not required, and older forms of a field
+are accepted because they are still in use.
 """
 
 import re
@@ -18,7 +18,7 @@ from grpc_tools import protoc
 ROOT = Path(__file__).resolve().parents[3]
 TABLES = ROOT / "tests" / "wire"
 RENAMED = {"k8s.io.api.authentication.v1.BoundObjectReference.uid": "uID"}
-"""Fields whose name is not that of the table, which does not show on the wire."""
+"""Fields whose name differs from the table's. Names are not part of the wire format."""
 UNRELEASED = {"unreleased", "1.37-beta"}
 KUBERNETES = "1.36"
 FIELD = descriptor_pb2.FieldDescriptorProto
@@ -119,10 +119,10 @@ def _rpc(rpc: descriptor_pb2.MethodDescriptorProto) -> tuple:
     return (*streaming, rpc.input_type.lstrip("."), rpc.output_type.lstrip("."))
 
 
-def differences(table: Facts, mine: Facts) -> Iterator[str]:
+def differences(table: Facts, local: Facts) -> Iterator[str]:
     for kind in ("fields", "enums", "rpcs"):
         known = getattr(table, kind)
-        for owner, members in getattr(mine, kind).items():
+        for owner, members in getattr(local, kind).items():
             if owner not in known:
                 yield f"{owner}: not in the table"
                 continue
@@ -135,7 +135,7 @@ def differences(table: Facts, mine: Facts) -> Iterator[str]:
                     yield f"{owner}.{name}: ours {fact}, the table's {known[owner].get(name)}"
 
 
-def test_every_package_of_others_has_a_table(ours: descriptor_pb2.FileDescriptorSet) -> None:
+def test_every_third_party_package_has_a_table(ours: descriptor_pb2.FileDescriptorSet) -> None:
     tabled = {package for path in TABLES.glob("*.tsv") for package in read_table(path)[0]}
     assert {file.package for file in ours.file if not file.package.startswith("knarr.")} <= tabled
 
@@ -154,17 +154,17 @@ def test_every_package_of_others_has_a_table(ours: descriptor_pb2.FileDescriptor
 )
 def test_protos_agree_with_the_wire_facts(table: str, ours: descriptor_pb2.FileDescriptorSet) -> None:
     packages, facts = read_table(TABLES / table)
-    mine = read_descriptors(ours, packages)
-    assert mine.fields, "none of the table's packages was found"
-    assert list(differences(facts, mine)) == []
+    local = read_descriptors(ours, packages)
+    assert local.fields, "none of the table's packages was found"
+    assert list(differences(facts, local)) == []
 
 
 def test_nri_and_ttrpc_agree_where_they_are_declared(ours: descriptor_pb2.FileDescriptorSet) -> None:
-    """Messages that the runtime only passes on are bytes here, and messages of the same form are one message."""
+    """Messages that the runtime only forwards are declared as bytes, and identical messages share one declaration."""
     packages, facts = read_table(TABLES / "nri-v1alpha1.tsv")
-    mine = read_descriptors(ours, packages)
+    local = read_descriptors(ours, packages)
     compared = 0
-    for owner, members in mine.fields.items():
+    for owner, members in local.fields.items():
         for name, fact in members.items() if owner in facts.fields else ():
             known = facts.fields[owner][name]
             compared += 1
@@ -175,34 +175,34 @@ def test_nri_and_ttrpc_agree_where_they_are_declared(ours: descriptor_pb2.FileDe
                 assert fact[1] == known[1], f"{owner}.{name}"
                 assert fact[2] == known[2] or ("." in fact[2] and "." in known[2]), f"{owner}.{name}"
     assert compared > 100
-    for owner, values in mine.enums.items():
+    for owner, values in local.enums.items():
         assert {name.replace("_STATE", ""): number for name, number in values.items()}.items() <= facts.enums[
             owner
         ].items()
 
 
 @pytest.mark.parametrize(("table", "packages"), [("etcd-v3.tsv", 5), ("cri-v1.tsv", 1)])
-def test_every_rpc_is_there(table: str, packages: int, ours: descriptor_pb2.FileDescriptorSet) -> None:
+def test_every_rpc_is_declared(table: str, packages: int, ours: descriptor_pb2.FileDescriptorSet) -> None:
     tabled, facts = read_table(TABLES / table)
     tabled -= {"grpc.health.v1"}  # served by grpcio-health-checking, which carries its own descriptors
-    mine = read_descriptors(ours, tabled)
-    have = {f"{owner}.{name}" for owner, members in mine.rpcs.items() for name in members}
-    want = {rpc for rpc in facts.released_rpcs if not rpc.startswith("grpc.health.v1.")}
+    local = read_descriptors(ours, tabled)
+    declared = {f"{owner}.{name}" for owner, members in local.rpcs.items() for name in members}
+    expected = {rpc for rpc in facts.released_rpcs if not rpc.startswith("grpc.health.v1.")}
     assert len(tabled) == packages
-    assert want - have == set()
+    assert expected - declared == set()
 
 
 def test_no_kubernetes_message_lacks_a_field(ours: descriptor_pb2.FileDescriptorSet) -> None:
     """A field that is missing here would be dropped from protobuf requests without a warning."""
     packages, facts = read_table(TABLES / "kubernetes.tsv")
-    mine = read_descriptors(ours, packages).fields
-    declared = {(owner, RENAMED.get(f"{owner}.{name}", name)) for owner in mine for name in mine[owner]}
-    expected = {(owner, name) for owner, name in facts.released_fields if owner in mine}
+    local = read_descriptors(ours, packages).fields
+    declared = {(owner, RENAMED.get(f"{owner}.{name}", name)) for owner in local for name in local[owner]}
+    expected = {(owner, name) for owner, name in facts.released_fields if owner in local}
     assert len(expected) > 1500
     assert expected - declared == set()
 
 
-def test_a_wrong_number_is_noticed(ours: descriptor_pb2.FileDescriptorSet) -> None:
+def test_a_wrong_field_number_is_detected(ours: descriptor_pb2.FileDescriptorSet) -> None:
     packages, facts = read_table(TABLES / "etcd-v3.tsv")
     broken = descriptor_pb2.FileDescriptorSet.FromString(ours.SerializeToString())
     file = next(f for f in broken.file if f.package == "mvccpb")

@@ -35,7 +35,7 @@ def every_key(project):
 
 
 class Recorder:
-    """Stands for an engine that has only some external networks and volumes, and keeps what it is sent."""
+    """A fake engine that has only some external networks and volumes, and records its requests."""
 
     def __init__(self, existing=("/networks/theirs", "/volumes/external")):
         self.sent, self._existing = [], existing
@@ -150,7 +150,7 @@ def test_nested_keys_are_named_and_extensions_are_not(project):
     ]
 
 
-def test_up_warns_of_what_depends_on_other_keys(project, capsys):
+def test_up_warns_about_keys_that_are_unsupported_in_combination(project, capsys):
     loaded = project("""
         services:
           warned:
@@ -198,7 +198,7 @@ def test_a_misspelled_key_or_restriction_is_refused(project, fields):
         project(f"services: {{a: {{image: a, {fields}}}}}")
 
 
-def test_the_loader_warns_of_what_no_command_uses(project, warnings):
+def test_the_loader_warns_about_keys_that_no_command_uses(project, warnings):
     project("services: {a: {image: a, volumes: ['./a:/a:cached,noexec']}}\nmodels: {a: {model: b}}")
     assert ["noexec" in warnings[0], "models" in warnings[1], len(warnings)] == [True, True, 2]
 

@@ -36,7 +36,7 @@ def test_an_unset_variable_is_blank_with_a_warning(warnings):
         ("${SET%.*}", "invalid interpolation"),
     ],
 )
-def test_a_missing_value_and_a_wrong_reference_are_errors(text, error):
+def test_a_missing_value_and_an_invalid_reference_are_errors(text, error):
     with pytest.raises(ValueError, match=error):
         interpolate(text, VARIABLES, pytest.fail)
 
@@ -62,7 +62,7 @@ def test_an_env_file_has_quotes_comments_and_references():
 
 
 @pytest.mark.parametrize("line", ["MY PASSWORD=hunter2", 'PASSWORD="hunter2', "=hunter2", "PASSWORD=a${hunter2 }"])
-def test_a_wrong_line_is_named_by_its_number_without_its_value(line):
+def test_an_invalid_line_is_reported_by_number_without_its_value(line):
     with pytest.raises(ValueError, match=r"^line 2: ") as caught:
         parse_env_file(f"A=1\n{line}\n", {}, pytest.fail)
     assert "hunter2" not in str(caught.value)

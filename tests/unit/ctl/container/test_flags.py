@@ -1,4 +1,4 @@
-"""Docker's flags become the documents of its API, and a wrong value gets a remedy."""
+"""Docker's flags are translated into API requests, and an invalid value is reported with a remedy."""
 
 import re
 import shlex
@@ -17,23 +17,23 @@ from ctl.main import run
 
 
 def fields(line: str) -> dict[str, Any]:
-    """The request of ``create LINE image``, with the fields of its parts beside its own."""
+    """Return the request of ``create LINE image``, with its nested configs merged into the top level."""
     config = config_of(read(container, ["create", *shlex.split(line), "image"], Context)[2])
     return config | config["HostConfig"] | config["NetworkingConfig"]
 
 
-def bound(ip: str, port: str) -> list[dict[str, str]]:
+def bindings(ip: str, port: str) -> list[dict[str, str]]:
     return [{"HostIp": ip, "HostPort": port}]
 
 
 @pytest.mark.parametrize(
     ("line", "name", "value"),
     [
-        ("-p 8080:80", "PortBindings", {"80/tcp": bound("", "8080")}),
-        ("-p 127.0.0.1::53/UDP", "PortBindings", {"53/udp": bound("127.0.0.1", "")}),
-        ("-p [::1]:1:2", "PortBindings", {"2/tcp": bound("::1", "1")}),
-        ("-p 8000-8001:80-81", "PortBindings", {"80/tcp": bound("", "8000"), "81/tcp": bound("", "8001")}),
-        ("-p 8000-8001:80", "PortBindings", {"80/tcp": bound("", "8000-8001")}),
+        ("-p 8080:80", "PortBindings", {"80/tcp": bindings("", "8080")}),
+        ("-p 127.0.0.1::53/UDP", "PortBindings", {"53/udp": bindings("127.0.0.1", "")}),
+        ("-p [::1]:1:2", "PortBindings", {"2/tcp": bindings("::1", "1")}),
+        ("-p 8000-8001:80-81", "PortBindings", {"80/tcp": bindings("", "8000"), "81/tcp": bindings("", "8001")}),
+        ("-p 8000-8001:80", "PortBindings", {"80/tcp": bindings("", "8000-8001")}),
         ("-p 80 --expose 1-2/udp", "ExposedPorts", {"80/tcp": {}, "1/udp": {}, "2/udp": {}}),
         ("-m 1.5g", "Memory", 3 << 29),
         ("--memory-swap -1", "MemorySwap", -1),
@@ -106,13 +106,13 @@ def test_mounts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert fields("-v ~nobody-here/x:/y -v .:/z")["Binds"] == [f"{tmp_path}/~nobody-here/x:/y", f"{tmp_path}:/z"]
 
 
-def test_files_that_flags_name_are_read_here(tmp_path: Path) -> None:
+def test_files_named_by_flags_are_read_by_the_client(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("# no\n\nA=file\nB=b=c\n")
     assert flags.parse_env(["A=flag", "HERE", "GONE"], [file], {"HERE": "1"}) == ["A=flag", "B=b=c", "HERE=1"]
     file.write_text("{}")
-    given = fields(f"--security-opt seccomp={file} --security-opt seccomp=unconfined")["SecurityOpt"]
-    assert given == ["seccomp={}", "seccomp=unconfined"]
+    options = fields(f"--security-opt seccomp={file} --security-opt seccomp=unconfined")["SecurityOpt"]
+    assert options == ["seccomp={}", "seccomp=unconfined"]
 
 
 @pytest.mark.parametrize("text", ["x", "80:", "8080:80/ip", "1-2:3-5", "70000", "2-1", "1:2:3:4", "web:80:80", ""])
@@ -149,14 +149,14 @@ def test_an_invalid_port_is_refused(text: str) -> None:
         ("--rm --restart always", "cannot specify both"),
     ],
 )
-def test_a_wrong_value_is_refused(line: str, says: str) -> None:
+def test_an_invalid_value_is_rejected(line: str, says: str) -> None:
     with pytest.raises((CtlError, UsageError), match=re.escape(says)):
         fields(line)
 
 
 @pytest.mark.parametrize("text", ["\u00b2", "9" * 400, "9" * 25, "on-failure:\u00b2"])
 @pytest.mark.parametrize("flag", ["-m", "--cpus", "-p", "--expose", "--stop-timeout", "--health-timeout"])
-def test_odd_numbers_are_refused_in_a_sentence(flag: str, text: str) -> None:
+def test_unusual_numbers_are_rejected_without_a_traceback(flag: str, text: str) -> None:
     with pytest.raises((CtlError, UsageError)):
         fields(f"{flag} {text}")
 

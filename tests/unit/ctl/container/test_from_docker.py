@@ -1,4 +1,4 @@
-"""docs/from-docker.md says of every docker command what does the same here, and names no command that is not."""
+"""docs/from-docker.md gives the equivalent of every docker command, and names only ctl commands that exist."""
 
 import re
 import shutil
@@ -47,24 +47,24 @@ def first_cells() -> list[list[str]]:
     return [re.findall(r"`([^`]+)`", cell) for cell in rows]
 
 
-def advised_names() -> set[str]:
-    advised: set[str] = set()
+def documented_names() -> set[str]:
+    documented: set[str] = set()
     for names in first_cells():
         group = ""
         for name in names:
             first, _, rest = name.partition(" ")
             group = first if rest and first in GROUPS else group
-            advised |= {name, f"{group} {name}" if group and not rest else name}
-    return advised
+            documented |= {name, f"{group} {name}" if group and not rest else name}
+    return documented
 
 
 @pytest.mark.parametrize("name", DOCKER.split())
-def test_every_command_is_there(name: str) -> None:
-    assert name in advised_names() or any(name in words.split() for words in advised_names())
+def test_every_command_is_documented(name: str) -> None:
+    assert name in documented_names() or any(name in words.split() for words in documented_names())
 
 
 @pytest.mark.skipif(shutil.which("docker") is None, reason="docker's client is not installed")
-def test_these_are_the_commands_of_the_client_that_is_installed() -> None:
+def test_the_lists_cover_the_installed_docker_client() -> None:
     known = {*DOCKER.split(), *GROUPS}
     assert commands_of() <= known | {"container"}
     assert commands_of("container") <= known | {"ls"}
@@ -72,16 +72,16 @@ def test_these_are_the_commands_of_the_client_that_is_installed() -> None:
         assert commands_of(group) <= {*GROUPS[group].split()}, group
 
 
-def commands_of(*words: str) -> set[str]:
+def commands_of(*args: str) -> set[str]:
     """The commands that docker's own help lists."""
-    text = subprocess.run(["docker", *words, "--help"], capture_output=True, text=True, check=True).stdout
+    text = subprocess.run(["docker", *args, "--help"], capture_output=True, text=True, check=True).stdout
     sections = re.findall(r"Commands:\n((?:  .*\n)+)", text)
     return {line.split()[0].rstrip("*") for section in sections for line in section.splitlines()}
 
 
 @pytest.mark.parametrize("group", GROUPS)
-def test_every_command_of_every_group_is_there(group: str) -> None:
-    known = advised_names()
+def test_every_command_of_every_group_is_documented(group: str) -> None:
+    known = documented_names()
     assert [name for name in GROUPS[group].split() if f"{group} {name}" not in known] == []
     assert group in {name.partition(" ")[0] for name in known}
 

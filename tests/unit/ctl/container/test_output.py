@@ -1,4 +1,4 @@
-"""Answers of the engine become docker's output: templates, tables and lines."""
+"""Engine responses are rendered as docker renders them: templates, tables and lines."""
 
 from typing import Any
 
@@ -109,8 +109,8 @@ def test_formats_of_an_event() -> None:
     actor = {"ID": "ab", "Attributes": {"name": "web", "exitCode": "3"}}
     event = {"Type": "container", "Action": "die", "Actor": actor, "id": "ab", "time": 7, "timeNano": 7_000_000_012}
     assert event_text(event, "{{.ID}} {{.Action}} {{.Actor.Attributes.name}}") == "ab die web"
-    moment, rest = event_text(event, "").split(" ", 1)
-    assert ":07.000000012" in moment and rest == "container die ab (exitCode=3, name=web)"
+    timestamp, rest = event_text(event, "").split(" ", 1)
+    assert ":07.000000012" in timestamp and rest == "container die ab (exitCode=3, name=web)"
 
 
 def test_usage_is_the_difference_of_two_samples() -> None:
@@ -127,12 +127,12 @@ def test_usage_is_the_difference_of_two_samples() -> None:
         }
 
     row = usage_row(sample(0, 10**9), sample(2, 2 * 10**9))
-    shown = [row[name] for name in ("CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs")]
-    assert shown == ["50.00%", "2MiB / 8MiB", "25.00%", "1.5kB / 3B", "0B / 7B", "2"]
+    cells = [row[name] for name in ("CPUPerc", "MemUsage", "MemPerc", "NetIO", "BlockIO", "PIDs")]
+    assert cells == ["50.00%", "2MiB / 8MiB", "25.00%", "1.5kB / 3B", "0B / 7B", "2"]
     assert usage_row({}, sample(0, 0) | {"memory_stats": {}})["CPUPerc"] == "--"
 
 
-def test_where_a_copy_goes() -> None:
+def test_the_destination_of_a_copy() -> None:
     assert split("web:/etc") == ("web", "/etc") and split("./a:b") == ("", "./a:b") and split("f") == ("", "f")
     assert destination("/a/f", False, "t", True) == "t/f" and destination("/a/f", False, "t", False) == "t"
     assert destination("/a/d/", True, "t", True) == "t/d" and destination("/a/d", True, "t/", None) == "t"
@@ -143,6 +143,6 @@ def test_where_a_copy_goes() -> None:
         destination("/f", False, "t/", None)
 
 
-def test_the_reason_of_an_error_has_no_number() -> None:
+def test_the_reason_of_an_error_omits_the_errno() -> None:
     assert reason(FileNotFoundError(2, "No such file or directory", "/x")) == "No such file or directory"
     assert reason(ValueError("bad")) == "bad"

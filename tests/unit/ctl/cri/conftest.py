@@ -41,7 +41,7 @@ def containerd_module() -> Any:
 
 @pytest.fixture(scope="session", params=["containerd", "knarr"])
 def runtime(request: pytest.FixtureRequest) -> str:
-    """Which runtime it is: the same commands must print the same on both."""
+    """The name of the runtime. Commands must print the same output on both."""
     return str(request.param)
 
 
@@ -61,10 +61,10 @@ def endpoint(runtime: str, containerd_module: Any) -> Iterator[str]:
 
 @contextmanager
 def knarr(directory: Path, cidr: str) -> Iterator[str]:
-    """A private cri_runtime; its bridge and table go with it."""
+    """Run a private cri_runtime, and remove its bridge and nftables table afterwards."""
     bridge, address = f"kr{os.getpid() % 100000}", f"unix://{directory}/c.sock"
-    places = [f"--root={directory}/root", f"--state={directory}/state", f"--listen={address}"]
-    command = [sys.executable, "-m", "cri_runtime", *places, f"--bridge={bridge}", f"--pod-cidr={cidr}"]
+    path_flags = [f"--root={directory}/root", f"--state={directory}/state", f"--listen={address}"]
+    command = [sys.executable, "-m", "cri_runtime", *path_flags, f"--bridge={bridge}", f"--pod-cidr={cidr}"]
     with (directory / "log").open("wb") as log:
         process = subprocess.Popen(command, stdout=log, stderr=log)
     fixture = load_fixture()
@@ -107,17 +107,17 @@ def ctl(endpoint: str) -> Callable[..., subprocess.CompletedProcess[str]]:
 
     def run(*args: str, code: int | None = 0, input: str = "") -> subprocess.CompletedProcess[str]:
         if args[0] in STREAMS:
-            done = preloaded.run(["ctl", "--runtime-endpoint", endpoint, "cri", *args], input)
+            result = preloaded.run(["ctl", "--runtime-endpoint", endpoint, "cri", *args], input)
         else:
-            done = in_process(endpoint, *args)
-        assert code is None or done.returncode == code, f"ctl cri {' '.join(args)}: {done.stdout}{done.stderr}"
-        return done
+            result = in_process(endpoint, *args)
+        assert code is None or result.returncode == code, f"ctl cri {' '.join(args)}: {result.stdout}{result.stderr}"
+        return result
 
     return run
 
 
 def in_process(endpoint: str, *args: str) -> subprocess.CompletedProcess[str]:
-    """The same command by the same entrance, without the third of a second that a process takes."""
+    """Run the command through the same entry point, saving the third of a second that a new process takes."""
     out, err = io.StringIO(), io.StringIO()
     with redirect_stdout(out), redirect_stderr(err):
         try:
@@ -129,7 +129,7 @@ def in_process(endpoint: str, *args: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.fixture(scope="session")
 def configs(endpoint: str, containerd_module: Any) -> Path:
-    """A folder with pod.json and ctr.yaml as crictl's users write them."""
+    """A directory with a pod.json and a ctr.yaml in the style of crictl's users."""
     directory = Path(endpoint.removeprefix("unix://")).parent / "configs"
     (directory / "logs/main").mkdir(parents=True)
     (directory / "pod.json").write_text(
@@ -160,6 +160,6 @@ def container(ctl: Callable[..., Any], configs: Path, pod: str) -> str:
     """A running container in it."""
     container_id = ctl("create", pod, str(configs / "ctr.yaml"), str(configs / "pod.json")).stdout.strip()
     assert ctl("start", container_id).stdout.strip() == container_id
-    while "oops" not in ctl("logs", container_id).stderr:  # its last word; tests read both
+    while "oops" not in ctl("logs", container_id).stderr:  # its last line; tests read both lines
         time.sleep(0.01)
     return str(container_id)

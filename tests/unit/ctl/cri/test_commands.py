@@ -1,4 +1,4 @@
-"""Every command on containerd and on knarr: what crictl prints there, ``ctl cri`` prints too."""
+"""Every command on containerd and on knarr: ``ctl cri`` prints the same output as crictl."""
 
 import fcntl
 import json
@@ -48,7 +48,7 @@ def test_images_in_every_form(ctl: Ctl, containerd_module: Any) -> None:
     assert "no such image" in ctl("inspecti", "nowhere:1", code=1).stderr
 
 
-def test_pods_lists_what_runp_made(ctl: Ctl, pod: str) -> None:
+def test_pods_lists_the_sandbox_that_runp_created(ctl: Ctl, pod: str) -> None:
     header, row = ctl("pods", "--name", "^web$").stdout.splitlines()
     assert re.split(r"\s{2,}", header) == ["POD ID", "CREATED", "STATE", "NAME", "NAMESPACE", "ATTEMPT", "RUNTIME"]
     assert row.split()[0] == pod[:13]
@@ -60,13 +60,13 @@ def test_pods_lists_what_runp_made(ctl: Ctl, pod: str) -> None:
 
 
 def test_inspectp_shows_status_and_info(ctl: Ctl, pod: str) -> None:
-    shown = json.loads(ctl("inspectp", pod).stdout)
-    assert (shown["status"]["id"], shown["status"]["metadata"]["name"]) == (pod, "web")
-    assert "info" in shown
+    document = json.loads(ctl("inspectp", pod).stdout)
+    assert (document["status"]["id"], document["status"]["metadata"]["name"]) == (pod, "web")
+    assert "info" in document
     assert re.search(r"^Name: web$", ctl("inspectp", "-o", "table", pod[:13]).stdout, re.MULTILINE)
 
 
-def test_ps_shows_running_ones_and_more_when_asked(ctl: Ctl, container: str, pod: str) -> None:
+def test_ps_lists_and_filters_containers(ctl: Ctl, container: str, pod: str) -> None:
     header, row = ctl("ps").stdout.splitlines()
     assert re.split(r"\s{2,}", header) == [
         *("CONTAINER", "IMAGE", "CREATED", "STATE", "NAME", "ATTEMPT", "POD ID", "POD", "NAMESPACE")
@@ -78,7 +78,7 @@ def test_ps_shows_running_ones_and_more_when_asked(ctl: Ctl, container: str, pod
     assert json.loads(ctl("ps", "-o", "json").stdout)["containers"][0]["id"] == container
 
 
-def test_inspect_writes_times_as_people_do(ctl: Ctl, container: str) -> None:
+def test_inspect_prints_rfc_3339_times(ctl: Ctl, container: str) -> None:
     status = json.loads(ctl("inspect", container).stdout)["status"]
     assert status["state"] == "CONTAINER_RUNNING"
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)", status["startedAt"])
@@ -86,22 +86,22 @@ def test_inspect_writes_times_as_people_do(ctl: Ctl, container: str) -> None:
 
 
 def test_logs_come_from_both_streams(ctl: Ctl, container: str) -> None:
-    done = ctl("logs", container)
-    assert (done.stdout, done.stderr) == ("hello wörld\n", "oops\n")
+    result = ctl("logs", container)
+    assert (result.stdout, result.stderr) == ("hello wörld\n", "oops\n")
     assert re.fullmatch(r"\S+T\S+ oops\n", ctl("logs", "-t", "-s", "stderr", container).stderr)
     assert ctl("logs", "--tail", "0", container).stdout == ""
     assert ctl("logs", "--since", "2100-01-01T00:00:00Z", container).stdout == ""
 
 
 def test_exec_gives_outputs_and_the_exit_code(ctl: Ctl, container: str) -> None:
-    done = ctl("exec", container, "sh", "-c", "echo out; echo err >&2; exit 5", code=5)
-    assert (done.stdout, done.stderr) == ("out\n", "err\n")
+    result = ctl("exec", container, "sh", "-c", "echo out; echo err >&2; exit 5", code=5)
+    assert (result.stdout, result.stderr) == ("out\n", "err\n")
     assert ctl("exec", "-i", container, "head", "-n1", input="line\nmore\n").stdout == "line\n"
     assert ctl("exec", "--sync", container, "sh", "-c", "echo sync; exit 4", code=4).stdout == "sync\n"
     assert ctl("exec", "--name", "^main$", "echo", "chosen").stdout == f"{container}:\nchosen\n"
 
 
-def test_exec_needs_a_terminal_for_it(ctl: Ctl, container: str) -> None:
+def test_exec_with_tty_needs_a_terminal(ctl: Ctl, container: str) -> None:
     assert "needs a terminal" in ctl("exec", "-it", container, "true", code=1).stderr
 
 
@@ -129,14 +129,14 @@ def test_exec_on_a_terminal_passes_size_and_keys(argv: list[str], container: str
 
 def test_stats_and_imagefsinfo(ctl: Ctl, container: str) -> None:
     header, row = ctl("stats", "-s", "0.2", code=None).stdout.splitlines() or ["", ""]
-    if header:  # containerd samples cgroups when asked; a busy machine may tell "not updated"
+    if header:  # containerd samples cgroups on request; a busy host may report "not updated"
         assert re.split(r"\s{2,}", header) == ["CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP"]
         assert row.split()[:2] == [container[:13], "main"]
     assert json.loads(ctl("stats", "-o", "json").stdout)["stats"][0]["attributes"]["id"] == container
     assert json.loads(ctl("imagefsinfo").stdout)["status"]["imageFilesystems"]
 
 
-def test_attach_takes_what_comes_from_now_on(ctl: Ctl, argv: list[str], configs: Path, pod: str) -> None:
+def test_attach_streams_input_and_output(ctl: Ctl, argv: list[str], configs: Path, pod: str) -> None:
     config = configs / "echo.yaml"
     config.write_text(
         (configs / "ctr.yaml").read_text().replace("name: main", "name: echo").replace("main/0", "main/1")
@@ -174,7 +174,7 @@ def test_port_forward_reaches_the_pods_localhost(argv: list[str], container: str
     forwarding.communicate(timeout=20)
 
 
-def test_port_forward_tells_what_the_pod_says(argv: list[str], pod: str) -> None:
+def test_port_forward_reports_the_error_from_the_pod(argv: list[str], pod: str) -> None:
     process = subprocess.Popen([*argv, "port-forward", pod, ":1"], stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     assert process.stdout is not None and process.stderr is not None
     line = process.stdout.readline().decode()
@@ -200,7 +200,7 @@ def test_a_call_that_the_runtime_lacks_is_reported(ctl: Ctl, runtime: str) -> No
         assert "does not implement this" in ctl("runtime-config", code=1).stderr
 
 
-def test_running_things_are_not_removed_by_accident(ctl: Ctl, configs: Path) -> None:
+def test_running_containers_and_pods_are_not_removed_without_force(ctl: Ctl, configs: Path) -> None:
     result = ctl("run", str(configs / "run.yaml"), str(configs / "run.json"), code=1)
     assert "not found" in result.stderr
     (configs / "run.json").write_text((configs / "pod.json").read_text().replace('"web"', '"other"'))
@@ -223,7 +223,7 @@ def test_an_unknown_id_is_an_error(ctl: Ctl) -> None:
     assert ctl("exec", "no-such-id", "true", code=1).stderr.startswith("error: executing command")
 
 
-def test_logs_follows_to_the_containers_end_over_rotations(
+def test_logs_follows_across_rotations_until_the_container_exits(
     ctl: Ctl, argv: list[str], configs: Path, pod: str, runtime: str
 ) -> None:
     text = (configs / "ctr.yaml").read_text().splitlines()
@@ -252,7 +252,7 @@ def test_logs_follows_to_the_containers_end_over_rotations(
     ctl("rm", container_id)
 
 
-def test_events_tell_what_happens(ctl: Ctl, argv: list[str], configs: Path, runtime: str) -> None:
+def test_events_are_streamed(ctl: Ctl, argv: list[str], configs: Path, runtime: str) -> None:
     if runtime == "containerd":
         assert "does not implement this" in ctl("events", code=1).stderr
         return
@@ -272,11 +272,11 @@ def test_events_tell_what_happens(ctl: Ctl, argv: list[str], configs: Path, runt
 
 
 def test_a_flag_that_another_overrides_is_refused_or_named_in_a_warning(ctl: Ctl, container: str) -> None:
-    for words, flag in (
+    for args, flag in (
         (("ps", "-q", "-o", "json"), "--quiet"),
         (("ps", "--latest", "--state", "exited"), "--state"),
         (("inspect", container, "--label", "a=b"), "--label"),
         (("info", "--template", "{{.status}}"), "--template"),
     ):
-        assert f"Warning: {flag} has no effect" in ctl(*words).stderr
+        assert f"Warning: {flag} has no effect" in ctl(*args).stderr
     assert "--all cannot be used with IDs" in ctl("rm", "--all", "nosuch", code=1).stderr

@@ -1,4 +1,4 @@
-"""diff, top and tree, which crictl has not; filters, templates and flags, which it has. On containerd and on knarr."""
+"""Extensions to crictl (diff, top, tree), and crictl's filters, templates and flags. On containerd and on knarr."""
 
 import json
 import re
@@ -67,7 +67,7 @@ def image(name: str, *tags: str, digest: str = "") -> Any:
     return SimpleNamespace(id=f"sha256:{name}", repo_tags=list(tags), repo_digests=digests)
 
 
-def test_image_filters_cut_the_list_as_it_is_shown() -> None:
+def test_image_filters_apply_in_listing_order() -> None:
     images = [image("aa", digest="r/a"), image("bb", "r/b:1", digest="r/b"), image("cc", "r/c:1", digest="r/c")]
     assert filter_images(images, ["dangling=true"]) == images[:1]
     assert filter_images(images, ["dangling=false", "since=r/c:1"]) == images[1:2]
@@ -77,9 +77,9 @@ def test_image_filters_cut_the_list_as_it_is_shown() -> None:
         filter_images(images, ["colour=red"])
 
 
-def test_the_picture_of_a_tree() -> None:
-    picture = draw(Branch("pod", [Branch("a", [Branch("b"), Branch("c")]), Branch("d")]))
-    assert list(picture) == ["pod", "├─ a", "│  ├─ b", "│  └─ c", "└─ d"]
+def test_a_tree_is_drawn_with_box_characters() -> None:
+    lines = draw(Branch("pod", [Branch("a", [Branch("b"), Branch("c")]), Branch("d")]))
+    assert list(lines) == ["pod", "├─ a", "│  ├─ b", "│  └─ c", "└─ d"]
 
 
 @pytest.mark.root
@@ -105,16 +105,16 @@ def test_diff_shows_what_was_written(ctl: Ctl, container: str) -> None:
 
 @pytest.mark.root
 def test_tree_shows_all_of_a_pod(ctl: Ctl, container: str, pod: str) -> None:
-    picture = ctl("tree", pod).stdout
-    assert re.match(rf"pod default/web  {pod[:13]}  Ready  10\.\d+\.\d+\.\d+\n", picture)
-    assert re.search(rf"container main  {container[:13]}  Running", picture)
-    assert re.search(r"namespaces  .*\bnet:\d+", picture)
-    assert re.search(rf"cgroup  /\S*{container}\n", picture)
-    assert re.search(r"─ \d+  sleep 1000\n", picture)
+    output = ctl("tree", pod).stdout
+    assert re.match(rf"pod default/web  {pod[:13]}  Ready  10\.\d+\.\d+\.\d+\n", output)
+    assert re.search(rf"container main  {container[:13]}  Running", output)
+    assert re.search(r"namespaces  .*\bnet:\d+", output)
+    assert re.search(rf"cgroup  /\S*{container}\n", output)
+    assert re.search(r"─ \d+  sleep 1000\n", output)
 
 
 @pytest.mark.root
-def test_top_shows_what_containers_use(argv: list[str], container: str) -> None:
+def test_top_shows_resource_usage(argv: list[str], container: str) -> None:
     command = [*argv, "top", "--once", "-d", "1.5"]
     header, *rows = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
     assert re.split(r"\s{2,}", header)[:4] == ["POD", "CONTAINER", "CPU %", "MEM"]

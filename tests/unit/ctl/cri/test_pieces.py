@@ -1,4 +1,4 @@
-"""The pure pieces of ``ctl cri``: words, tables, configs, log lines, ports, statuses."""
+"""The pure helpers of ``ctl cri``: formatting, tables, configs, log lines, ports and statuses."""
 
 import asyncio
 import socket
@@ -35,7 +35,7 @@ from knarr.logreader import LogReader
         (800 * 86400, "2 years"),
     ],
 )
-def test_ages_are_dockers(seconds: float, words: str) -> None:
+def test_ages_are_formatted_as_in_docker(seconds: float, words: str) -> None:
     assert formatting.human_duration(seconds) == words
 
 
@@ -43,11 +43,11 @@ def test_ages_are_dockers(seconds: float, words: str) -> None:
     ("size", "precision", "words"),
     [(0, 4, "0B"), (999, 4, "999B"), (1651697, 3, "1.65MB"), (733184, 4, "733.2kB"), (2.5e9, 4, "2.5GB")],
 )
-def test_sizes_are_dockers(size: float, precision: int, words: str) -> None:
+def test_sizes_are_formatted_as_in_docker(size: float, precision: int, words: str) -> None:
     assert formatting.human_size(size, precision) == words
 
 
-def test_columns_are_at_least_twenty_wide_and_the_last_is_free() -> None:
+def test_columns_are_at_least_twenty_wide_and_the_last_is_not_padded() -> None:
     assert formatting.table([["A", "B"], ["x" * 18, "y"]]) == f"{'A':21}B\n{'x' * 18:21}y\n"
     assert formatting.table([["A", "B"]]) == f"{'A':20}B\n"
 
@@ -115,20 +115,20 @@ LOG = (
 )
 
 
-def rendered(data: bytes, **how: object) -> bytes:
-    printer = log_format.Printer(**how)  # type: ignore[arg-type]
+def render_log(data: bytes, **options: object) -> bytes:
+    printer = log_format.Printer(**options)  # type: ignore[arg-type]
     return b"".join(text for _, text in printer.render(map(log_format.parse_line, data.splitlines(keepends=True))))
 
 
 def test_partial_entries_are_one_line() -> None:
-    assert rendered(LOG) == b"one\nerr\ntwo, and its end\n\n"
-    assert rendered(LOG, timestamps=True).splitlines()[2] == b"2026-01-31T12:00:02Z two, and its end"
+    assert render_log(LOG) == b"one\nerr\ntwo, and its end\n\n"
+    assert render_log(LOG, timestamps=True).splitlines()[2] == b"2026-01-31T12:00:02Z two, and its end"
 
 
-def test_streams_times_and_sizes_are_cut() -> None:
-    assert rendered(LOG, stream="stderr") == b"err\n"
-    assert rendered(LOG, since=log_format.parse_since("2026-01-31T12:00:02Z")) == b"two, and its end\n\n"
-    assert rendered(LOG, bytes_left=5) == b"one\ne"
+def test_logs_are_filtered_by_stream_time_and_size() -> None:
+    assert render_log(LOG, stream="stderr") == b"err\n"
+    assert render_log(LOG, since=log_format.parse_since("2026-01-31T12:00:02Z")) == b"two, and its end\n\n"
+    assert render_log(LOG, bytes_left=5) == b"one\ne"
 
 
 @pytest.mark.parametrize(("lines", "start"), [(0, b""), (1, b"2026-01-31T12:00:04Z"), (2, b"2026-01-31T12:00:02Z")])
@@ -146,7 +146,7 @@ def test_a_malformed_log_line_is_reported(line: bytes) -> None:
         log_format.parse_line(line)
 
 
-def test_a_log_that_grows_while_it_is_read_has_an_end(tmp_path: Path) -> None:
+def test_reading_a_growing_log_terminates(tmp_path: Path) -> None:
     """A container may write faster than we read."""
     log = tmp_path / "0.log"
     log.write_bytes(LOG)
@@ -187,14 +187,14 @@ def test_the_last_lines_of_a_long_log(tmp_path: Path, lines: int) -> None:
 
 
 @pytest.mark.parametrize(("lines", "shown"), [(-1, 9), (0, 0), (2, 2), (3, 3), (5, 5), (9, 9), (20, 9)])
-def test_a_log_of_several_files_is_one(tmp_path: Path, lines: int, shown: int) -> None:
+def test_rotated_files_are_read_as_one_log(tmp_path: Path, lines: int, shown: int) -> None:
     text = [b"2026-01-31T12:00:00Z stdout F line %d\n" % number for number in range(12)]
     for name, start in (("0.log.2", 0), ("0.log.1", 3), ("0.log", 6)):
         (tmp_path / name).write_bytes(b"".join(text[start : start + 3]))
     reader = LogReader(tmp_path / "0.log")
     reader.seek_tail(lines)
     assert list(reader.lines()) == text[9 - shown : 9]
-    (tmp_path / "0.log").replace(tmp_path / "0.log.2")  # two rotations while nobody looks
+    (tmp_path / "0.log").replace(tmp_path / "0.log.2")  # two rotations between reads
     (tmp_path / "0.log.1").write_bytes(text[9])
     (tmp_path / "0.log").write_bytes(b"".join(text[10:]))
     assert list(reader.lines()) == text[9:]
@@ -227,7 +227,7 @@ def test_a_status_is_an_exit_code_or_a_failure() -> None:
         exit_code_of(None)
 
 
-async def test_a_port_forwards_both_ways_until_the_pod_ends_it() -> None:
+async def test_a_port_is_forwarded_both_ways_until_the_pod_closes_it() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write((await reader.readexactly(100_000))[::-1])
         writer.close()
@@ -257,12 +257,12 @@ async def test_a_port_forwards_both_ways_until_the_pod_ends_it() -> None:
     await server.aclose()
 
 
-def test_no_runtime_is_an_error_that_helps(tmp_path: Path) -> None:
+def test_a_missing_runtime_is_reported_with_a_remedy(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ctl", "--runtime-endpoint", f"unix://{tmp_path}/no.sock", "cri", "ps"]
-    done = subprocess.run(command, capture_output=True, text=True)
-    assert done.returncode == 1
-    assert done.stderr.startswith(f"error: cannot connect to a container runtime at unix://{tmp_path}/no.sock")
-    assert "ctl up" in done.stderr
+    result = subprocess.run(command, capture_output=True, text=True)
+    assert result.returncode == 1
+    assert result.stderr.startswith(f"error: cannot connect to a container runtime at unix://{tmp_path}/no.sock")
+    assert "ctl up" in result.stderr
 
 
 def test_help_loads_neither_grpc_nor_generated_code() -> None:

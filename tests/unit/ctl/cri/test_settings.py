@@ -13,21 +13,21 @@ from ctl.lib.parsing.parser import read as read_words
 from ctl.main import ROOT
 from ctl.main import run as main_run
 
-WRITTEN = """# which runtime
+CONFIG_TEXT = """# which runtime
 runtime-endpoint: unix:///run/one.sock # the usual one
 timeout: 10
 debug: true
 """
 
 
-def run(*words: str) -> None:
-    main_run(["cri", *words])
+def run(*args: str) -> None:
+    main_run(["cri", *args])
 
 
-def effective(context: Context, *words: str) -> Settings:
+def effective_settings(context: Context, *args: str) -> Settings:
     """The settings that a command would get."""
     state = [] if context.state_dir is None else ["--state-dir", str(context.state_dir)]
-    return settings_of(read_words(ROOT, [*state, "cri", *words, "version"], Context)[1])
+    return settings_of(read_words(ROOT, [*state, "cri", *args, "version"], Context)[1])
 
 
 @pytest.fixture(autouse=True)
@@ -37,9 +37,9 @@ def no_variables(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("ctl.cri.group.DEFAULT_PATH", tmp_path / "default.yaml")
 
 
-def test_it_is_read_and_written_with_its_comments(tmp_path: Path) -> None:
+def test_comments_are_preserved_when_the_file_is_updated(tmp_path: Path) -> None:
     path = tmp_path / "crictl.yaml"
-    path.write_text(WRITTEN)
+    path.write_text(CONFIG_TEXT)
     settings = read(path)
     assert settings == Settings(runtime_endpoint="unix:///run/one.sock", timeout=10, debug=True)
     write(path, settings.set("timeout", "3").set("image-endpoint", "unix:///run/two.sock").set("debug", "f"))
@@ -48,7 +48,7 @@ def test_it_is_read_and_written_with_its_comments(tmp_path: Path) -> None:
     assert read(path) == Settings("unix:///run/one.sock", "unix:///run/two.sock", 3)
 
 
-def test_a_value_that_yaml_would_take_for_something_else_is_quoted() -> None:
+def test_ambiguous_yaml_values_are_quoted() -> None:
     assert yaml.safe_load(update_yaml("", {"runtime-endpoint": "#1", "image-endpoint": ""})) == {
         "runtime-endpoint": "#1",
         "image-endpoint": "",
@@ -80,9 +80,9 @@ def test_config_gets_sets_and_lists(tmp_path: Path, capsys: pytest.CaptureFixtur
     run("-c", path, "config", "runtime-endpoint", "unix:///x.sock")
     run("-c", path, "config", "--get", "timeout")
     run("-c", path, "config", "--list")
-    shown = capsys.readouterr().out.splitlines()
-    assert shown[0] == "7" and shown[1].split() == ["KEY", "VALUE"]
-    assert dict(line.split() for line in shown[2:] if len(line.split()) == 2) == {
+    lines = capsys.readouterr().out.splitlines()
+    assert lines[0] == "7" and lines[1].split() == ["KEY", "VALUE"]
+    assert dict(line.split() for line in lines[2:] if len(line.split()) == 2) == {
         "runtime-endpoint": "unix:///x.sock",
         "timeout": "7",
         "debug": "true",
@@ -90,9 +90,9 @@ def test_config_gets_sets_and_lists(tmp_path: Path, capsys: pytest.CaptureFixtur
         "disable-pull-on-run": "false",
         "max-retries": "2",
     }
-    for words in (("--get", "nothing"), ("--set", "debug"), ("timeout", "x")):
+    for args in (("--get", "nothing"), ("--set", "debug"), ("timeout", "x")):
         with pytest.raises(CtlError):
-            run("-c", path, "config", *words)
+            run("-c", path, "config", *args)
 
 
 def test_the_runtime_endpoint_comes_from_flag_variable_or_config(
@@ -100,25 +100,25 @@ def test_the_runtime_endpoint_comes_from_flag_variable_or_config(
 ) -> None:
     named, default, cluster = tmp_path / "named.yaml", tmp_path / "default.yaml", tmp_path / "cluster"
     context = Context(state_dir=cluster)
-    assert effective(context).runtime_endpoint == context.runtime_endpoint
+    assert effective_settings(context).runtime_endpoint == context.runtime_endpoint
     default.write_text("runtime-endpoint: unix:///default.sock")
-    assert effective(context).runtime_endpoint == "unix:///default.sock"
+    assert effective_settings(context).runtime_endpoint == "unix:///default.sock"
     socket = Path(context.runtime_endpoint.removeprefix("unix://"))
     socket.parent.mkdir(parents=True)
     socket.touch()  # the cluster is up
-    assert effective(context).runtime_endpoint == context.runtime_endpoint
+    assert effective_settings(context).runtime_endpoint == context.runtime_endpoint
     named.write_text("runtime-endpoint: unix:///named.sock\ntimeout: 4")
-    settings = effective(context, "-c", str(named), "-t", "1500ms")
+    settings = effective_settings(context, "-c", str(named), "-t", "1500ms")
     assert (settings.runtime_endpoint, settings.timeout) == ("unix:///named.sock", 2)
     monkeypatch.setenv("CONTAINER_RUNTIME_ENDPOINT", "unix:///variable.sock")
-    assert effective(context, "-c", str(named)).runtime_endpoint == "unix:///variable.sock"
-    flag = effective(context, "-r", "unix:///flag.sock", "-D", "--max-retries", "1")
+    assert effective_settings(context, "-c", str(named)).runtime_endpoint == "unix:///variable.sock"
+    flag = effective_settings(context, "-r", "unix:///flag.sock", "-D", "--max-retries", "1")
     assert (flag.runtime_endpoint, flag.debug, flag.max_retries) == ("unix:///flag.sock", True, 1)
 
 
-def test_a_named_file_must_be_there(tmp_path: Path) -> None:
+def test_an_explicit_config_file_must_exist(tmp_path: Path) -> None:
     with pytest.raises(CtlError, match="does not exist"):
-        effective(Context(), "-c", str(tmp_path / "none.yaml"))
+        effective_settings(Context(), "-c", str(tmp_path / "none.yaml"))
 
 
 @pytest.mark.parametrize(("words", "mark"), [((), "_ctl_complete"), (("zsh",), "compdef"), (("fish",), "function")])

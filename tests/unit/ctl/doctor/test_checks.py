@@ -1,4 +1,4 @@
-"""Each finding, from made-up facts: a check that asked for another fact would fail."""
+"""Each finding, from fake facts. A check that reads any other fact fails."""
 
 import json
 import re
@@ -374,16 +374,16 @@ def test_versions_are_compared_by_number(version: str, requirement: str, holds: 
     assert environment.satisfies(version, requirement) is holds
 
 
-def test_ports_that_have_moved_or_are_taken_on_the_machine_are_named() -> None:
+def test_shifted_ports_and_ports_in_use_on_the_host_are_reported() -> None:
     ports = [
         {"machine": "0.0.0.0:20080", "cluster": "0.0.0.0:80", "problem": ""},
         {"machine": "127.0.0.1:8080", "cluster": "10.98.0.1:8080", "problem": "Address already in use"},
         {"machine": "127.98.0.1:8080", "cluster": "10.98.0.1:8080", "problem": ""},
     ]
-    moved, taken, way = network.port_forwarding(
+    moved, taken, outbound = network.port_forwarding(
         facts_with(user=7, is_held=True, forwarded={"program": "pasta", "ports": ports})
     )
-    assert (moved.level, taken.level, way.level) == (NOTE, WARNING, OK)
+    assert (moved.level, taken.level, outbound.level) == (NOTE, WARNING, OK)
     assert "0.0.0.0:20080" in moved.text and "127.0.0.1:8080: Address already in use" in taken.text
 
 
@@ -395,10 +395,10 @@ def test_the_eviction_thresholds_are_those_of_the_kubelet() -> None:
 
 def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
     def fails(err: Exception) -> Any:
-        def look(facts: Any) -> Any:
+        def check(facts: Any) -> Any:
             raise err
 
-        return look
+        return check
 
     checks = [
         Check("root", fails(PermissionError(13, "no", "/secret"))),
@@ -408,7 +408,7 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
         Check("good", lambda facts: [ok("fine")]),
     ]
     results = run_checks(checks, facts_with(as_root="sudo /v/bin/ctl doctor"))
-    assert [each.finding for each in results] == [
+    assert [result.finding for result in results] == [
         Finding(NOTE, "not checked: requires root (/secret)", "sudo /v/bin/ctl doctor", is_unseen=True),
         Finding(NOTE, "not checked: there is no such file", is_unseen=True),
         Finding(NOTE, "not checked: the file is not UTF-8", is_unseen=True),
@@ -426,9 +426,9 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
 
 def test_the_docs_explain_every_check() -> None:
     page = (Path(__file__).parents[4] / "docs/doctor.md").read_text()
-    listed = re.findall(r"^\| `([a-z-]+)`( \*)? \|", page, re.MULTILINE)
-    assert [name for name, _ in listed if "-" in name] == [check.name for check in CHECKS]
-    assert [name for name, star in listed if star] == [check.name for check in QUICK]
+    documented = re.findall(r"^\| `([a-z-]+)`( \*)? \|", page, re.MULTILINE)
+    assert [name for name, _ in documented if "-" in name] == [check.name for check in CHECKS]
+    assert [name for name, star in documented if star] == [check.name for check in QUICK]
 
 
 def test_tables_of_the_kernel_are_read() -> None:
@@ -445,8 +445,8 @@ def test_tables_of_the_kernel_are_read() -> None:
 
 
 @pytest.mark.root
-def test_the_facts_of_this_machine_are_found(tmp_path: Path) -> None:
-    """Here clusters come up, so that nothing may say that they cannot."""
+def test_the_facts_of_this_host_are_collected(tmp_path: Path) -> None:
+    """Clusters start on this host, so no check may report an error."""
     facts = Facts(Layout(tmp_path / "none"))
     unreadable = [result for result in run_checks(CHECKS, facts) if "not checked" in result.finding.text]
     assert not unreadable

@@ -1,4 +1,4 @@
-"""The command on this machine, and what ``ctl up`` says of it."""
+"""``ctl doctor`` on this host, and the warnings that ``ctl up`` derives from it."""
 
 import json
 import os
@@ -22,16 +22,16 @@ def test_a_taken_port_is_an_error_with_a_command_that_can_be_typed(tmp_path: Pat
         port = taken.getsockname()[1]
         write_settings(Layout(tmp_path), Settings("vm", "127.0.0.1", port - PORTS["rest"], rest=True))
         command = [CTL, "--state-dir", tmp_path, "doctor", "-o", "json"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-    document = json.loads(done.stdout)
-    assert done.returncode == 1 and done.stderr == "" and document["ready"] is False
-    text = f"(pid {os.getpid()}) is using port {port}"  # others may have further ones
-    [finding] = [each for each in document["findings"] if each["level"] == "error" and text in each["text"]]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    document = json.loads(result.stdout)
+    assert result.returncode == 1 and result.stderr == "" and document["ready"] is False
+    text = f"(pid {os.getpid()}) is using port {port}"  # other processes may be using other ports
+    [finding] = [item for item in document["findings"] if item["level"] == "error" and text in item["text"]]
     assert finding["check"] == "network-ports"
     assert finding["remedy"].startswith(f"ctl --state-dir {tmp_path} up --port-offset ")
 
 
-def test_up_warns_of_what_will_not_work(
+def test_up_warns_about_a_proxy_that_applies_to_the_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     for name in ("NO_PROXY", "no_proxy", "https_proxy"):

@@ -25,7 +25,7 @@ def names(data: bytes) -> list[str]:
         return tar.getnames()
 
 
-def test_a_directory_becomes_a_tar_without_the_ignored(tmp_path: Path) -> None:
+def test_a_directory_is_archived_without_ignored_files(tmp_path: Path) -> None:
     for path in ("a/keep", "a/drop", "b/deep/x", ".git/config"):
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(path)
@@ -61,7 +61,7 @@ def test_a_dockerfiles_own_ignore_file_wins(tmp_path: Path) -> None:
     assert read_ignore(tmp_path, None).excludes("x")
 
 
-def test_files_of_a_context_may_be_called_and_saved_otherwise(tmp_path: Path) -> None:
+def test_context_files_may_have_lowercase_names_and_other_encodings(tmp_path: Path) -> None:
     (tmp_path / "dockerfile").write_text("FROM a")
     (tmp_path / "dockerfile.dockerignore").write_bytes("# ü\r\nx\r\n".encode("utf-16"))
     assert read_dockerfile(tmp_path, None) == b"FROM a"
@@ -82,7 +82,7 @@ def test_build_arguments_may_come_from_the_environment(monkeypatch: pytest.Monke
         _build_arg("UNSET")
 
 
-def test_the_proxies_of_dockers_configuration_are_for_builds(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_proxies_in_dockers_config_become_build_arguments(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.delenv("SOURCE_DATE_EPOCH", raising=False)
     assert _build_args([]) == {}
@@ -93,7 +93,9 @@ def test_the_proxies_of_dockers_configuration_are_for_builds(monkeypatch: pytest
         _build_args([])
 
 
-def test_the_environments_epoch_counts_unless_another_is_given(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_source_date_epoch_comes_from_the_environment_unless_overridden(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.delenv("SOURCE_DATE_EPOCH", raising=False)
     assert _build_args(["A=1"]) == {"A": "1"}
@@ -115,38 +117,38 @@ def test_names_are_shown_short(full: str, short: str) -> None:
 
 
 class Terminal(io.StringIO):
-    """A terminal that remembers."""
+    """A terminal that records its output."""
 
     def isatty(self) -> bool:
-        """Yes."""
+        """Claim to be a terminal."""
         return True
 
 
 def progress(number: int, status: str, current: int = 0) -> SimpleNamespace:
-    """A message."""
+    """Return a progress message."""
     return SimpleNamespace(id=f"sha256:{number:064x}", status=status, current_bytes=current, total_bytes=100, text="")
 
 
-def test_elsewhere_there_is_one_line_per_change() -> None:
+def test_without_a_terminal_each_change_is_one_line() -> None:
     out = io.StringIO()
-    shown = Transfer(out)
+    display = Transfer(out)
     for message in (progress(1, "downloading", 1), progress(1, "downloading", 50), progress(1, "done")):
-        shown.show(message)
+        display.show(message)
     assert out.getvalue() == "000000000000: Downloading\n000000000000: Complete\n"
 
 
-def test_on_a_terminal_a_line_changes_where_it_stands() -> None:
+def test_on_a_terminal_lines_are_updated_in_place() -> None:
     out = Terminal()
-    shown = Transfer(out)
+    display = Transfer(out)
     for message in (progress(1, "downloading", 50), progress(16**63, "exists"), progress(1, "done")):
-        shown.show(message)
+        display.show(message)
     first, second, rewritten = out.getvalue().split("\n")
     assert first == "000000000000: Downloading [===============>               ] 50B/100B"
     assert second == "100000000000: Already exists"
     assert rewritten == "\x1b[2A\r\x1b[K000000000000: Complete\x1b[2B\r"
 
 
-def test_a_context_may_be_deeper_than_our_stack(tmp_path: Path) -> None:
+def test_a_context_may_be_deeper_than_the_recursion_limit(tmp_path: Path) -> None:
     fd = os.open(tmp_path, os.O_RDONLY)
     for _ in range(1200):
         os.mkdir("d", dir_fd=fd)
@@ -157,4 +159,4 @@ def test_a_context_may_be_deeper_than_our_stack(tmp_path: Path) -> None:
     archive = io.BytesIO(b"".join(tar_directory(tmp_path, Ignore())))
     with tarfile.open(fileobj=archive) as tar:
         assert max(name.count("/") for name in tar.getnames()) == 1199
-    remove_tree(tmp_path / "d")  # pytest's own way has a stack
+    remove_tree(tmp_path / "d")  # pytest's cleanup is recursive

@@ -25,7 +25,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def auth(text: str) -> dict[str, str]:
-    """An entry."""
+    """Return an entry of ``auths``."""
     return {"auth": base64.b64encode(text.encode()).decode()}
 
 
@@ -64,7 +64,7 @@ def test_entries(config: Any, name: str, login: Login | None) -> None:
     assert find_login(name) == login
 
 
-def test_all_of_them_for_a_build(config: Any) -> None:
+def test_all_logins_are_collected_for_a_build(config: Any) -> None:
     assert all_logins() == {}
     auths = {
         "localhost:5000": auth("bob:p:w"),
@@ -102,11 +102,11 @@ def test_helpers(config: Any, tmp_path: Path) -> None:
 
 
 def entries(*servers: str) -> str:
-    """A file of logins; each user is called as the server."""
+    """Return an auth file in which each user name is the name of its server."""
     return json.dumps({"auths": {server: auth(f"{server}:x") for server in servers}})
 
 
-def test_podmans_files_and_the_order(config: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_podman_auth_files_and_their_precedence(config: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config({"auths": {"a.test": auth("docker:x"), "b.test": {}}})
     for directory, servers in (("run", ("a.test", "b.test")), ("config", ("b.test", "docker.io"))):
         (tmp_path / directory / "containers").mkdir(parents=True)
@@ -121,7 +121,7 @@ def test_podmans_files_and_the_order(config: Any, tmp_path: Path, monkeypatch: p
     (tmp_path / "chosen.json").write_text(entries("a.test"))
     monkeypatch.setenv("REGISTRY_AUTH_FILE", str(tmp_path / "chosen.json"))
     assert find_login("a.test/x") == Login("a.test", "x")
-    assert {where: login.username for where, login in all_logins().items()} == {
+    assert {server: login.username for server, login in all_logins().items()} == {
         "a.test": "a.test",
         "b.test": "b.test",
         "docker.io": "docker.io",
@@ -141,12 +141,15 @@ def test_a_helper_that_has_nothing_does_not_hide_an_entry(config: Any, tmp_path:
 def test_logout_forgets_the_credentials_that_login_stored(config: Any, tmp_path: Path) -> None:
     (tmp_path / "real.json").write_text(json.dumps({"auths": {"https://a.test/v1/": auth("old:x")}, "psFormat": "ü"}))
     (tmp_path / "config.json").symlink_to("real.json")
-    for place in ("a.test", "docker.io", "quay.io/team"):
-        assert store_login(place, Login("me", f"p:{place}")) == str(tmp_path / "config.json")
+    for server in ("a.test", "docker.io", "quay.io/team"):
+        assert store_login(server, Login("me", f"p:{server}")) == str(tmp_path / "config.json")
     assert find_login("a.test/x") == Login("me", "p:a.test")
     assert find_login("busybox") == Login("me", "p:docker.io")
-    kept = json.loads((tmp_path / "real.json").read_text())
-    assert (set(kept["auths"]), kept["psFormat"]) == ({"a.test", "https://index.docker.io/v1/", "quay.io/team"}, "ü")
+    stored = json.loads((tmp_path / "real.json").read_text())
+    assert (set(stored["auths"]), stored["psFormat"]) == (
+        {"a.test", "https://index.docker.io/v1/", "quay.io/team"},
+        "ü",
+    )
     assert (tmp_path / "real.json").stat().st_mode & 0o777 == 0o600
     (tmp_path / "run/containers").mkdir(parents=True)
     (tmp_path / "run/containers/auth.json").write_text(entries("docker.io"))

@@ -1,4 +1,4 @@
-"""Progress of a build: on a terminal, played by a pseudo-terminal and a small screen, and elsewhere."""
+"""Build progress on a terminal (a pseudo-terminal and a small screen emulator) and without one."""
 
 import io
 import os
@@ -27,17 +27,17 @@ ENDED = Progress(id="3/3", status="ended", text="1.5")
 
 def screen(text: str) -> list[str]:
     """The lines that a terminal shows of ``text``, which moves up, clears below, and writes lines."""
-    rows, at = [""], 0
+    rows, cursor = [""], 0
     for part in re.split(r"(\x1b\[\d*[AJ]|\r|\n)", text):
         if part.endswith("A"):
-            at -= int(part[2:-1])
+            cursor -= int(part[2:-1])
         elif part.endswith("J"):
-            rows[at:] = [""]
+            rows[cursor:] = [""]
         elif part == "\n":
-            at += 1
-            rows += [""] * (at + 1 - len(rows))
+            cursor += 1
+            rows += [""] * (cursor + 1 - len(rows))
         elif part != "\r":
-            rows[at] += part
+            rows[cursor] += part
     return [row.rstrip() for row in rows]
 
 
@@ -56,7 +56,7 @@ def test_running_steps_are_shown_in_place_and_finished_ones_stay() -> None:
     assert screen(out.getvalue())[2:] == [" => [3/3] RUN make 1.5s", ""]
 
 
-def test_steps_at_once_stay_apart() -> None:
+def test_concurrent_steps_do_not_mix_their_output() -> None:
     out = io.StringIO()
     live = LiveSteps(out, explain=True)
     for number in (1, 2):
@@ -80,7 +80,7 @@ def test_no_line_is_wider_than_the_screen(monkeypatch: pytest.MonkeyPatch) -> No
     assert max(map(len, screen(out.getvalue()))) <= 19 and screen(out.getvalue())[0].endswith(" 0.2s")
 
 
-def test_elsewhere_lines_follow_one_another() -> None:
+def test_without_a_terminal_lines_are_appended() -> None:
     out = io.StringIO()
     steps = build_display(out)
     assert isinstance(steps, Steps)

@@ -1,4 +1,4 @@
-"""``--output`` and ``--secret`` as they are written."""
+"""Parsing and handling of ``--output`` and ``--secret``."""
 
 import os
 import socket
@@ -29,7 +29,7 @@ def test_outputs(text: str, output: Output) -> None:
 
 
 @pytest.mark.parametrize("text", ["type=zip,dest=x", "type=local", "dest=x", "type=tar,dest=x,mode=1"])
-def test_wrong_outputs_are_reported(text: str) -> None:
+def test_invalid_outputs_are_reported(text: str) -> None:
     with pytest.raises(CtlError, match="--output"):
         parse_output(text)
 
@@ -47,33 +47,33 @@ def test_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    place = str(tmp_path / "agent")
+    path = str(tmp_path / "agent")
     with socket.socket(socket.AF_UNIX) as agent:
-        agent.bind(place)
-        monkeypatch.setenv("SSH_AUTH_SOCK", place)
-        assert read_agent("default") == ("default", place)
-        assert read_agent(f"other={place}") == ("other", place)
+        agent.bind(path)
+        monkeypatch.setenv("SSH_AUTH_SOCK", path)
+        assert read_agent("default") == ("default", path)
+        assert read_agent(f"other={path}") == ("other", path)
     monkeypatch.delenv("SSH_AUTH_SOCK")
     (tmp_path / "key").write_text("private")
-    for text, why in (
+    for text, message in (
         ("default", "no SSH_AUTH_SOCK"),
         (f"a={tmp_path}/key", "ssh-add"),
         ("a=/no/such", "is not a socket"),
-        (f"={place}", "write ID=SOCKET"),
+        (f"={path}", "write ID=SOCKET"),
     ):
-        with pytest.raises(CtlError, match=f"--ssh .*{why}"):
+        with pytest.raises(CtlError, match=f"--ssh .*{message}"):
             read_agent(text)
 
 
 async def test_a_directory_that_is_missing_is_named(tmp_path: Path) -> None:
-    place = tmp_path / "no/x"
-    for writing in (write_stream(None, str(place)), write_layout(None, place)):
+    path = tmp_path / "no/x"
+    for writing in (write_stream(None, str(path)), write_layout(None, path)):
         with pytest.raises(CtlError, match="there is no directory"):
             await writing
 
 
-async def test_a_device_stays_one(tmp_path: Path) -> None:
-    """As root, the rename that makes files whole or absent would put one in the place of /dev/null."""
+async def test_a_special_file_is_not_replaced(tmp_path: Path) -> None:
+    """As root, the rename of an atomic write would replace /dev/null with a regular file."""
 
     async def chunks() -> AsyncIterator[Chunk]:
         yield Chunk(data=b"a")

@@ -29,11 +29,11 @@ def write(text: str, top: Path) -> None:
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_the_output_is_kubectls(name: str, tmp_path: Path) -> None:
+def test_the_output_matches_kubectl(name: str, tmp_path: Path) -> None:
     write(CASES[name], tmp_path)
-    judged = subprocess.run([KUBECTL, "kustomize", tmp_path], capture_output=True, timeout=60, check=False)
-    assert judged.returncode == 0, judged.stderr.decode()
-    assert build(tmp_path) == judged.stdout.decode()
+    reference = subprocess.run([KUBECTL, "kustomize", tmp_path], capture_output=True, timeout=60, check=False)
+    assert reference.returncode == 0, reference.stderr.decode()
+    assert build(tmp_path) == reference.stdout.decode()
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ def test_files_may_be_at_urls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         ("{port: 80, protocol: TCP, $patch: delete}", []),
     ],
 )
-def test_a_port_without_a_protocol_is_one_of_tcp(patch: str, ports: list[tuple[str, int]], tmp_path: Path) -> None:
+def test_a_port_without_a_protocol_defaults_to_tcp(patch: str, ports: list[tuple[str, int]], tmp_path: Path) -> None:
     head = "apiVersion: v1\nkind: Service\nmetadata: {name: s}\nspec: {ports: "
     files = f"## s.yaml\n{head}[{{port: 80, name: http}}]}}\n## p.yaml\n{head}[{patch}]}}\n"
     write(f"resources: [s.yaml]\npatches: [{{path: p.yaml}}]\n{files}", tmp_path)
@@ -105,7 +105,7 @@ def test_a_port_without_a_protocol_is_one_of_tcp(patch: str, ports: list[tuple[s
     assert [(port["name"], port["port"]) for port in built["spec"]["ports"]] == ports
 
 
-def test_a_kustomization_may_be_saved_as_people_do(tmp_path: Path) -> None:
+def test_a_kustomization_may_use_utf_16_and_crlf(tmp_path: Path) -> None:
     write(
         "resources: [one.yaml]\nnamePrefix: é-\n## one.yaml\n{apiVersion: v1, kind: Pod, metadata: {name: a}}", tmp_path
     )

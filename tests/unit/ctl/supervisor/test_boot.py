@@ -1,4 +1,4 @@
-"""The unit by which systemd starts a cluster."""
+"""The systemd unit that starts a cluster."""
 
 import shutil
 import stat
@@ -17,7 +17,7 @@ ODD = '/tmp/a dir/o\'dd $HOME 100%n "x"'
 
 @pytest.fixture(autouse=True)
 def of_root(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The units here are root's, whoever runs the tests."""
+    """Generate system units, regardless of which user runs the tests."""
     monkeypatch.setattr(systemd, "IS_USER_UNIT", False)
 
 
@@ -33,11 +33,11 @@ def test_systemd_accepts_the_unit(tmp_path: Path, state_dir: str) -> None:
     layout = Layout(Path(state_dir))
     unit = tmp_path / "knarr-test.service"
     unit.write_text(systemd.unit_text(layout, supervisor(layout).argv, python_path="/a b"))
-    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_paths_reach_the_program_as_they_are() -> None:
+def test_paths_are_quoted_for_systemd() -> None:
     text = systemd.unit_text(Layout(Path(ODD)), ["/bin/python"])
     assert r'''ctl.local.service stop "/tmp/a dir/o'dd $$HOME 100%%n \"x\""''' in text
 
@@ -64,7 +64,7 @@ def test_a_missing_systemd_is_reported(tmp_path: Path, monkeypatch: pytest.Monke
     assert not list(tmp_path.iterdir())
 
 
-def test_proxies_are_kept_for_the_next_boot_where_only_root_reads(tmp_path: Path) -> None:
+def test_proxy_variables_are_saved_for_the_next_boot_in_a_private_file(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     systemd.write_environment(
         layout, {"HTTPS_PROXY": "http://u:p@proxy", "no_proxy": "a", "AWS_SECRET_ACCESS_KEY": "s"}

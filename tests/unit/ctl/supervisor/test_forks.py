@@ -1,4 +1,4 @@
-"""Components as forks of one process: each is a process like any other."""
+"""Components are forked from one server process, and behave like ordinary processes."""
 
 import os
 import select
@@ -35,8 +35,8 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def part(folder: Path) -> Callable[..., ComponentSpec]:
-    def make(*words: str, **env: str) -> ComponentSpec:
-        component = Component("a", [sys.executable, "-P", "-m", "program", *words], "127.0.0.1:1", Probe.HTTP)
+    def make(*args: str, **env: str) -> ComponentSpec:
+        component = Component("a", [sys.executable, "-P", "-m", "program", *args], "127.0.0.1:1", Probe.HTTP)
         layout = Layout(folder)
         layout.logs.mkdir(exist_ok=True)
         return ComponentSpec(part_of(component, layout, {"PYTHONPATH": str(folder), **env}))
@@ -56,22 +56,22 @@ def server(folder: Path) -> Iterator[ForkServer]:
 
 
 def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Callable[..., ComponentSpec]) -> None:
-    wanted = part("--flag=ü", "")
-    pid = server.start(wanted)
-    assert command_line(pid) == wanted.argv[:-1]  # nobody can tell an empty last word from the zeros behind it
+    spec = part("--flag=ü", "")
+    pid = server.start(spec)
+    assert command_line(pid) == spec.argv[:-1]  # an empty last argument is indistinguishable from the padding
     assert os.getsid(pid) == pid
-    ends = time.monotonic() + 30
-    while not (text := Path(wanted.log).read_text()):
-        assert time.monotonic() < ends
+    deadline = time.monotonic() + 30
+    while not (text := Path(spec.log).read_text()):
+        assert time.monotonic() < deadline
         time.sleep(0.01)
     assert text == "['--flag=ü', ''] True\n"
-    end = os.pidfd_open(pid)
+    pidfd = os.pidfd_open(pid)
     os.kill(pid, 15)
-    select.select([end], [], [])
-    os.close(end)
+    select.select([pidfd], [], [])
+    os.close(pidfd)
     assert server.reap(pid) == 15
-    ended = server.reap(server.start(part("--end")))
-    assert ended is not None and os.waitstatus_to_exitcode(ended) == 7
+    status = server.reap(server.start(part("--end")))
+    assert status is not None and os.waitstatus_to_exitcode(status) == 7
 
 
 def test_new_code_or_another_environment_needs_a_new_interpreter(
@@ -84,14 +84,14 @@ def test_new_code_or_another_environment_needs_a_new_interpreter(
     assert not server.is_ready and server.reap(1) is None
 
 
-def test_a_server_that_cannot_import_its_modules_ends(folder: Path) -> None:
+def test_a_server_that_cannot_import_its_modules_exits(folder: Path) -> None:
     server = ForkServer([sys.executable, "-P", "-m", "knarr.forks", "nosuch", "."], {})
     assert not server.read_ready()
     server.close()
 
 
 def test_each_component_has_its_modules_in_the_fork_server(tmp_path: Path) -> None:
-    everyone = components(Layout(tmp_path), Settings("node", "127.0.0.1", rest=True, hollow=1))
-    argv = fork_server(everyone)
+    all_components = components(Layout(tmp_path), Settings("node", "127.0.0.1", rest=True, hollow=1))
+    argv = fork_server(all_components)
     assert {module for modules in MODULES.values() for module in modules} <= set(argv)
-    assert len(argv[-1]) >= max(len("\0".join(each.argv).encode()) for each in everyone)
+    assert len(argv[-1]) >= max(len("\0".join(component.argv).encode()) for component in all_components)

@@ -25,7 +25,7 @@ def lines_of(log: Path) -> list[str]:
 
 
 def can_cut_front(directory: Path) -> bool:
-    """Whether the file system of ``directory`` has what makes rotation lose nothing."""
+    """Return whether the file system of ``directory`` supports lossless rotation."""
     kind = subprocess.run(["stat", "-f", "-c", "%T", directory], capture_output=True, text=True, check=True).stdout
     return kind.strip() in ("ext2/ext3", "xfs")
 
@@ -43,7 +43,7 @@ def test_no_line_is_lost_or_doubled_while_a_component_writes(tmp_path: Path) -> 
     assert [int(line.split()[1]) for line in lines_of(log)] == list(range(count))
 
 
-def test_elsewhere_the_log_is_emptied_once_it_is_copied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rotation_falls_back_to_copy_and_truncate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError(95, "Operation not supported")
 
@@ -56,7 +56,7 @@ def test_elsewhere_the_log_is_emptied_once_it_is_copied(tmp_path: Path, monkeypa
     assert (tmp_path / "a.log.1").read_text() == text
 
 
-def test_so_many_files_are_kept_as_were_asked_for(tmp_path: Path) -> None:
+def test_the_configured_number_of_files_is_kept(tmp_path: Path) -> None:
     log = tmp_path / "a.log"
 
     def fill(name: str) -> None:
@@ -92,7 +92,7 @@ def test_older_logs_survive_a_full_disk(tmp_path: Path, monkeypatch: pytest.Monk
     assert lines_of(log) == ["older 2", "older 1", *["current"] * 30_000]
 
 
-def test_a_small_log_is_left_alone_and_none_is_no_error(tmp_path: Path) -> None:
+def test_a_small_or_missing_log_is_not_rotated(tmp_path: Path) -> None:
     log = tmp_path / "a.log"
     assert not logs.rotate(str(log), 10, 3)
     log.write_text("short\n")
@@ -111,10 +111,10 @@ def test_a_log_is_rotated_by_one_process_at_a_time(tmp_path: Path) -> None:
         assert logs.rotate(str(log), 100_000, 3), "a reader cannot prevent the rotation"
 
 
-def test_a_line_without_end_is_cut_somewhere(tmp_path: Path) -> None:
+def test_a_log_without_newlines_is_rotated(tmp_path: Path) -> None:
     log = tmp_path / "a.log"
     log.write_bytes(b"x" * 3_000_000)
-    began = time.monotonic()
+    started = time.monotonic()
     assert logs.rotate(str(log), 100_000, 3)
-    assert time.monotonic() - began < 10
+    assert time.monotonic() - started < 10
     assert log.stat().st_size + (tmp_path / "a.log.1").stat().st_size == 3_000_000

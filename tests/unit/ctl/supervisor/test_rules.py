@@ -1,4 +1,4 @@
-"""When what ended is started again, and when silence counts as death."""
+"""The restart backoff, and when an unresponsive component is considered hung."""
 
 import signal
 from pathlib import Path
@@ -13,7 +13,7 @@ from ctl.supervisor.policy import backoff_s, effective_wait_s, failures_after, i
 from ctl.supervisor.spec import ComponentSpec, describe_exit, exit_reason
 
 
-def test_each_failure_in_a_row_waits_twice_as_long_up_to_five_minutes() -> None:
+def test_the_backoff_doubles_up_to_five_minutes() -> None:
     """As the kubelet does with containers: at once, 10 s, 20 s, ..., 300 s."""
     assert [backoff_s(failures) for failures in range(1, 9)] == [0, 10, 20, 40, 80, 160, 300, 300]
     assert backoff_s(10_000) == 300
@@ -36,16 +36,16 @@ def test_ten_minutes_of_running_reset_the_failure_count() -> None:
 @pytest.mark.parametrize(
     ("elapsed_s", "cpu_s", "is_waiting", "slowness", "chance"),
     [
-        (5, 0, False, 1, 5),  # it sleeps, though a question waits
+        (5, 0, False, 1, 5),  # sleeping although a probe is pending
         (5, 0.1, False, 20, 5),
-        (5, 0.1, True, 1, 0.1),  # the machine gives it next to nothing
-        (5, 0, True, 1, 0),  # it waits for the disk
-        (5, 5, True, 1, 5),  # it has had the processor all the time
-        (5, 5, True, 20, 0.25),  # but that is an emulated one
+        (5, 0.1, True, 1, 0.1),  # starved of CPU
+        (5, 0, True, 1, 0),  # waiting for the disk
+        (5, 5, True, 1, 5),  # running the whole time
+        (5, 5, True, 20, 0.25),  # running the whole time, on an emulated CPU
         (5, 9, True, 1, 5),  # with several threads
     ],
 )
-def test_only_time_in_which_it_could_have_answered_counts(
+def test_only_time_in_which_a_component_could_have_responded_counts(
     elapsed_s: float, cpu_s: float, is_waiting: bool, slowness: float, chance: float
 ) -> None:
     assert effective_wait_s(elapsed_s, cpu_s, is_waiting, slowness) == chance
@@ -58,26 +58,26 @@ def test_only_time_in_which_it_could_have_answered_counts(
         (90, True, 0, True),
         (90, False, 0, False),  # it is still starting
         (300, False, 0, True),
-        (179, True, 1, False),  # a restart did not help: more patience
+        (179, True, 1, False),  # a restart did not help, so the timeout is longer
         (180, True, 1, True),
         (90 * 32, True, 99, True),
     ],
 )
-def test_a_component_that_could_have_answered_hangs(chance: float, has_responded: bool, hangs: int, hung: bool) -> None:
+def test_a_component_is_hung_after_its_timeout(chance: float, has_responded: bool, hangs: int, hung: bool) -> None:
     assert is_hung(chance, has_responded, hangs) is hung
 
 
-def test_an_hour_on_a_machine_with_a_twentieth_of_a_processor_is_no_hang() -> None:
-    """Eight components share it. All of them want to run all the time."""
-    chance = sum(effective_wait_s(5, 5 * 0.05 / 8, True, 1) for _ in range(3600 // 5))
-    assert not is_hung(chance, has_responded=True, hangs=0)
+def test_an_hour_with_five_percent_of_a_cpu_is_not_a_hang() -> None:
+    """Eight components share the CPU, and all of them are always runnable."""
+    waited_s = sum(effective_wait_s(5, 5 * 0.05 / 8, True, 1) for _ in range(3600 // 5))
+    assert not is_hung(waited_s, has_responded=True, hangs=0)
 
 
-def test_the_supervisors_own_start_tells_how_slow_the_processor_is() -> None:
+def test_cpu_slowness_is_estimated_from_the_supervisors_startup() -> None:
     assert [slowness(cpu_s) for cpu_s in (0.02, 0.05, 1.0, 99.0)] == [1, 1, 20, 100]
 
 
-def test_the_reason_has_the_last_line_of_a_component_that_ended_by_itself() -> None:
+def test_the_exit_reason_includes_the_last_line_unless_the_component_was_killed() -> None:
     assert describe_exit(3) == "exited with code 3"
     assert describe_exit(-signal.SIGSEGV) == "was killed by signal 11 (SIGSEGV)"
     assert describe_exit(-40) == "was killed by signal 40"

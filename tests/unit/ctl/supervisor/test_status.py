@@ -1,4 +1,4 @@
-"""The output of ``ctl status`` for a component that ended."""
+"""The output of ``ctl status`` for a component that has exited."""
 
 import pytest
 
@@ -21,7 +21,7 @@ from ctl.admin.status import restart_cells, stopped_status
         ),
     ],
 )
-def test_a_component_that_ended_says_how_and_whether_it_comes_back(
+def test_an_exited_component_shows_its_exit_reason_and_backoff(
     past: dict[str, object], status: str, expected: tuple[str, str]
 ) -> None:
     assert stopped_status(past) == status

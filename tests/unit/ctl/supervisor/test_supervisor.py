@@ -26,7 +26,7 @@ from ctl.supervisor.spec import ComponentSpec
 
 @pytest.fixture
 def layout(layout: Layout) -> Layout:
-    """It has a supervisor."""
+    """A state directory with a running supervisor."""
     supervisor_client.ensure(layout)
     return layout
 
@@ -35,16 +35,16 @@ def sleeper(name: str, script: str = "import time; time.sleep(60)") -> Component
     return Component(name, [sys.executable, "-c", script, name, f"--of={os.getpid()}"], "127.0.0.1:1", Probe.HTTP)
 
 
-def until(look: Callable[[], Any], what: str, deadline_s: float = 30) -> Any:
-    ends = time.monotonic() + deadline_s
-    while not (seen := look()):
-        assert time.monotonic() < ends, f"not within {deadline_s} s: {what}"
+def until(check: Callable[[], Any], what: str, deadline_s: float = 30) -> Any:
+    deadline = time.monotonic() + deadline_s
+    while not (result := check()):
+        assert time.monotonic() < deadline, f"not within {deadline_s} s: {what}"
         time.sleep(0.02)
-    return seen
+    return result
 
 
 def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -> processes.Process:
-    """As ``ctl up`` does."""
+    """Start a component as ``ctl up`` does."""
     running = supervisor_client.launch_when_ready(component, layout)
     supervisor_client.supervise(layout, settings, [component])
     running.release()
@@ -52,11 +52,11 @@ def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -
 
 
 def successor(layout: Layout, component: Component, of: processes.Process) -> processes.Process:
-    def look() -> processes.Process | None:
+    def check() -> processes.Process | None:
         process = processes.read_pid_file(layout.pid_file(component.name))
         return process if process != of else None
 
-    return until(look, f"{component.name} runs again")
+    return until(check, f"{component.name} runs again")
 
 
 def test_a_dead_component_is_restarted_with_backoff_and_the_reason_is_reported(layout: Layout) -> None:
@@ -66,17 +66,17 @@ def test_a_dead_component_is_restarted_with_backoff_and_the_reason_is_reported(l
     second = successor(layout, one, first)
     assert os.getsid(second.pid) == second.pid
     kill(second)
-    past = until(
+    history = until(
         lambda: supervisor_client.history(layout)["one"]["starts_in_s"] and supervisor_client.history(layout)["one"],
         "it",
     )
-    assert (past["restarts"], past["reason"]) == (1, "was killed by signal 9 (SIGKILL)")
-    assert 5 < past["starts_in_s"] <= 10
+    assert (history["restarts"], history["reason"]) == (1, "was killed by signal 9 (SIGKILL)")
+    assert 5 < history["starts_in_s"] <= 10
     assert supervisor_client.launch(one, layout).process.alive()  # 'ctl up' does not wait
 
 
 @pytest.mark.parametrize("is_full", [True, False], ids=["full disk", "cannot be opened"])
-def test_components_come_back_without_logs_and_pid_files(layout: Layout, is_full: bool) -> None:
+def test_components_restart_even_if_logs_and_pid_files_cannot_be_written(layout: Layout, is_full: bool) -> None:
     supervisor_client.stop(layout)
     one = sleeper("one")
     for path in (
@@ -106,30 +106,30 @@ def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -
     assert has_started()
 
 
-def test_the_last_words_of_a_component_are_reported(layout: Layout) -> None:
+def test_the_last_log_line_of_a_component_is_reported(layout: Layout) -> None:
     script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))
-    past = until(lambda: (each := supervisor_client.history(layout)["sad"])["reason"] and each, "it has ended")
-    assert past["reason"] == "exited with code 3; its last line: no [31mdisk"
+    history = until(lambda: (entry := supervisor_client.history(layout)["sad"])["reason"] and entry, "it has ended")
+    assert history["reason"] == "exited with code 3; its last line: no [31mdisk"
 
 
 def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -> None:
     one = sleeper("one")
     first = start(layout, one, replace(SETTINGS, restart=False))
     kill(first)
-    past = until(lambda: (each := supervisor_client.history(layout)["one"])["reason"] and each, "it has ended")
-    assert past["starts_in_s"] is None
+    history = until(lambda: (entry := supervisor_client.history(layout)["one"])["reason"] and entry, "it has ended")
+    assert history["starts_in_s"] is None
     assert processes.find(one, layout) is None
 
 
-async def test_the_client_that_starts_a_component_hears_how_it_ends_and_nobody_restarts_it(layout: Layout) -> None:
+async def test_an_exit_during_startup_is_reported_to_the_client_without_a_restart(layout: Layout) -> None:
     running = supervisor_client.launch_when_ready(sleeper("bad", "raise SystemExit(7)"), layout)
     assert await running.ended() == "exited with code 7"
     assert supervisor_client.history(layout)["bad"]["starts_in_s"] is None
     running.release()
 
 
-def test_a_killed_supervisors_successor_adopts_what_runs_with_its_environment(
+def test_a_new_supervisor_adopts_running_components_with_their_environment(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     one = sleeper("one")
@@ -162,7 +162,7 @@ def test_systemd_starts_the_cluster_only_if_ctl_did_not_start_the_supervisor(
     assert started == [layout]
 
 
-def test_a_component_waits_for_what_it_needs(layout: Layout) -> None:
+def test_a_component_waits_for_its_dependencies(layout: Layout) -> None:
     base = server("base", free_port())
     top = replace(sleeper("top"), needs=["base"])
     supervisor_client.launch_when_ready(base, layout).release()
@@ -191,7 +191,7 @@ def test_a_component_whose_pid_file_cannot_be_written_runs_once(layout: Layout) 
     until(lambda: supervisor_client.history(layout)["a"]["starts_in_s"], "its end is noticed")
 
 
-def test_an_unknown_request_is_answered(layout: Layout) -> None:
+def test_an_unknown_request_gets_an_error_response(layout: Layout) -> None:
     connection = until(lambda: supervisor_client._connect(layout), "it answers")
     with pytest.raises(supervisor_client.LabError, match="does not understand"):
         connection.request({"do": "dance"})
@@ -200,13 +200,13 @@ def test_an_unknown_request_is_answered(layout: Layout) -> None:
 
 
 def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> None:
-    """With the same rules, but less patience."""
+    """Runs the supervisor with shorter timeouts."""
     supervisor_client.stop(layout)
-    hasty = (
+    launcher = (
         "import sys; from ctl.supervisor import loop, policy, probe; "
         "loop.PROBE_INTERVAL_S = probe.CHECK_INTERVAL_S = 0.2; policy.LIVENESS_TIMEOUT_S = 1; loop.main(*sys.argv[1:])"
     )
-    with subprocess.Popen([sys.executable, "-c", hasty, layout.run, layout.log("supervisor")]) as program:
+    with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
         until(lambda: supervisor_client._connect(layout), "it answers").close()
         web = server("web", free_port())
         first = start(layout, web)
@@ -218,9 +218,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
         program.kill()
 
 
-def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_hung_component_may_exit_before_it_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
@@ -235,7 +233,7 @@ def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
     os.close(child.pidfd)
 
 
-def test_a_component_that_waits_for_the_machine_or_for_another_one_is_left_alone(
+def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ctl.supervisor.policy.STARTUP_TIMEOUT_S", 0.5)
@@ -286,17 +284,17 @@ assert supervisor.poll.poll(30_000) == [(pidfd, select.POLLIN)]
 supervisor.handlers[pidfd]()
 assert not supervisor.is_rotating and not supervisor.handlers
 """
-"""In an interpreter of its own, as the supervisor has: a fork of one with threads may hang."""
+"""Runs in a separate interpreter, like the supervisor, because forking a multithreaded process may hang."""
 
 
-def test_the_supervisor_goes_on_while_a_large_log_is_rotated(tmp_path: Path) -> None:
+def test_log_rotation_does_not_block_the_supervisor(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", ROTATION, tmp_path], check=True, timeout=60)
 
 
 def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
     supervisor_client.stop(layout)
-    hasty = "import sys; from ctl.supervisor import loop; loop.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
-    with subprocess.Popen([sys.executable, "-c", hasty, layout.run, layout.log("supervisor")]) as program:
+    launcher = "import sys; from ctl.supervisor import loop; loop.LOGS_INTERVAL_S = 0.1; loop.main(*sys.argv[1:])"
+    with subprocess.Popen([sys.executable, "-c", launcher, layout.run, layout.log("supervisor")]) as program:
         script = "import time\nfor number in range(3000):\n  print('x' * 99, flush=True)\ntime.sleep(60)"
         small = replace(SETTINGS, log_bytes_max=100_000, log_files=2)
         start(layout, sleeper("chatty", script), small)
@@ -305,7 +303,7 @@ def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
     assert read_settings(layout).log_files == 5
 
 
-def test_it_is_small(layout: Layout) -> None:
+def test_the_supervisor_uses_little_memory(layout: Layout) -> None:
     until(lambda: supervisor_client._connect(layout), "it answers").close()
     process = processes.read_pid_file(layout.pid_file(supervisor_client.NAME))
     assert process is not None

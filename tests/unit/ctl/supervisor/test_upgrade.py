@@ -19,22 +19,22 @@ SLEEP = "import time; time.sleep(60)"
 
 
 def run(layout: Layout, *names: str, without: str = "") -> None:
-    """Have processes with the words of those components run, all but the flag ``without``."""
-    for each in components(layout, SETTINGS):
-        if each.name in names:
-            words = [word for word in each.argv[1:] if word != without]
-            processes.start(replace(each, argv=[sys.executable, "-c", SLEEP, *words]), layout)
+    """Start processes with the arguments of the named components, except for the flag ``without``."""
+    for component in components(layout, SETTINGS):
+        if component.name in names:
+            args = [word for word in component.argv[1:] if word != without]
+            processes.start(replace(component, argv=[sys.executable, "-c", SLEEP, *args]), layout)
 
 
 def names(members: list[Component]) -> list[str]:
-    return [each.name for each in members]
+    return [component.name for component in members]
 
 
-def test_flags_of_another_version_make_all_that_runs_outdated(layout: Layout) -> None:
+def test_flags_of_another_version_mark_all_running_components_as_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
-    wanted = components(layout, SETTINGS)
-    assert names(restart.find_outdated(layout, wanted)) == ["apiserver", "kubelet"]
-    assert {"apiserver", "kubelet"}.isdisjoint(names(missing(layout, wanted)))  # 'ctl down' can use them
+    desired = components(layout, SETTINGS)
+    assert names(restart.find_outdated(layout, desired)) == ["apiserver", "kubelet"]
+    assert {"apiserver", "kubelet"}.isdisjoint(names(missing(layout, desired)))  # 'ctl down' can use them
 
 
 def test_a_component_that_this_version_has_started_is_not_outdated(layout: Layout) -> None:
@@ -44,34 +44,34 @@ def test_a_component_that_this_version_has_started_is_not_outdated(layout: Layou
 
 def test_other_settings_are_still_refused_while_another_version_runs(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
-    wanted = components(layout, replace(SETTINGS, rest=True))
-    assert names(restart.find_outdated(layout, wanted)) == ["kubelet"]
+    desired = components(layout, replace(SETTINGS, rest=True))
+    assert names(restart.find_outdated(layout, desired)) == ["kubelet"]
     with pytest.raises(LabError, match=r"apiserver runs with other settings \(--rest-listen=\S+ would change\)"):
-        missing(layout, wanted)
+        missing(layout, desired)
 
 
 async def test_components_are_replaced_one_by_one_and_the_supervisor_keeps_the_new(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = [server("first", free_port()), server("second", free_port())]
-    new = [replace(each, argv=[*each.argv, "--new"]) for each in old]
+    new = [replace(spec, argv=[*spec.argv, "--new"]) for spec in old]
     monkeypatch.setattr(restart, "components", lambda *_: new)
     supervisor_client.ensure(layout)
-    before = [supervisor_client.launch_when_ready(each, layout) for each in old]
+    before = [supervisor_client.launch_when_ready(spec, layout) for spec in old]
     supervisor_client.supervise(layout, SETTINGS, old)
-    for each in before:
-        each.release()
-    said: list[str] = []
-    await restart.restart_components(layout, SETTINGS, new, said.append)
-    assert [line.split()[0] for line in said] == ["first", "second"]
-    for was, component in zip(before, new, strict=True):
+    for running in before:
+        running.release()
+    messages: list[str] = []
+    await restart.restart_components(layout, SETTINGS, new, messages.append)
+    assert [line.split()[0] for line in messages] == ["first", "second"]
+    for previous, component in zip(before, new, strict=True):
         process = processes.find(component, layout)
-        assert process and not was.process.alive()
+        assert process and not previous.process.alive()
         assert processes.command_line(process.pid)[-1] == "--new"
-    assert [past["reason"] for past in supervisor_client.history(layout).values()] == ["", ""]
+    assert [history["reason"] for history in supervisor_client.history(layout).values()] == ["", ""]
 
 
-async def test_a_component_whose_new_version_fails_runs_as_before(
+async def test_a_component_is_rolled_back_if_its_new_version_fails(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     good = server("good", free_port())
@@ -92,13 +92,13 @@ async def test_a_component_whose_new_version_fails_runs_as_before(
 def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wanted = components(layout, SETTINGS)
+    desired = components(layout, SETTINGS)
     monkeypatch.delenv("PYTHONPATH", raising=False)
-    for each in wanted[2:4]:
-        processes.start(replace(each, argv=[sys.executable, "-c", SLEEP, *each.argv[1:]]), layout)
-    assert restart.find_superseded(layout, wanted) == []
+    for component in desired[2:4]:
+        processes.start(replace(component, argv=[sys.executable, "-c", SLEEP, *component.argv[1:]]), layout)
+    assert restart.find_superseded(layout, desired) == []
     monkeypatch.setenv("PYTHONPATH", "/elsewhere")
-    assert restart.find_superseded(layout, wanted) == wanted[2:4]
+    assert restart.find_superseded(layout, desired) == desired[2:4]
     monkeypatch.delenv("PYTHONPATH")
     monkeypatch.setattr(restart, "_changed_at", lambda: time.time() + 1)
-    assert restart.find_superseded(layout, wanted) == wanted[2:4]
+    assert restart.find_superseded(layout, desired) == desired[2:4]

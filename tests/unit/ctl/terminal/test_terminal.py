@@ -1,4 +1,4 @@
-"""The user's terminal, played by a pseudo-terminal."""
+"""Terminal handling, tested with a pseudo-terminal."""
 
 import asyncio
 import fcntl
@@ -19,7 +19,7 @@ from ctl.lib.console.terminal import WindowSize, raw_terminal, read_input, windo
 
 @pytest.fixture
 def terminal() -> Iterator[tuple[int, int]]:
-    """(the keyboard and screen, the program's end) of one pseudo-terminal."""
+    """The two ends of a pseudo-terminal: the user's (keyboard and screen) and the program's."""
     ends = pty.openpty()
     yield ends
     for fd in ends:
