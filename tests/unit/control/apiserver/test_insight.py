@@ -1,4 +1,4 @@
-"""Questions about the cluster, on a real server: what the caller may not read is not told."""
+"""Diagnostic queries against a real server: responses omit whatever the caller may not read."""
 
 import asyncio
 from typing import Any
@@ -44,7 +44,7 @@ spec:
 WEB = pb.ObjectRef(kind="pod", namespace="default", name="web")
 
 
-async def test_answers_show_what_the_caller_may_read(server: Any, client: Client) -> None:
+async def test_responses_show_only_what_the_caller_may_read(server: Any, client: Client) -> None:
     for obj in from_yaml_documents(OBJECTS):
         stored = await client.create(obj)
         if stored.DESCRIPTOR.name == "Node":
@@ -67,11 +67,11 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
         with pytest.raises(errors.Forbidden):
             await ann.why(pb.WhyRequest(object=pb.ObjectRef(kind="node", name="n1")))
         assert [
-            each.object.name for each in (await ann.why(pb.WhyRequest(object={"namespace": "default"}))).problems
+            problem.object.name for problem in (await ann.why(pb.WhyRequest(object={"namespace": "default"}))).problems
         ] == ["web"]
-        for others in ({}, {"namespace": "kube-system"}, {"namespace": "default", "kind": "secrets"}):
+        for forbidden in ({}, {"namespace": "kube-system"}, {"namespace": "default", "kind": "secrets"}):
             with pytest.raises(errors.Forbidden):
-                await ann.why(pb.WhyRequest(object=others))
+                await ann.why(pb.WhyRequest(object=forbidden))
         names = {
             version.object.kind for version in (await ann.changes(pb.ChangesRequest(with_components=True))).versions
         }
@@ -96,14 +96,14 @@ async def test_a_collector_gets_the_trace_of_a_pod_that_is_ready(
     store: Any, make_server: Any, free_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(trace_export, "SETTLE_S", 0.0)
-    got: asyncio.Queue[Any] = asyncio.Queue()
+    received: asyncio.Queue[Any] = asyncio.Queue()
 
-    async def take(request: web.Request) -> web.Response:
-        got.put_nowait((request.path, await request.json()))
+    async def handle(request: web.Request) -> web.Response:
+        received.put_nowait((request.path, await request.json()))
         return web.json_response({})
 
     collector = web.Application()
-    collector.router.add_post("/{path:.*}", take)
+    collector.router.add_post("/{path:.*}", handle)
     runner = web.AppRunner(collector)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", free_port).start()
@@ -115,9 +115,9 @@ async def test_a_collector_gets_the_trace_of_a_pod_that_is_ready(
         for status in ("False", "True"):
             meta.set_condition(pod.status.conditions, "Ready", status)
             pod = await client.update_status(pod)
-        path, body = await got.get()
+        path, body = await received.get()
     assert path == "/v1/traces"
-    names = [span["name"] for each in body["resourceSpans"] for span in each["scopeSpans"][0]["spans"]]
+    names = [span["name"] for resource in body["resourceSpans"] for span in resource["scopeSpans"][0]["spans"]]
     assert "create pod traced" in names
     await server.stop()
     await runner.cleanup()

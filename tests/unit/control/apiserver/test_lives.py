@@ -1,8 +1,8 @@
-"""Objects of the kinds that only have an API live a life over HTTP; bad ones are refused by field.
+"""The lifecycle, over HTTP, of kinds that are served but have no controller; invalid objects are rejected by field.
 
-``lives/GROUP.yaml`` has a document per kind: a valid ``object``, a valid ``change`` of it, and a ``status``. Changes in
-``refused`` make a new object invalid, those in ``fixed`` are only refused in an update. Their names are the fields that
-the server must name.
+``lives/GROUP.yaml`` has one document per kind: a valid ``object``, a valid ``change`` to it, and a ``status``. The
+patches in ``refused`` make a new object invalid; those in ``fixed`` are rejected only in an update. Each key is the
+field that the server must report.
 """
 
 import base64
@@ -28,13 +28,13 @@ from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from protos.k8s.rbac_v1_pb2 import ClusterRole, ClusterRoleBinding
 
 MERGE = "application/merge-patch+json"
-LIVES = Path(__file__).with_name("lives")
+CASES_DIR = Path(__file__).with_name("lives")
 
 
 def certificate_request(*groups: str) -> str:
-    """A PKCS #10 request as JSON has it."""
+    """A PKCS #10 request in its JSON encoding."""
     key = ec.generate_private_key(ec.SECP256R1())
-    subject = [*(x509.NameAttribute(NameOID.ORGANIZATION_NAME, each) for each in groups)]
+    subject = [*(x509.NameAttribute(NameOID.ORGANIZATION_NAME, group) for group in groups)]
     subject.append(x509.NameAttribute(NameOID.COMMON_NAME, "alice"))
     csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name(subject)).sign(key, hashes.SHA256())
     return base64.b64encode(csr.public_bytes(serialization.Encoding.PEM)).decode()
@@ -61,67 +61,71 @@ async def call(http: aiohttp.ClientSession, method: str, path: str, body: Any = 
         return response.status, await response.json(content_type=None)
 
 
-def merged(manifest: Any, change: Any) -> Any:
-    """A JSON merge patch, applied."""
+def merge_patch(manifest: Any, change: Any) -> Any:
+    """Apply a JSON merge patch."""
     if not isinstance(change, dict):
         return change
     result = dict(manifest) if isinstance(manifest, dict) else {}
     for name, value in change.items():
-        result.pop(name, None) if value is None else result.update({name: merged(result.get(name), value)})
+        result.pop(name, None) if value is None else result.update({name: merge_patch(result.get(name), value)})
     return result
 
 
-def holds(actual: Any, wanted: Any) -> bool:
-    """Whether an object has everything that ``wanted`` has. None stands for no member."""
-    if isinstance(wanted, dict):
-        return all(holds(actual.get(name), value) for name, value in wanted.items())
-    if isinstance(wanted, list):
-        return len(actual) == len(wanted) and all(map(holds, actual, wanted))
-    return bool(actual == wanted)
+def contains(actual: Any, expected: Any) -> bool:
+    """Whether an object contains everything in ``expected``. None stands for an absent field."""
+    if isinstance(expected, dict):
+        return all(contains(actual.get(name), value) for name, value in expected.items())
+    if isinstance(expected, list):
+        return len(actual) == len(expected) and all(map(contains, actual, expected))
+    return bool(actual == expected)
 
 
-def check_refused(path: str, answer: tuple[int, Any]) -> None:
-    """The answer must say that the field ``path`` is invalid."""
-    status, failed = answer
-    assert status == 422 and path in [cause["field"] for cause in failed["details"]["causes"]], failed
+def assert_invalid(path: str, response: tuple[int, Any]) -> None:
+    """Assert that the response reports the field ``path`` as invalid."""
+    status, failure = response
+    assert status == 422 and path in [cause["field"] for cause in failure["details"]["causes"]], failure
 
 
-@pytest.mark.parametrize("file", sorted(LIVES.glob("*.yaml")), ids=lambda path: path.stem)
-async def test_a_life_over_http(http: aiohttp.ClientSession, file: Path) -> None:
-    for life in yaml.safe_load_all(file.read_text()):
-        wanted, change = life["object"], life.get("change", {"metadata": {"annotations": {"changed": "yes"}}})
-        kind, name = by_kind(wanted["apiVersion"], wanted["kind"]), wanted["metadata"]["name"]
-        many = path_of(kind, "default")
-        one = f"{many}/{name}"
+@pytest.mark.parametrize("file", sorted(CASES_DIR.glob("*.yaml")), ids=lambda path: path.stem)
+async def test_object_lifecycle_over_http(http: aiohttp.ClientSession, file: Path) -> None:
+    for case in yaml.safe_load_all(file.read_text()):
+        manifest, change = case["object"], case.get("change", {"metadata": {"annotations": {"changed": "yes"}}})
+        kind, name = by_kind(manifest["apiVersion"], manifest["kind"]), manifest["metadata"]["name"]
+        collection = path_of(kind, "default")
+        object_path = f"{collection}/{name}"
 
-        for path, wrong in life.get("refused", {}).items():
-            check_refused(path, await call(http, "POST", many, merged(wanted, wrong)))
-        status, created = await call(http, "POST", many, wanted)
-        assert status == 201 and holds(created, wanted), created
+        for path, invalid in case.get("refused", {}).items():
+            assert_invalid(path, await call(http, "POST", collection, merge_patch(manifest, invalid)))
+        status, created = await call(http, "POST", collection, manifest)
+        assert status == 201 and contains(created, manifest), created
         version = created["metadata"]["resourceVersion"]
-        assert (await call(http, "GET", one)) == (200, created)
-        assert name in [item["metadata"]["name"] for item in (await call(http, "GET", many))[1]["items"]]
+        assert (await call(http, "GET", object_path)) == (200, created)
+        assert name in [item["metadata"]["name"] for item in (await call(http, "GET", collection))[1]["items"]]
 
         created["metadata"]["labels"] = {"a": "b"}
-        async with http.put(one, data=to_envelope(from_json(created)), headers={"Content-Type": PROTOBUF}) as response:
+        async with http.put(
+            object_path, data=to_envelope(from_json(created)), headers={"Content-Type": PROTOBUF}
+        ) as response:
             assert response.status == 200 and (await response.json())["metadata"]["labels"] == {"a": "b"}
-        status, patched = await call(http, "PATCH", one, change, MERGE)
-        assert status == 200 and holds(patched, change), patched
-        head = {name: wanted[name] for name in ("apiVersion", "kind")}
+        status, patched = await call(http, "PATCH", object_path, change, MERGE)
+        assert status == 200 and contains(patched, change), patched
+        head = {name: manifest[name] for name in ("apiVersion", "kind")}
         config = {**head, "metadata": {"name": name, "annotations": {"applied": "yes"}}}
-        status, applied = await call(http, "PATCH", f"{one}?fieldManager=test", config, "application/apply-patch+yaml")
-        assert status == 200 and holds(applied, change) and applied["metadata"]["annotations"]["applied"], applied
-        for path, wrong in life.get("fixed", {}).items():
-            check_refused(path, await call(http, "PATCH", one, wrong, MERGE))
-        if "status" in life:
-            status, body = await call(http, "PATCH", f"{one}/status", {"status": life["status"]}, MERGE)
-            assert status == 200 and holds(body["status"], life["status"]), body
+        status, applied = await call(
+            http, "PATCH", f"{object_path}?fieldManager=test", config, "application/apply-patch+yaml"
+        )
+        assert status == 200 and contains(applied, change) and applied["metadata"]["annotations"]["applied"], applied
+        for path, invalid in case.get("fixed", {}).items():
+            assert_invalid(path, await call(http, "PATCH", object_path, invalid, MERGE))
+        if "status" in case:
+            status, body = await call(http, "PATCH", f"{object_path}/status", {"status": case["status"]}, MERGE)
+            assert status == 200 and contains(body["status"], case["status"]), body
 
-        assert (await call(http, "DELETE", f"{many}?labelSelector=a%3Db"))[0] == 200
-        assert (await call(http, "GET", one))[0] == 404
-        async with http.get(f"{many}?watch=true&resourceVersion={version}&timeoutSeconds=1") as response:
+        assert (await call(http, "DELETE", f"{collection}?labelSelector=a%3Db"))[0] == 200
+        assert (await call(http, "GET", object_path))[0] == 404
+        async with http.get(f"{collection}?watch=true&resourceVersion={version}&timeoutSeconds=1") as response:
             events = [json.loads(line)["type"] async for line in response.content]
-        assert events == ["MODIFIED"] * (4 if "status" in life else 3) + ["DELETED"]
+        assert events == ["MODIFIED"] * (4 if "status" in case else 3) + ["DELETED"]
 
 
 async def test_every_cluster_has_the_mandatory_flows(http: aiohttp.ClientSession) -> None:
@@ -131,17 +135,17 @@ async def test_every_cluster_has_the_mandatory_flows(http: aiohttp.ClientSession
         assert {item["metadata"]["name"] for item in items} >= {"catch-all", "exempt", "global-default"}
 
 
-async def test_versions_show_the_same_objects(http: aiohttp.ClientSession) -> None:
+async def test_both_event_apis_serve_the_same_objects(http: aiohttp.ClientSession) -> None:
     events, core = "/apis/events.k8s.io/v1/namespaces/default/events", "/api/v1/namespaces/default/events"
-    wanted = next(yaml.safe_load_all(LIVES.joinpath("events.yaml").read_text()))["object"]
+    manifest = next(yaml.safe_load_all(CASES_DIR.joinpath("events.yaml").read_text()))["object"]
     async with http.get(f"{events}?watch=true&fieldSelector=regarding.name%3Dweb&timeoutSeconds=30") as response:
-        created = (await call(http, "POST", events, wanted))[1]
+        created = (await call(http, "POST", events, manifest))[1]
         stored = (await call(http, "GET", f"{core}/web.1"))[1]
         assert (stored["metadata"]["uid"], stored["message"]) == (created["metadata"]["uid"], "It runs.")
         assert (await call(http, "PATCH", f"{core}/web.1", {"message": "It ran."}, MERGE))[0] == 200
         await call(http, "DELETE", f"{core}/web.1")
         seen = [json.loads(await response.content.readline()) for _ in range(3)]
-    assert [(each["type"], each["object"]["note"]) for each in seen] == [
+    assert [(event["type"], event["object"]["note"]) for event in seen] == [
         ("ADDED", "It runs."),
         ("MODIFIED", "It ran."),
         ("DELETED", "It ran."),
@@ -150,7 +154,7 @@ async def test_versions_show_the_same_objects(http: aiohttp.ClientSession) -> No
         assert "Reason" in [column["name"] for column in (await response.json(content_type=None))["columnDefinitions"]]
 
 
-async def test_only_a_user_with_the_right_for_the_signer_approves(store: Any, make_server: Any, authority: Any) -> None:
+async def test_csr_approval_requires_permission_for_the_signer(store: Any, make_server: Any, authority: Any) -> None:
     server = make_server(store.url, authority.issue("kube-apiserver", "system:masters"))
     await server.start()
     async with (
@@ -165,9 +169,9 @@ async def test_only_a_user_with_the_right_for_the_signer_approves(store: Any, ma
         await admin.create(ClusterRoleBinding(metadata={"name": "asks"}, subjects=subjects, roleRef=reference))
 
         spec = {"signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"], "username": "root"}
-        wanted = base64.b64decode(certificate_request())
+        request = base64.b64decode(certificate_request())
         created = await alice.create(
-            CertificateSigningRequest(metadata={"name": "a"}, spec={**spec, "request": wanted})
+            CertificateSigningRequest(metadata={"name": "a"}, spec={**spec, "request": request})
         )
         assert (created.spec.username, list(created.spec.groups)) == ("alice", ["system:authenticated"])
         created.status.conditions.add(type="Approved", status="True")
@@ -175,11 +179,11 @@ async def test_only_a_user_with_the_right_for_the_signer_approves(store: Any, ma
             await alice.update_approval(created)
         with pytest.raises(errors.Forbidden, match="only the subresource approval"):
             await admin.update_status(created)
-        done = await admin.update_approval(created)
-        assert done.status.conditions[0].lastUpdateTime.seconds
-        done.status.conditions[0].type = "Denied"
+        approved = await admin.update_approval(created)
+        assert approved.status.conditions[0].lastUpdateTime.seconds
+        approved.status.conditions[0].type = "Denied"
         with pytest.raises(errors.Invalid, match="may not remove a condition of type Approved"):
-            await admin.update_approval(done)
+            await admin.update_approval(approved)
         masters = base64.b64decode(certificate_request("system:masters"))
         with pytest.raises(errors.Forbidden, match="system:masters group is not allowed"):
             await admin.create(CertificateSigningRequest(metadata={"name": "b"}, spec={**spec, "request": masters}))

@@ -1,4 +1,4 @@
-"""The words for JSON that does not fit an object's types."""
+"""Error messages for JSON values of the wrong type."""
 
 from typing import Any
 
@@ -49,5 +49,5 @@ def pod(**container: Any) -> Any:
         (core.Secret, {"data": {"a": "a b"}}, "data[a]", "illegal base64 data at input byte 1"),
     ],
 )
-def test_a_misfit_is_reported_as_go_does(message: Any, data: Any, path: str, expected: str) -> None:
+def test_a_type_error_has_the_same_message_as_in_go(message: Any, data: Any, path: str, expected: str) -> None:
     assert type_error_message(data, message, path) == expected

@@ -1,4 +1,4 @@
-"""The deletion of several namespaces."""
+"""Concurrent deletion of namespaces."""
 
 import asyncio
 from typing import Any
@@ -15,33 +15,33 @@ def store_kind() -> str:
     return "raftstore"
 
 
-async def test_a_namespace_does_not_wait_for_another_that_takes_long(
+async def test_a_slow_namespace_deletion_does_not_block_another(
     store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begun, may_end, empty = asyncio.Event(), asyncio.Event(), namespace_deletion._empty
+    started, release, empty = asyncio.Event(), asyncio.Event(), namespace_deletion._empty
 
-    async def slowly(registry: Any, namespace: Namespace) -> None:
+    async def blocking_empty(registry: Any, namespace: Namespace) -> None:
         if namespace.metadata.name == "a":
-            begun.set()
-            await may_end.wait()
+            started.set()
+            await release.wait()
         await empty(registry, namespace)
 
-    monkeypatch.setattr(namespace_deletion, "_empty", slowly)
+    monkeypatch.setattr(namespace_deletion, "_empty", blocking_empty)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client:
         for name in ("a", "b"):
             await client.create(Namespace(metadata={"name": name}))
         await client.delete(Namespace, "a")
-        await begun.wait()
+        await started.wait()
         await client.delete(Namespace, "b")
-        await _gone(client, "b")
-        may_end.set()
-        await _gone(client, "a")
+        await _wait_until_deleted(client, "b")
+        release.set()
+        await _wait_until_deleted(client, "a")
     await server.stop()
 
 
-async def _gone(client: Client, name: str) -> None:
+async def _wait_until_deleted(client: Client, name: str) -> None:
     async with asyncio.timeout(20):
         while True:
             try:

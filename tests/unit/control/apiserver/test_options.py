@@ -1,4 +1,4 @@
-"""Flags of the apiserver that do not fit are named before anything is started."""
+"""Invalid apiserver flags are reported before anything starts."""
 
 import argparse
 

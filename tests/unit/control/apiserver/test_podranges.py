@@ -1,4 +1,4 @@
-"""The ranges of pod addresses that nodes have, compared with a look at all nodes."""
+"""The index of the nodes' pod CIDRs, compared with a scan of all nodes."""
 
 from ipaddress import ip_network
 from random import Random
@@ -12,20 +12,22 @@ from protos.k8s.core_v1_pb2 import Node
 def test_a_node_is_found_if_and_only_if_its_range_overlaps() -> None:
     random, cache = Random(1), Cache(size=8)
     cache.reset([], 1)
-    ranges, now = PodRanges(cache), dict[str, str]()
+    ranges, assigned = PodRanges(cache), dict[str, str]()
     for revision in range(2, 2000):
         name = f"n{random.randrange(9)}"
         cidr = str(
             ip_network(f"10.{random.randrange(3)}.{random.randrange(256)}.0/{random.choice([16, 20, 24])}", False)
         )
-        near = {node for node, other in now.items() if node != name and ip_network(other).overlaps(ip_network(cidr))}
-        if random.random() < 0.9:  # else the cache forgets some changes before the next look
-            assert (ranges.owner(cidr, but=name) or None) in (near or {None})
-        if random.random() < 0.3 and name in now:
+        overlapping = {
+            node for node, other in assigned.items() if node != name and ip_network(other).overlaps(ip_network(cidr))
+        }
+        if random.random() < 0.9:  # otherwise the cache evicts some changes before the next lookup
+            assert (ranges.owner(cidr, but=name) or None) in (overlapping or {None})
+        if random.random() < 0.3 and name in assigned:
             cache.remove(NODES.registry_prefix + name, revision)
-            del now[name]
-        elif not near:
-            meta, now[name] = {"name": name, "resourceVersion": str(revision)}, cidr
+            del assigned[name]
+        elif not overlapping:
+            meta, assigned[name] = {"name": name, "resourceVersion": str(revision)}, cidr
             cache.put(Stored(NODES.registry_prefix + name, Node(metadata=meta, spec={"podCIDRs": [cidr]}), revision))
         cache.advance(revision)
     assert ranges.owner("fd00::/64", but="") == ranges.owner("", but="") == ""

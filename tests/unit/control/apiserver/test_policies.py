@@ -1,4 +1,4 @@
-"""Admission policies: expressions that hold, or change objects."""
+"""Validating and mutating admission policies."""
 
 import asyncio
 import subprocess
@@ -37,7 +37,7 @@ def deployment(name: str, replicas: int = 1, **labels: str) -> Any:
     return from_json({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": spec})
 
 
-async def test_a_policy_refuses_once_it_is_bound(client: Client) -> None:
+async def test_a_policy_denies_requests_once_it_is_bound(client: Client) -> None:
     small = {
         "expression": "variables.wanted <= 5",
         "messageExpression": "'no more than 5, not ' + string(variables.wanted)",
@@ -55,9 +55,9 @@ async def test_a_policy_refuses_once_it_is_bound(client: Client) -> None:
     await put(client, "ValidatingAdmissionPolicyBinding", "b", policyName="small", validationActions=["Deny"])
     with pytest.raises(errors.Invalid) as caught:
         await client.create(deployment("late", 9))
-    why = "ValidatingAdmissionPolicy 'small' with binding 'b' denied request: no more than 5, not 9"
-    assert caught.value.message == f'deployments.apps "late" is forbidden: {why}'
-    assert [cause.message for cause in caught.value.details.causes] == [why]
+    message = "ValidatingAdmissionPolicy 'small' with binding 'b' denied request: no more than 5, not 9"
+    assert caught.value.message == f'deployments.apps "late" is forbidden: {message}'
+    assert [cause.message for cause in caught.value.details.causes] == [message]
     await client.create(deployment("late", 5))
     await client.create(deployment("free", 9))
 
@@ -85,7 +85,7 @@ async def test_parameters_come_from_objects(client: Client) -> None:
         await client.create(deployment("b", 3))
 
 
-async def test_an_expression_that_fails_refuses_or_is_ignored(client: Client) -> None:
+async def test_an_evaluation_error_follows_the_failure_policy(client: Client) -> None:
     rules = {"matchConstraints": {"resourceRules": [RULE]}, "validations": [{"expression": "object.spec.nothing == 1"}]}
     policy = await put(client, "ValidatingAdmissionPolicy", "p", **rules)
     await put(client, "ValidatingAdmissionPolicyBinding", "b", policyName="p", validationActions=["Deny"])
@@ -121,7 +121,7 @@ async def test_a_mutating_policy_changes_objects(client: Client) -> None:
 
 
 @pytest.mark.parametrize(("reinvocation", "label"), [("Never", "1"), ("IfNeeded", "5")])
-async def test_a_policy_can_see_what_later_ones_change(client: Client, reinvocation: str, label: str) -> None:
+async def test_reinvocation_lets_a_policy_see_later_mutations(client: Client, reinvocation: str, label: str) -> None:
     copies = 'Object{metadata: Object.metadata{labels: {"replicas": string(object.spec.replicas)}}}'
     for name, expression in (("a", copies), ("b", "Object{spec: Object.spec{replicas: 5}}")):
         mutations = [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}}]
@@ -131,11 +131,11 @@ async def test_a_policy_can_see_what_later_ones_change(client: Client, reinvocat
     assert (await client.create(deployment("a"))).metadata.labels["replicas"] == label
 
 
-async def test_a_bad_policy_is_refused_field_by_field(client: Client) -> None:
+async def test_an_invalid_policy_is_reported_by_field(client: Client) -> None:
     with pytest.raises(errors.Invalid) as caught:
         await put(client, "ValidatingAdmissionPolicy", "p", validations=[{"expression": "object.("}])
-    wrong = {cause.field for cause in caught.value.details.causes}
-    assert wrong == {"spec.matchConstraints.resourceRules", "spec.validations[0].expression"}
+    invalid_fields = {cause.field for cause in caught.value.details.causes}
+    assert invalid_fields == {"spec.matchConstraints.resourceRules", "spec.validations[0].expression"}
     with pytest.raises(errors.Invalid, match="must not contain both Deny and Warn"):
         both = {"policyName": "p", "validationActions": ["Deny", "Warn"]}
         await put(client, "ValidatingAdmissionPolicyBinding", "b", **both)
@@ -160,7 +160,7 @@ async def enforce(client: Client, rule: dict[str, Any], *expressions: str, actio
         ({"auditAnnotations": [{"key": "a", "valueExpression": "1"}]}, "must evaluate to one of [string null]"),
     ],
 )
-def test_an_expression_that_cannot_work_is_refused(spec: dict[str, Any], message: str) -> None:
+def test_an_expression_that_fails_type_checking_is_rejected(spec: dict[str, Any], message: str) -> None:
     spec = {"matchConstraints": {"resourceRules": [RULE]}, "validations": [{"expression": "true"}], **spec}
     policy = from_json(
         {"apiVersion": HEAD, "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"}, "spec": spec}
@@ -194,7 +194,7 @@ async def test_a_variable_is_evaluated_only_when_it_is_used(client: Client) -> N
         await client.create(deployment("other", 2))
 
 
-async def test_expressions_ask_the_authorizer(client: Client) -> None:
+async def test_expressions_can_query_the_authorizer(client: Client) -> None:
     account = "authorizer.serviceAccount('default', object.metadata.name)"
     await enforce(
         client,
@@ -232,7 +232,7 @@ async def test_a_policy_sees_an_object_in_the_version_that_it_names(client: Clie
         await client.create(scaler(89))
 
 
-async def test_an_expensive_expression_leaves_the_loop_and_is_stopped(
+async def test_an_expensive_expression_moves_to_a_thread_and_is_stopped(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await enforce(client, RULE, "lists.range(9999).all(a, lists.range(9999).all(b, a + b >= 0))")
@@ -324,7 +324,7 @@ async def test_a_bundle_of_a_policy_and_a_definition_with_rules_works(client: Cl
         kinds.define(definition.metadata.name, ())
 
 
-def test_the_components_start_without_the_language() -> None:
+def test_components_do_not_import_the_cel_parser_at_startup() -> None:
     code = (
         "import sys, control.apiserver.main, control.scheduler.main; sys.exit('control.api.cel.syntax' in sys.modules)"
     )

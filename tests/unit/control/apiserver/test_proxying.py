@@ -10,7 +10,7 @@ from yarl import URL
 
 from control.apiserver.rest import link_rewriting
 
-HERE = "/api/v1/namespaces/default"
+DEFAULT_NAMESPACE = "/api/v1/namespaces/default"
 
 
 @pytest.fixture
@@ -20,9 +20,9 @@ def store_kind() -> str:
 
 @pytest.fixture
 async def backend(address: str) -> AsyncIterator[int]:
-    """A web server that tells what it was asked."""
+    """A web server that echoes each request."""
 
-    async def answer(request: web.Request) -> web.StreamResponse:
+    async def handle(request: web.Request) -> web.StreamResponse:
         if request.path == "/socket":
             socket = web.WebSocketResponse(protocols=["chat"])
             await socket.prepare(request)
@@ -42,7 +42,7 @@ async def backend(address: str) -> AsyncIterator[int]:
         )
 
     app = web.Application()
-    app.router.add_route("*", "/{path:.*}", answer)
+    app.router.add_route("*", "/{path:.*}", handle)
     runner = web.AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, address, 0)
@@ -61,45 +61,45 @@ async def http(store: Any, make_server: Any, free_port: int) -> AsyncIterator[ai
 
 
 async def put(http: aiohttp.ClientSession, path: str, body: dict[str, Any]) -> None:
-    async with http.post(path, json=body) as answer:
-        assert answer.status == 201, await answer.text()
+    async with http.post(path, json=body) as response:
+        assert response.status == 201, await response.text()
 
 
 @pytest.fixture
 async def pod(http: aiohttp.ClientSession, backend: int, address: str) -> str:
     ports = [{"name": "web", "containerPort": backend}]
     spec = {"containers": [{"name": "c", "image": "i", "ports": ports}]}
-    await put(http, f"{HERE}/pods", {"metadata": {"name": "a"}, "spec": spec})
+    await put(http, f"{DEFAULT_NAMESPACE}/pods", {"metadata": {"name": "a"}, "spec": spec})
     merge = {"Content-Type": "application/merge-patch+json"}
     status = {"status": {"podIP": address, "phase": "Running"}}
-    async with http.patch(f"{HERE}/pods/a/status", json=status, headers=merge) as answer:
-        assert answer.status == 200, await answer.text()
-    return f"{HERE}/pods/a"
+    async with http.patch(f"{DEFAULT_NAMESPACE}/pods/a/status", json=status, headers=merge) as response:
+        assert response.status == 200, await response.text()
+    return f"{DEFAULT_NAMESPACE}/pods/a"
 
 
 async def test_a_request_reaches_the_pod_as_it_was_sent(http: aiohttp.ClientSession, pod: str, backend: int) -> None:
     for name in ("a", f"a:{backend}", "a:web", "http:a:"):
-        path = f"{HERE}/pods/{name}/proxy"
+        path = f"{DEFAULT_NAMESPACE}/pods/{name}/proxy"
         url = URL(f"{path}/x%20y/?q=a%2Fb", encoded=True)
         for method in ("GET", "POST", "PUT", "PATCH", "DELETE"):
             headers = {"Authorization": "Bearer secret", "X-Mine": "kept"}
-            async with http.request(method, url, data=b"body", headers=headers) as answer:
-                assert answer.status == 200, await answer.text()
-                echo = await answer.json()
+            async with http.request(method, url, data=b"body", headers=headers) as response:
+                assert response.status == 200, await response.text()
+                echo = await response.json()
             assert (echo["method"], echo["url"], echo["body"]) == (method, "/x%20y/?q=a%2Fb", "body")
             assert (echo["Authorization"], echo["X-Mine"], echo["X-Forwarded-Uri"]) == (None, "kept", path)
-    async with http.get(f"{pod}/proxy/teapot") as answer:
-        assert answer.status == 418
+    async with http.get(f"{pod}/proxy/teapot") as response:
+        assert response.status == 418
 
 
-async def test_links_and_redirects_lead_through_the_proxy(http: aiohttp.ClientSession, pod: str) -> None:
-    async with http.get(f"{pod}/proxy/page") as answer:
-        text = await answer.text()
+async def test_links_and_redirects_are_rewritten_to_the_proxy_path(http: aiohttp.ClientSession, pod: str) -> None:
+    async with http.get(f"{pod}/proxy/page") as response:
+        text = await response.text()
         assert text == f'<a class=x href="{pod}/proxy/next?a=1">next</a> <a href="near">near</a>'
-    async with http.get(f"{pod}/proxy/moved", allow_redirects=False) as answer:
-        assert (answer.status, answer.headers["Location"]) == (302, f"{pod}/proxy/elsewhere")
-    async with http.get(f"{pod}/proxy?a=1", allow_redirects=False) as answer:
-        assert (answer.status, answer.headers["Location"]) == (301, f"{pod}/proxy/?a=1")
+    async with http.get(f"{pod}/proxy/moved", allow_redirects=False) as response:
+        assert (response.status, response.headers["Location"]) == (302, f"{pod}/proxy/elsewhere")
+    async with http.get(f"{pod}/proxy?a=1", allow_redirects=False) as response:
+        assert (response.status, response.headers["Location"]) == (301, f"{pod}/proxy/?a=1")
 
 
 async def test_a_websocket_reaches_the_pod(http: aiohttp.ClientSession, pod: str) -> None:
@@ -113,9 +113,9 @@ async def test_a_service_is_reached_through_a_ready_endpoint(
     http: aiohttp.ClientSession, backend: int, address: str
 ) -> None:
     ports = [{"name": "web", "port": 80}, {"name": "other", "port": 81}]
-    await put(http, f"{HERE}/services", {"metadata": {"name": "s"}, "spec": {"ports": ports}})
-    async with http.get(f"{HERE}/services/s:web/proxy/") as answer:
-        assert answer.status == 503 and 'no endpoints available for service \\"s\\"' in await answer.text()
+    await put(http, f"{DEFAULT_NAMESPACE}/services", {"metadata": {"name": "s"}, "spec": {"ports": ports}})
+    async with http.get(f"{DEFAULT_NAMESPACE}/services/s:web/proxy/") as response:
+        assert response.status == 503 and 'no endpoints available for service \\"s\\"' in await response.text()
     slice_ = {
         "metadata": {"name": "s-1", "labels": {"kubernetes.io/service-name": "s"}},
         "addressType": "IPv4",
@@ -124,30 +124,32 @@ async def test_a_service_is_reached_through_a_ready_endpoint(
     }
     await put(http, "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices", slice_)
     for name in ("s:web", "s:80", "http:s:web"):
-        async with http.get(f"{HERE}/services/{name}/proxy/here") as answer:
-            assert (await answer.json())["url"] == "/here"
-    async with http.get(f"{HERE}/services/s:99/proxy/") as answer:
-        assert answer.status == 503 and "no service port 99" in await answer.text()
+        async with http.get(f"{DEFAULT_NAMESPACE}/services/{name}/proxy/here") as response:
+            assert (await response.json())["url"] == "/here"
+    async with http.get(f"{DEFAULT_NAMESPACE}/services/s:99/proxy/") as response:
+        assert response.status == 503 and "no service port 99" in await response.text()
 
 
-async def test_requests_that_cannot_be_passed_on_say_why(http: aiohttp.ClientSession, pod: str, address: str) -> None:
+async def test_requests_that_cannot_be_proxied_report_the_reason(
+    http: aiohttp.ClientSession, pod: str, address: str
+) -> None:
     merge = {"Content-Type": "application/merge-patch+json"}
-    for bad, status, why in (
+    for pod_ip, status, message in (
         ("127.0.0.1", 400, "address not allowed"),
         (address, 503, "error trying to reach pod"),
     ):
-        async with http.patch(f"{pod}/status", json={"status": {"podIP": bad}}, headers=merge) as answer:
-            assert answer.status == 200
-        async with http.get(f"{pod}:1/proxy/") as answer:
-            assert (answer.status, why in await answer.text()) == (status, True)
-    async with http.get(f"{HERE}/pods/ftp:a:1/proxy/") as answer:
-        assert answer.status == 400
-    async with http.get(f"{HERE}/pods/none/proxy/") as answer:
-        assert answer.status == 404
+        async with http.patch(f"{pod}/status", json={"status": {"podIP": pod_ip}}, headers=merge) as response:
+            assert response.status == 200
+        async with http.get(f"{pod}:1/proxy/") as response:
+            assert (response.status, message in await response.text()) == (status, True)
+    async with http.get(f"{DEFAULT_NAMESPACE}/pods/ftp:a:1/proxy/") as response:
+        assert response.status == 400
+    async with http.get(f"{DEFAULT_NAMESPACE}/pods/none/proxy/") as response:
+        assert response.status == 404
 
 
-def test_only_addresses_of_the_same_server_are_moved() -> None:
+def test_only_links_to_the_same_server_are_rewritten() -> None:
     page = """<!doctype html>\n<script>if (a < b) { x = '<a href="/no">' }</script>
 <img src='/a.png'><a title="/a" href="http://server/b&amp;c">x</a><a href=http://other/d>y</a>\n"""
-    moved = link_rewriting.rewrite(page, "/p/", "server")
-    assert moved == page.replace("'/a.png'", "'/p/a.png'").replace("http://server/b&amp;c", "/p/b&amp;c")
+    rewritten = link_rewriting.rewrite(page, "/p/", "server")
+    assert rewritten == page.replace("'/a.png'", "'/p/a.png'").replace("http://server/b&amp;c", "/p/b&amp;c")

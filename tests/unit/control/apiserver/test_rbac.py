@@ -1,4 +1,4 @@
-"""The requests that a role's rule allows, and the rights that may be given on."""
+"""RBAC: the requests that a rule allows, and the permissions that a user may grant."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 
 def rule(verbs: str, groups: str = "core", resources: str = "", names: str = "", urls: str = "") -> PolicyRule:
-    """A rule from words; ``core`` is the group without a name."""
+    """A rule from space-separated lists; ``core`` stands for the core API group."""
     return PolicyRule(
         verbs=verbs.split(),
         apiGroups=[group.replace("core", "") for group in groups.split()] if resources else [],
@@ -45,7 +45,7 @@ def test_a_rule_allows_what_it_names(given: PolicyRule, request_: Any, is_allowe
     assert allows(given, *request_) is is_allowed
 
 
-def test_a_user_can_grant_only_the_rights_that_they_hold() -> None:
+def test_a_user_can_grant_only_the_permissions_that_they_hold() -> None:
     held = [READER, rule("watch", resources="pods"), rule("get", urls="/metrics")]
     assert covers(held, rule("get watch", resources="pods"))
     assert covers(held, rule("get", resources="pods", names="one"))
@@ -56,7 +56,7 @@ def test_a_user_can_grant_only_the_rights_that_they_hold() -> None:
     assert not covers([rule("get", resources="secrets", names="mine")], rule("get", resources="secrets"))
 
 
-def test_servers_may_ask_who_their_clients_are() -> None:
+def test_the_auth_delegator_role_allows_token_and_access_reviews() -> None:
     roles = {role.metadata.name: role.rules for role in built_in() if isinstance(role, ClusterRole)}
     for group, plural in (("authentication", "tokenreviews"), ("authorization", "subjectaccessreviews")):
         request = ("create", f"{group}.k8s.io", plural)
@@ -65,14 +65,14 @@ def test_servers_may_ask_who_their_clients_are() -> None:
     assert not any(allows(rule, "update", "events.k8s.io", "events") for rule in roles["edit"])
 
 
-def test_a_rule_of_a_hundred_million_requests_is_judged_without_listing_them() -> None:
+def test_a_rule_with_a_hundred_million_combinations_is_checked_without_enumerating_them() -> None:
     words = " ".join(f"w{number}" for number in range(100))
     huge = rule(words, words, words, words)
     assert covers([rule("*", "*", "*")], huge)
     assert not covers([rule("*", "*", words.removesuffix(" w99"))], huge)
 
 
-def test_an_upgrade_takes_too_wide_rules_from_a_role_and_keeps_added_ones() -> None:
+def test_an_upgrade_removes_overly_broad_rules_and_keeps_added_ones() -> None:
     writes = "get list watch create delete deletecollection patch update"
     former = [
         rule(writes, "core", "pods pods/status secrets podtemplates"),
@@ -82,11 +82,11 @@ def test_an_upgrade_takes_too_wide_rules_from_a_role_and_keeps_added_ones() -> N
     added = rule("get list watch", "core", "nodes")
     upgraded = reconcile_role(ClusterRole(metadata={"name": "edit"}, rules=[*former, added]))
     assert [*upgraded.rules] == [added, *EDIT]
-    upgraded.rules.append(former[2])  # an administrator wants it back
+    upgraded.rules.append(former[2])  # an administrator adds the rule back
     assert reconcile_role(upgraded) == upgraded
 
 
-def test_missing_rules_come_back_unless_the_role_says_no() -> None:
+def test_missing_rules_are_restored_unless_autoupdate_is_off() -> None:
     emptied = ClusterRole(metadata={"name": "view", "annotations": {AUTOUPDATE: "true"}})
     assert [*reconcile_role(emptied).rules] == [*VIEW]
     emptied.metadata.annotations[AUTOUPDATE] = "false"

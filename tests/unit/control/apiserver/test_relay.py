@@ -1,4 +1,4 @@
-"""Logs, exec and port-forward: relayed to the pod's node over mutual TLS, both ways."""
+"""Logs, exec and port-forward, relayed in both directions to the pod's node over mutual TLS."""
 
 import asyncio
 import base64
@@ -24,7 +24,7 @@ from protos.knarr import stream_pb2 as stream
 
 
 class Kubelet(node_pb2_grpc.NodeServicer):
-    """Answers like a kubelet whose containers echo."""
+    """A fake kubelet whose containers echo their input."""
 
     async def Log(self, request: stream.LogRequest, context: Any) -> AsyncIterator[stream.LogChunk]:
         if request.target.container == "quiet":
@@ -72,7 +72,7 @@ def cluster(served: tuple[Client, Any]) -> Client:
 
 @pytest.fixture
 async def served(store: Any, authority: Any, make_server: Any, free_port: int) -> AsyncIterator[tuple[Client, Any]]:
-    """The same, and its apiserver."""
+    """The client of that cluster, and its apiserver."""
     kubelet = new_server()
     node_pb2_grpc.add_NodeServicer_to_server(Kubelet(), kubelet)
     tls = authority.issue("system:node:n1", "system:nodes")
@@ -160,7 +160,7 @@ async def test_exec_carries_both_directions_and_the_exit_code(cluster: Client) -
     assert await call.read() is grpc.aio.EOF
 
 
-async def test_a_stream_must_begin_with_its_start(cluster: Client) -> None:
+async def test_a_stream_must_begin_with_a_start_message(cluster: Client) -> None:
     call = cluster.exec()
     await call.write(stream.ExecRequest(stdin=b"abc"))
     with pytest.raises(grpc.aio.AioRpcError) as caught:
@@ -169,7 +169,7 @@ async def test_a_stream_must_begin_with_its_start(cluster: Client) -> None:
     assert isinstance(cluster.api_error(caught.value), errors.BadRequest)
 
 
-async def test_a_stream_says_why_it_ends_with_its_server(served: tuple[Client, Any], free_port: int) -> None:
+async def test_a_stream_reports_that_its_server_is_shutting_down(served: tuple[Client, Any], free_port: int) -> None:
     client, server = served
     http = await asyncio.open_connection("127.0.0.1", free_port)
     http[1].write(b"GET /api/v1/namespaces/default/pods/web/log?follow=true HTTP/1.1\r\nHost: a\r\n\r\n")
@@ -199,7 +199,7 @@ async def test_port_forward_carries_a_connection(cluster: Client) -> None:
 
 
 async def test_the_client_has_the_same_streams_over_http(cluster: Client, free_port: int) -> None:
-    """Also if the first of two servers does not answer."""
+    """This also works if the first of two servers is unreachable."""
     servers = f"http://127.0.0.1:{claims.free_port()},http://127.0.0.1:{free_port}"
     async with Client("", login=Login(servers)) as client:
         chunks = [chunk.data async for chunk in client.log(stream.LogRequest(target=target()))]
@@ -216,8 +216,8 @@ async def test_the_client_has_the_same_streams_over_http(cluster: Client, free_p
         assert [response.exit.code async for response in call] == [3]
         assert await call.read() is grpc.aio.EOF
         call = client.port_forward()
-        to = stream.PortForwardStart(namespace="default", pod="web", port=80)
-        await call.write(stream.PortForwardRequest(start=to))
+        forward_start = stream.PortForwardStart(namespace="default", pod="web", port=80)
+        await call.write(stream.PortForwardRequest(start=forward_start))
         for data in (b"abc", b"def"):
             await call.write(stream.PortForwardRequest(data=data))
             assert (await call.read()).data == data[::-1]
@@ -234,7 +234,7 @@ def status(message: bytes) -> dict[str, Any]:
     return document
 
 
-async def test_exec_over_websocket_speaks_kubernetes_channels(cluster: Client, free_port: int) -> None:
+async def test_exec_over_websocket_uses_the_kubernetes_channel_protocol(cluster: Client, free_port: int) -> None:
     path = "/api/v1/namespaces/default/pods/web/exec?command=echo&command=hi&stdin=true&stdout=true"
     async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as http:
         async with http.ws_connect(path, protocols=("v5.channel.k8s.io",)) as socket:
@@ -244,8 +244,8 @@ async def test_exec_over_websocket_speaks_kubernetes_channels(cluster: Client, f
             await socket.send_bytes(b"\x00abc")
             assert await socket.receive_bytes() == b"\x01ABC"
             await socket.send_bytes(b"\xff\x00")
-            ended = status(await socket.receive_bytes())
-            assert (ended["reason"], ended["details"]["causes"][0]["message"]) == ("NonZeroExitCode", "3")
+            exit_status = status(await socket.receive_bytes())
+            assert (exit_status["reason"], exit_status["details"]["causes"][0]["message"]) == ("NonZeroExitCode", "3")
             closed = await socket.receive()
             assert (closed.type, closed.data) == (aiohttp.WSMsgType.CLOSE, 1000)
         with pytest.raises(aiohttp.WSServerHandshakeError) as caught:
@@ -270,12 +270,12 @@ async def test_port_forward_over_websocket_carries_spdy_streams(cluster: Client,
             await socket.send_bytes(connection(0) + connection(1))
             await socket.send_bytes(codec.data(3, b"abc") + codec.data(7, b"def") + codec.data(3, b"", fin=True))
             seen: dict[int, bytes] = {}
-            ended: set[int] = set()
-            while ended != {1, 3} or seen.get(7) != b"fed":
+            closed_streams: set[int] = set()
+            while closed_streams != {1, 3} or seen.get(7) != b"fed":
                 for event in codec.feed(await socket.receive_bytes()):
                     if isinstance(event, Data):
                         seen[event.stream] = seen.get(event.stream, b"") + event.data
-                        ended |= {event.stream} if event.fin else set()
+                        closed_streams |= {event.stream} if event.fin else set()
             assert seen == {1: b"", 3: b"cba", 7: b"fed"}
         for pod, protocol, code in (("gone", TUNNEL, 404), ("web", "v4.channel.k8s.io", 400), ("web", "other", 400)):
             with pytest.raises(aiohttp.WSServerHandshakeError) as caught:
@@ -283,7 +283,7 @@ async def test_port_forward_over_websocket_carries_spdy_streams(cluster: Client,
             assert caught.value.status == code
 
 
-async def test_first_clients_and_text_frames_are_understood(cluster: Client, free_port: int) -> None:
+async def test_legacy_subprotocols_and_text_frames_are_supported(cluster: Client, free_port: int) -> None:
     pod = "/api/v1/namespaces/default/pods/web"
     async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as http:
         path = f"{pod}/exec?command=echo&stdin=true&stdout=true"
@@ -313,7 +313,7 @@ async def test_port_forward_channels(cluster: Client, free_port: int) -> None:
             await socket.send_bytes(b"\xff\x00")
             await socket.send_bytes(b"\xff\x02")
             assert (await socket.receive()).type is aiohttp.WSMsgType.CLOSE
-        async with http.ws_connect(f"{path}?ports=80") as socket:  # kr8s names no protocol
+        async with http.ws_connect(f"{path}?ports=80") as socket:  # kr8s requests no subprotocol
             await socket.send_bytes(b"\x00abc")
             assert [await socket.receive_bytes() for _ in range(3)] == [b"\x00\x50\x00", b"\x01\x50\x00", b"\x00cba"]
         for query in ("", "?ports=0", "?ports=a"):
@@ -322,7 +322,7 @@ async def test_port_forward_channels(cluster: Client, free_port: int) -> None:
             assert caught.value.status == 400
 
 
-async def test_a_port_that_refuses_holds_up_no_other(cluster: Client, free_port: int) -> None:
+async def test_a_refused_connection_does_not_block_other_ports(cluster: Client, free_port: int) -> None:
     path = "/api/v1/namespaces/default/pods/web/portforward?ports=1,80"
     async with (
         asyncio.timeout(20),
@@ -334,11 +334,11 @@ async def test_a_port_that_refuses_holds_up_no_other(cluster: Client, free_port:
         for _ in range(50):
             await socket.send_bytes(b"\x00lost")
         await socket.send_bytes(b"\x02abc")
-        answers = sorted([await socket.receive_bytes() for _ in range(2)])
-        assert answers[0].startswith(b"\x01error forwarding port 1 to pod") and answers[1] == b"\x02cba"
+        responses = sorted([await socket.receive_bytes() for _ in range(2)])
+        assert responses[0].startswith(b"\x01error forwarding port 1 to pod") and responses[1] == b"\x02cba"
 
 
-async def test_the_client_library_of_python_streams(cluster: Client, free_port: int) -> None:
+async def test_the_official_python_client_can_exec_and_port_forward(cluster: Client, free_port: int) -> None:
     kubernetes = pytest.importorskip("kubernetes", reason="the package kubernetes is not installed")
     from kubernetes.stream import portforward
     from kubernetes.stream import stream as streamed

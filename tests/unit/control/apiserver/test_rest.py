@@ -1,4 +1,4 @@
-"""The REST gateway: documents, negotiation, writes, watches and errors, as clients see them."""
+"""The REST gateway as clients see it: discovery, content negotiation, writes, watches and errors."""
 
 import asyncio
 import json
@@ -40,7 +40,7 @@ async def http(store: Any, make_server: Any, free_port: int) -> AsyncIterator[ai
     server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
     await server.start()
     await server.stop()
-    async with Etcd([store.url]) as etcd:  # so that there is a past which the watch caches do not have
+    async with Etcd([store.url]) as etcd:  # so that some revisions are too old for the watch caches
         await etcd.compact((await etcd.range(b"x")).header.revision)
     await server.start()
     async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as session:
@@ -74,7 +74,7 @@ async def call(http: aiohttp.ClientSession, method: str, path: str, body: Any = 
         return response.status, await response.json(content_type=None)
 
 
-def test_health_checks_say_what_they_checked() -> None:
+def test_health_endpoints_list_their_checks() -> None:
     health = Health()
     assert health.answer("/livez", False, (), "gone") == (200, "ok")
     assert health.answer("/readyz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nreadyz check passed\n")
@@ -93,12 +93,12 @@ def test_health_checks_say_what_they_checked() -> None:
     assert 'kubernetes_healthchecks_total{name="etcd",status="error",type="readyz"} 1\n' in health.metrics("")
 
 
-async def test_metrics_are_where_prometheus_looks_for_them(http: aiohttp.ClientSession) -> None:
-    async with http.get("/metrics") as answer:
-        assert answer.content_type == "text/plain" and "\napiserver_storage_objects{" in await answer.text()
+async def test_metrics_are_served_at_the_prometheus_path(http: aiohttp.ClientSession) -> None:
+    async with http.get("/metrics") as response:
+        assert response.content_type == "text/plain" and "\napiserver_storage_objects{" in await response.text()
 
 
-async def test_an_object_lives_a_life_over_http(http: aiohttp.ClientSession) -> None:
+async def test_object_lifecycle_over_http(http: aiohttp.ClientSession) -> None:
     status, created = await call(http, "POST", PODS, pod("web"))
     assert status == 201 and created["metadata"]["uid"] and created["kind"] == "Pod"
     status, listed = await call(http, "GET", f"{PODS}?labelSelector=app%3Dweb&limit=500")
@@ -106,15 +106,15 @@ async def test_an_object_lives_a_life_over_http(http: aiohttp.ClientSession) -> 
     created["metadata"]["labels"]["x"] = "y"
     status, updated = await call(http, "PUT", f"{PODS}/web", created)
     assert status == 200 and updated["metadata"]["labels"]["x"] == "y"
-    status, failed = await call(http, "PUT", f"{PODS}/web", created)
-    assert (status, failed["reason"], failed["details"]["kind"]) == (409, "Conflict", "pods")
+    status, failure = await call(http, "PUT", f"{PODS}/web", created)
+    assert (status, failure["reason"], failure["details"]["kind"]) == (409, "Conflict", "pods")
     patch = {"metadata": {"labels": {"x": None}}}
     status, patched = await call(
         http, "PATCH", f"{PODS}/web", patch, Content_Type="application/strategic-merge-patch+json"
     )
     assert status == 200 and "x" not in patched["metadata"]["labels"]
-    status, gone = await call(http, "DELETE", f"{PODS}/web", {"propagationPolicy": "Background"})
-    assert status == 200 and gone["kind"] == "Pod"
+    status, deleted = await call(http, "DELETE", f"{PODS}/web", {"propagationPolicy": "Background"})
+    assert status == 200 and deleted["kind"] == "Pod"
     status, missing = await call(http, "GET", f"{PODS}/web")
     assert status == 404
     assert missing == {
@@ -129,30 +129,30 @@ async def test_an_object_lives_a_life_over_http(http: aiohttp.ClientSession) -> 
     }
 
 
-async def test_unknown_fields_are_refused_warned_of_or_ignored_as_asked(http: aiohttp.ClientSession) -> None:
+async def test_unknown_fields_follow_the_field_validation_option(http: aiohttp.ClientSession) -> None:
     bad = pod("web", restartPolcy="Never")
-    status, failed = await call(http, "POST", f"{PODS}?fieldValidation=Strict", bad)
-    assert status == 400 and 'strict decoding error: unknown field "spec.restartPolcy"' in failed["message"]
+    status, failure = await call(http, "POST", f"{PODS}?fieldValidation=Strict", bad)
+    assert status == 400 and 'strict decoding error: unknown field "spec.restartPolcy"' in failure["message"]
     async with http.post(PODS, json=bad) as response:
         assert response.status == 201
         assert response.headers["Warning"] == r'299 - "unknown field \"spec.restartPolcy\""'
     bad["metadata"]["name"] = "other"
     async with http.post(f"{PODS}?fieldValidation=Ignore", json=bad) as response:
         assert response.status == 201 and "Warning" not in response.headers
-    status, failed = await call(http, "POST", PODS, pod("Bad_Name"))
-    assert (status, failed["reason"], failed["details"]["kind"]) == (422, "Invalid", "Pod")
-    assert failed["details"]["causes"][0]["field"] == "metadata.name"
+    status, failure = await call(http, "POST", PODS, pod("Bad_Name"))
+    assert (status, failure["reason"], failure["details"]["kind"]) == (422, "Invalid", "Pod")
+    assert failure["details"]["causes"][0]["field"] == "metadata.name"
 
 
 async def send(http: aiohttp.ClientSession, method: str, path: str, text: str, content_type: str) -> Any:
     """(status, message or name, warnings) of a request with this body."""
     async with http.request(method, path, data=text, headers={"Content-Type": content_type}) as response:
-        answer = await response.json(content_type=None)
-        summary = answer.get("message") or answer["metadata"]["name"]
+        body = await response.json(content_type=None)
+        summary = body.get("message") or body["metadata"]["name"]
         return response.status, summary, response.headers.getall("Warning", [])
 
 
-async def test_duplicate_fields_are_refused_warned_of_or_ignored_as_asked(http: aiohttp.ClientSession) -> None:
+async def test_duplicate_fields_follow_the_field_validation_option(http: aiohttp.ClientSession) -> None:
     text = '{"metadata": {"name": "web"}, "data": {"a": "1"}, "immutable": false, "unknown": 1, "immutable": true}'
     status, message, _ = await send(http, "POST", f"{MAPS}?fieldValidation=Strict", text, "application/json")
     assert status == 400 and 'strict decoding error: unknown field "unknown", duplicate field "immutable"' in message
@@ -210,18 +210,18 @@ async def test_an_applied_manifest_is_checked_strictly(http: aiohttp.ClientSessi
     assert (await send(http, "PATCH", path, text.replace("odd: 1, ", "").replace("odd: 1\n", ""), yaml))[0] == 201
 
 
-async def test_a_review_is_no_table(http: aiohttp.ClientSession) -> None:
+async def test_a_review_cannot_be_returned_as_a_table(http: aiohttp.ClientSession) -> None:
     path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
-    asked = {"spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}}
-    status, failed = await call(http, "POST", path, asked, Accept="application/json;as=Table;v=v1;g=meta.k8s.io")
-    assert (status, failed["reason"]) == (406, "NotAcceptable")
-    status, review = await call(http, "POST", path, asked, Accept=TABLE)
+    request = {"spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}}
+    status, failure = await call(http, "POST", path, request, Accept="application/json;as=Table;v=v1;g=meta.k8s.io")
+    assert (status, failure["reason"]) == (406, "NotAcceptable")
+    status, review = await call(http, "POST", path, request, Accept=TABLE)
     assert status == 201 and review["kind"] == "SelfSubjectAccessReview" and review["status"]["allowed"]
 
 
-async def test_warnings_come_with_the_answer(http: aiohttp.ClientSession) -> None:
-    odd = pod("a.b", nodeSelector={"beta.kubernetes.io/os": "linux"}, restartPolcy="Never")
-    async with http.post(PODS, json=odd) as response:
+async def test_warnings_are_sent_in_response_headers(http: aiohttp.ClientSession) -> None:
+    suspicious = pod("a.b", nodeSelector={"beta.kubernetes.io/os": "linux"}, restartPolcy="Never")
+    async with http.post(PODS, json=suspicious) as response:
         warnings = response.headers.getall("Warning")
         assert response.status == 201 and len(warnings) == 3 and all(text.startswith('299 - "') for text in warnings)
     async with http.get(f"{PODS}/a.b") as response:
@@ -230,7 +230,7 @@ async def test_warnings_come_with_the_answer(http: aiohttp.ClientSession) -> Non
         assert "v1 Endpoints is deprecated in v1.33+" in response.headers["Warning"]
 
 
-def test_a_zero_that_go_writes_out_is_an_absent_one() -> None:
+def test_zero_values_from_go_clients_are_treated_as_unset() -> None:
     pod = core.Pod(metadata={"name": "web"}, spec={"containers": [{"name": "c", "image": "i"}]})
     written: core.Pod = meta.copy_of(pod)
     written.metadata.generateName, written.spec.containers[0].tty, written.spec.nodeName = "", False, ""
@@ -239,7 +239,7 @@ def test_a_zero_that_go_writes_out_is_an_absent_one() -> None:
     assert read.obj == pod
 
 
-async def test_protobuf_bodies_are_read_and_answered(http: aiohttp.ClientSession) -> None:
+async def test_protobuf_is_supported_in_requests_and_responses(http: aiohttp.ClientSession) -> None:
     config = core.ConfigMap()
     config.metadata.name = "c"
     config.data["a"] = "b"
@@ -252,27 +252,27 @@ async def test_protobuf_bodies_are_read_and_answered(http: aiohttp.ClientSession
         assert [item.metadata.name for item in from_envelope(await response.read()).items] == ["c"]
 
 
-def options_body(named: str, encoding: str) -> bytes:
-    """Options that want a dry run, said to be of the group version ``named``."""
+def options_body(api_version: str, encoding: str) -> bytes:
+    """DeleteOptions that request a dry run, labeled with the group version ``api_version``."""
     options = DeleteOptions(propagationPolicy="Foreground", dryRun=["All"])
     if encoding != negotiation.PROTOBUF:
-        return json.dumps({**to_json(options), "apiVersion": named}).encode()
+        return json.dumps({**to_json(options), "apiVersion": api_version}).encode()
     unknown = Unknown.FromString(to_envelope(options)[len(MAGIC) :])
-    unknown.typeMeta.apiVersion = named
+    unknown.typeMeta.apiVersion = api_version
     return MAGIC + unknown.SerializeToString()
 
 
-async def test_options_of_a_deletion_belong_to_every_group(deployed: aiohttp.ClientSession) -> None:
+async def test_delete_options_are_accepted_with_any_group_version(deployed: aiohttp.ClientSession) -> None:
     """client-go's typed clients name the group of the object that they delete."""
-    for named in ("apps/v1", "v1", "meta.k8s.io/v1", "stable.example.com/v1", ""):
+    for api_version in ("apps/v1", "v1", "meta.k8s.io/v1", "stable.example.com/v1", ""):
         for encoding in (negotiation.PROTOBUF, negotiation.JSON, negotiation.YAML):
             for path in (f"{DEPLOYMENTS}/web", DEPLOYMENTS):
-                body, headers = options_body(named, encoding), {"Content-Type": encoding}
+                body, headers = options_body(api_version, encoding), {"Content-Type": encoding}
                 async with deployed.delete(path, data=body, headers=headers) as response:
                     assert response.status == 200, await response.text()
     assert (await call(deployed, "GET", f"{DEPLOYMENTS}/web"))[0] == 200, "it was a dry run"
-    wrong = to_envelope(core.ConfigMap())
-    for body, encoding in ((wrong, negotiation.PROTOBUF), (b'{"kind": "ConfigMap"}', negotiation.JSON)):
+    wrong_kind = to_envelope(core.ConfigMap())
+    for body, encoding in ((wrong_kind, negotiation.PROTOBUF), (b'{"kind": "ConfigMap"}', negotiation.JSON)):
         async with deployed.delete(f"{DEPLOYMENTS}/web", data=body, headers={"Content-Type": encoding}) as response:
             assert response.status == 400 and "expected" in (await response.json())["message"]
 
@@ -295,7 +295,7 @@ async def test_tables_carry_columns_cells_and_metadata(http: aiohttp.ClientSessi
     assert table["rows"][0]["object"]["spec"]["containers"][0]["image"] == "i"
 
 
-async def test_a_watch_streams_lines_and_tells_an_expired_version(http: aiohttp.ClientSession) -> None:
+async def test_a_watch_streams_lines_and_reports_an_expired_version(http: aiohttp.ClientSession) -> None:
     _, listed = await call(http, "GET", PODS)
     version = listed["metadata"]["resourceVersion"]
     async with http.get(f"{PODS}?watch=true&resourceVersion={version}&timeoutSeconds=30") as response:
@@ -315,7 +315,7 @@ async def test_a_watch_streams_lines_and_tells_an_expired_version(http: aiohttp.
     assert events[1]["object"]["metadata"]["annotations"] == {"k8s.io/initial-events-end": "true"}
 
 
-async def test_pages_continue(http: aiohttp.ClientSession) -> None:
+async def test_lists_are_paginated(http: aiohttp.ClientSession) -> None:
     for index in range(3):
         await call(http, "POST", MAPS, {"metadata": {"name": f"c{index}"}})
     _, page = await call(http, "GET", f"{MAPS}?limit=2")
@@ -345,7 +345,7 @@ async def test_scale_binding_and_dry_run(http: aiohttp.ClientSession) -> None:
     assert (await call(http, "POST", f"{PODS}/web/eviction", {"metadata": {"name": "web"}}))[0] == 201
 
 
-async def test_requests_that_cannot_be_answered_say_why(http: aiohttp.ClientSession) -> None:
+async def test_invalid_requests_return_a_status(http: aiohttp.ClientSession) -> None:
     for method, path, headers, code in (
         ("GET", "/api/v1/nothing", {}, 404),
         ("GET", "/apis/nothing/v1", {}, 404),
@@ -362,11 +362,11 @@ async def test_requests_that_cannot_be_answered_say_why(http: aiohttp.ClientSess
         ("DELETE", "/api/v1/namespaces/default", {}, 403),
     ):
         sent = {name.replace("-", "_"): value for name, value in headers.items()}
-        status, failed = await call(http, method, path, None if method in ("GET", "DELETE") else {}, **sent)
-        assert (status, failed["kind"]) == (code, "Status"), (method, path, failed)
+        status, failure = await call(http, method, path, None if method in ("GET", "DELETE") else {}, **sent)
+        assert (status, failure["kind"]) == (code, "Status"), (method, path, failure)
 
 
-async def test_garbage_is_answered_with_a_status_too(http: aiohttp.ClientSession) -> None:
+async def test_malformed_input_returns_a_status(http: aiohttp.ClientSession) -> None:
     deep: list[Any] = []
     for _ in range(900):
         deep = [deep]
@@ -376,8 +376,8 @@ async def test_garbage_is_answered_with_a_status_too(http: aiohttp.ClientSession
         ("POST", PODS, {"metadata": {"name": "\ud800"}}, 400),
         ("POST", PODS, deep, 400),
     ):
-        status, failed = await call(http, method, path, body)
-        assert (status, failed["kind"]) == (code, "Status"), (method, path, failed)
+        status, failure = await call(http, method, path, body)
+        assert (status, failure["kind"]) == (code, "Status"), (method, path, failure)
 
 
 async def test_discovery_in_both_forms_and_openapi(http: aiohttp.ClientSession) -> None:
@@ -392,7 +392,7 @@ async def test_discovery_in_both_forms_and_openapi(http: aiohttp.ClientSession) 
     async with http.get("/apis", headers={"Accept": accept, "If-None-Match": etag}) as response:
         assert response.status == 304 and "Content-Type" not in response.headers
     async with http.get("/api", headers={"Accept": accept, "If-None-Match": etag}) as response:
-        assert response.status == 200  # the mark is that of what it says: a server with more kinds has another one
+        assert response.status == 200  # the ETag is derived from the content, which differs here
     _, plain = await call(http, "GET", "/api/v1/")
     names = {resource["name"] for resource in plain["resources"]}
     assert {"pods", "pods/status", "pods/log", "pods/eviction", "services"} <= names
@@ -435,8 +435,8 @@ async def test_over_tls_the_certificate_names_the_user(
             context.load_cert_chain(tls.cert, tls.key)
         connector = aiohttp.TCPConnector(ssl=context)
         async with aiohttp.ClientSession(f"https://127.0.0.1:{free_port}", connector=connector) as session:
-            status, answer = await call(session, "GET", PODS)
-            assert status == code, answer
+            status, body = await call(session, "GET", PODS)
+            assert status == code, body
     await server.stop()
 
 
@@ -463,7 +463,7 @@ def test_paths(path: str, expected: Any) -> None:
     assert actual == expected
 
 
-async def test_a_status_brings_labels_and_annotations(deployed: aiohttp.ClientSession) -> None:
+async def test_a_status_update_can_set_labels_and_annotations(deployed: aiohttp.ClientSession) -> None:
     merge = "application/merge-patch+json"
     change = {"metadata": {"labels": {"a": "b"}, "annotations": {"c": "d"}}, "status": {"observedGeneration": 1}}
     status, changed = await call(deployed, "PATCH", f"{DEPLOYMENTS}/web/status", change, Content_Type=merge)
@@ -472,11 +472,11 @@ async def test_a_status_brings_labels_and_annotations(deployed: aiohttp.ClientSe
     status, changed = await call(deployed, "PATCH", f"{PODS}/p/status", change | {"status": {}}, Content_Type=merge)
     assert status == 200 and changed["metadata"]["labels"] == {"app": "p", "a": "b"}
     del changed["metadata"]["resourceVersion"], changed["metadata"]["labels"]
-    status, kept = await call(deployed, "PUT", f"{PODS}/p/status", changed)
-    assert status == 200 and kept["metadata"]["labels"] == {"app": "p", "a": "b"}, "it knew no version of the object"
+    status, updated = await call(deployed, "PUT", f"{PODS}/p/status", changed)
+    assert status == 200 and updated["metadata"]["labels"] == {"app": "p", "a": "b"}, "it knew no version of the object"
 
 
-async def test_tolerations_may_be_replaced_by_more(http: aiohttp.ClientSession) -> None:
+async def test_tolerations_can_be_added_but_not_removed(http: aiohttp.ClientSession) -> None:
     _, created = await call(http, "POST", PODS, pod("p", tolerations=[{"key": "a", "operator": "Exists"}]))
     created["spec"]["tolerations"] = [{"key": "b", "operator": "Exists"}, {"key": "a", "operator": "Exists"}]
     status, changed = await call(http, "PUT", f"{PODS}/p", created)
@@ -486,7 +486,7 @@ async def test_tolerations_may_be_replaced_by_more(http: aiohttp.ClientSession) 
     assert (await call(http, "PUT", f"{PODS}/p", changed))[0] == 422
 
 
-async def test_a_scale_is_patched_while_others_write(deployed: aiohttp.ClientSession) -> None:
+async def test_scale_patches_succeed_despite_concurrent_writes(deployed: aiohttp.ClientSession) -> None:
     merge = "application/merge-patch+json"
 
     async def write(number: int) -> int:
@@ -498,9 +498,9 @@ async def test_a_scale_is_patched_while_others_write(deployed: aiohttp.ClientSes
     assert set(await asyncio.gather(*map(write, range(12)))) == {200}
 
 
-async def test_the_result_of_a_dry_run_is_not_shown_to_others(http: aiohttp.ClientSession) -> None:
-    kept = {"metadata": {"name": "kept", "finalizers": ["example.com/keep"]}, "data": {"a": "1"}}
-    _, created = await call(http, "POST", MAPS, kept)
+async def test_a_dry_run_does_not_affect_later_reads(http: aiohttp.ClientSession) -> None:
+    manifest = {"metadata": {"name": "kept", "finalizers": ["example.com/keep"]}, "data": {"a": "1"}}
+    _, created = await call(http, "POST", MAPS, manifest)
     status, marked = await call(http, "DELETE", f"{MAPS}?dryRun=All&fieldSelector=metadata.name%3Dkept")
     assert status == 200 and marked["items"][0]["metadata"]["deletionTimestamp"]
     status, changed = await call(http, "PUT", f"{MAPS}/kept?dryRun=All", {**created, "data": {"a": "2"}})
@@ -524,23 +524,23 @@ async def test_the_result_of_a_dry_run_is_not_shown_to_others(http: aiohttp.Clie
         ("DELETE", "", {"preconditions": {"uid": "x"}}, 409, "Precondition failed: UID in precondition: x"),
     ],
 )
-async def test_wrong_options_are_reported_as_kubernetes_does(
+async def test_invalid_options_are_rejected_with_the_kubernetes_message(
     http: aiohttp.ClientSession, method: str, query: str, body: Any, code: int, message: str
 ) -> None:
     await call(http, "POST", PODS, pod("web"))
-    status, answer = await call(http, method, f"{PODS}?{query}", pod("new") if body == {} else body)
-    assert status == code and message in answer["message"], answer
+    status, failure = await call(http, method, f"{PODS}?{query}", pod("new") if body == {} else body)
+    assert status == code and message in failure["message"], failure
     assert (await call(http, "GET", f"{PODS}/web"))[0] == 200, "nothing was deleted"
 
 
-async def test_objects_of_all_namespaces_can_only_be_read(http: aiohttp.ClientSession) -> None:
+async def test_paths_across_all_namespaces_are_read_only(http: aiohttp.ClientSession) -> None:
     await call(http, "POST", PODS, pod("web"))
     for method, path in (("DELETE", "/api/v1/pods"), ("POST", "/api/v1/pods"), ("DELETE", "/api/v1/namespaces")):
         assert (await call(http, method, path, pod("x") if method == "POST" else None))[0] == 405
     assert (await call(http, "GET", f"{PODS}/web"))[0] == 200
 
 
-async def test_a_patch_after_which_an_object_is_none_of_its_kind_is_invalid(http: aiohttp.ClientSession) -> None:
+async def test_a_patch_that_produces_an_invalid_object_is_rejected(http: aiohttp.ClientSession) -> None:
     await call(http, "POST", PODS, pod("web"))
     headers = {"Content-Type": "application/merge-patch+json"}
     for patch, code, message in (
@@ -552,12 +552,14 @@ async def test_a_patch_after_which_an_object_is_none_of_its_kind_is_invalid(http
             assert response.status == code and message in (await response.json())["message"]
 
 
-async def test_a_wrong_timeout_is_refused(http: aiohttp.ClientSession) -> None:
+async def test_an_invalid_timeout_is_rejected(http: aiohttp.ClientSession) -> None:
     for text, code in (("32s", 200), ("", 200), ("5", 400), ("soon", 400)):
         assert (await call(http, "GET", f"{PODS}?timeout={text}"))[0] == code
 
 
-async def test_tools_find_the_control_planes_health_its_flows_and_storage_versions(http: aiohttp.ClientSession) -> None:
+async def test_component_statuses_flow_headers_and_storage_version_hashes_are_served(
+    http: aiohttp.ClientSession,
+) -> None:
     spec = {"holderIdentity": "a", "leaseDurationSeconds": 600, "renewTime": times.format_micros(int(time.time()), 0)}
     leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases"
     await call(http, "POST", leases, {"metadata": {"name": "kube-scheduler"}, "spec": spec})
@@ -568,28 +570,29 @@ async def test_tools_find_the_control_planes_health_its_flows_and_storage_versio
         ["scheduler", "Healthy"],
     ]
     for path in ("/version", "/api", "/metrics/slis", PODS):
-        async with http.get(path) as answer:
-            assert answer.ok and answer.headers["X-Kubernetes-PF-FlowSchema-UID"]
+        async with http.get(path) as response:
+            assert response.ok and response.headers["X-Kubernetes-PF-FlowSchema-UID"]
     hashes = {
-        each["name"]: each.get("storageVersionHash") for each in (await call(http, "GET", "/api/v1"))[1]["resources"]
+        resource["name"]: resource.get("storageVersionHash")
+        for resource in (await call(http, "GET", "/api/v1"))[1]["resources"]
     }
     assert (hashes["pods"], hashes["pods/status"], hashes["componentstatuses"]) == ("xPOwRZ+Yhw8=", None, None)
 
 
-async def test_only_the_http_api_leaves_the_pods_of_a_job_by_default(
+async def test_only_the_http_api_orphans_the_pods_of_a_job_by_default(
     http: aiohttp.ClientSession, free_port: int
 ) -> None:
     jobs = "/apis/batch/v1/namespaces/default/jobs"
     for name in ("old", "background", "client"):
         template = {"spec": {**pod("a")["spec"], "restartPolicy": "Never"}}
         await call(http, "POST", jobs, {"metadata": {"name": name}, "spec": {"template": template}})
-    async with http.delete(f"{jobs}/old") as answer:
-        assert "child pods are preserved by default" in answer.headers["Warning"]
+    async with http.delete(f"{jobs}/old") as response:
+        assert "child pods are preserved by default" in response.headers["Warning"]
     await call(http, "DELETE", f"{jobs}/background?propagationPolicy=Background")
     async with Client("", login=Login(f"http://127.0.0.1:{free_port}")) as client:
         await client.delete(Job, "client", "default")
-    left = (await call(http, "GET", jobs))[1]["items"]
-    assert [(each["metadata"]["name"], each["metadata"]["finalizers"]) for each in left] == [("old", ["orphan"])]
+    remaining = (await call(http, "GET", jobs))[1]["items"]
+    assert [(job["metadata"]["name"], job["metadata"]["finalizers"]) for job in remaining] == [("old", ["orphan"])]
 
 
 async def test_watch_paths_and_scale_patches_of_older_clients(deployed: aiohttp.ClientSession) -> None:

@@ -1,4 +1,4 @@
-"""Objects encrypted in the store, in the form of Kubernetes."""
+"""Encryption at rest, in the Kubernetes storage format."""
 
 import json
 from base64 import b64encode
@@ -32,17 +32,17 @@ def config(path: Path, *providers: dict[str, Any], resources: tuple[str, ...] = 
 
 
 def provider(name: str, *keys: str) -> dict[str, Any]:
-    named = [{"name": key, "secret": b64encode(key.encode().ljust(32, b"-")).decode()} for key in keys]
-    return {name: {"keys": named}}
+    entries = [{"name": key, "secret": b64encode(key.encode().ljust(32, b"-")).decode()} for key in keys]
+    return {name: {"keys": entries}}
 
 
-def test_values_have_kubernetes_form(tmp_path: Path) -> None:
-    """The sealed bytes are those of ``openssl enc -aes-256-cbc``."""
-    sealer = read_encryptor(config(tmp_path / "c", provider("aescbc", "one"), {"identity": {}}))
-    sealed = b"k8s:enc:aescbc:v1:one:" + bytes(16) + bytes.fromhex("41656703f45252a86bfb2e5d6efa2772")
-    assert sealer.open(SECRETS, KEY, sealed) == (b"hello", False)
-    assert sealer.open(SECRETS, KEY, b"hello") == (b"hello", True), "stored before encryption was on"
-    assert sealer.open(MAPS, KEY, b"hello") == (b"hello", False)
+def test_values_use_the_kubernetes_format(tmp_path: Path) -> None:
+    """The ciphertext was produced with ``openssl enc -aes-256-cbc``."""
+    encryptor = read_encryptor(config(tmp_path / "c", provider("aescbc", "one"), {"identity": {}}))
+    encrypted = b"k8s:enc:aescbc:v1:one:" + bytes(16) + bytes.fromhex("41656703f45252a86bfb2e5d6efa2772")
+    assert encryptor.open(SECRETS, KEY, encrypted) == (b"hello", False)
+    assert encryptor.open(SECRETS, KEY, b"hello") == (b"hello", True), "stored before encryption was on"
+    assert encryptor.open(MAPS, KEY, b"hello") == (b"hello", False)
 
 
 @pytest.mark.parametrize("name", ["aescbc", "aesgcm"])
@@ -59,15 +59,15 @@ def test_the_first_provider_encrypts_and_all_decrypt(tmp_path: Path, name: str) 
             both.open(SECRETS, "/registry/secrets/other/login", old)
 
 
-def test_resources_are_chosen_by_group(tmp_path: Path) -> None:
-    for resources, chosen in (
+def test_wildcards_select_resources_by_group(tmp_path: Path) -> None:
+    for resources, expected in (
         ("*.apps", {DEPLOYMENTS}),
         ("*.", {SECRETS, MAPS}),
         ("*.*", {SECRETS, MAPS, DEPLOYMENTS}),
     ):
-        sealer = read_encryptor(config(tmp_path / "c", provider("aesgcm", "k"), resources=(resources,)))
+        encryptor = read_encryptor(config(tmp_path / "c", provider("aesgcm", "k"), resources=(resources,)))
         kinds = (SECRETS, MAPS, DEPLOYMENTS)
-        assert {kind for kind in kinds if sealer.seal(kind, "k", b"x") != b"x"} == chosen
+        assert {kind for kind in kinds if encryptor.seal(kind, "k", b"x") != b"x"} == expected
 
 
 @pytest.mark.parametrize(
@@ -81,15 +81,15 @@ def test_resources_are_chosen_by_group(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_settings_that_cannot_be_used_say_why(tmp_path: Path, text: str, message: str) -> None:
+def test_an_invalid_configuration_is_rejected_with_a_reason(tmp_path: Path, text: str, message: str) -> None:
     (tmp_path / "c").write_text(text)
     with pytest.raises(ConfigError, match=message):
         read_encryptor(tmp_path / "c")
 
 
-async def test_secrets_are_sealed_when_they_are_written_and_read_whatever_they_are(store: Any, tmp_path: Path) -> None:
-    async def stored(is_on: bool | None) -> bytes:
-        """The bytes in the store after the same secret was written again, with encryption so."""
+async def test_secrets_are_encrypted_on_write_and_readable_in_either_form(store: Any, tmp_path: Path) -> None:
+    async def rewrite(is_on: bool | None) -> bytes:
+        """Write the same secret again with encryption on, off or not configured, and return the stored bytes."""
         if is_on is not None:
             write_encryption(tmp_path / "encryption.json", is_on)
         options = Options(
@@ -105,9 +105,9 @@ async def test_secrets_are_sealed_when_they_are_written_and_read_whatever_they_a
             assert (await registry.get(SECRETS, "default", "login")).data["p"] == b"pass"
             return (await etcd.range(KEY.encode())).kvs[0].value
 
-    assert b"pass" in await stored(None)
-    first = await stored(True)
+    assert b"pass" in await rewrite(None)
+    first = await rewrite(True)
     assert first.startswith(b"k8s:enc:aescbc:v1:key1:") and b"pass" not in first
-    assert await stored(True) == first, "nothing has changed"
-    assert b"pass" in await stored(False)
+    assert await rewrite(True) == first, "nothing has changed"
+    assert b"pass" in await rewrite(False)
     assert (tmp_path / "encryption.json").stat().st_mode & 0o777 == 0o600

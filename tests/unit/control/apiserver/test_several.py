@@ -1,4 +1,4 @@
-"""Several apiservers on one store: nothing that must be unique is given twice, and nothing is lost."""
+"""Multiple apiservers on one store: unique values are never allocated twice, and nothing is lost."""
 
 import asyncio
 import random
@@ -30,7 +30,7 @@ ADDRESSES, EVENTS, RANGES = by_name("ipaddresses"), by_name("events"), by_name("
 
 @pytest.fixture
 async def servers(store: Any) -> AsyncIterator[list[Registry]]:
-    """Three, with few addresses for services."""
+    """Three servers with a small service CIDR."""
     options = Options((store.url,), "127.0.0.1:7443", service_cidr="10.96.0.0/27")
     async with AsyncExitStack() as stack:
         yield [await stack.enter_async_context(apiserver(options)) for _ in range(3)]
@@ -46,64 +46,66 @@ def pod(name: str) -> core.Pod:
     return core.Pod(metadata={"name": name, "namespace": "default"}, spec=spec)
 
 
-async def listed(server: Registry, kind: Any) -> list[Any]:
+async def list_all(server: Registry, kind: Any) -> list[Any]:
     return (await server.list(select(kind, "", "", ""))).items
 
 
 async def check_addresses(server: Registry) -> None:
-    """No address or port has two services, and the IPAddresses are exactly the addresses in use."""
-    services = await listed(server, SERVICES)
-    ips = Counter(ip for each in services for ip in each.spec.clusterIPs if ip != "None")
-    ports = Counter((port.protocol, port.nodePort) for each in services for port in each.spec.ports if port.nodePort)
+    """No two services share an address or port, and the IPAddresses are exactly the addresses in use."""
+    services = await list_all(server, SERVICES)
+    ips = Counter(ip for svc in services for ip in svc.spec.clusterIPs if ip != "None")
+    ports = Counter((port.protocol, port.nodePort) for svc in services for port in svc.spec.ports if port.nodePort)
     assert set(ips.values()) == {1} and set(ports.values()) <= {1}
-    assert {each.metadata.name for each in await listed(server, ADDRESSES)} == set(ips)
+    assert {address.metadata.name for address in await list_all(server, ADDRESSES)} == set(ips)
 
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_services_never_share_an_address_or_a_port(servers: list[Registry], seed: int) -> None:
-    wanted = random.Random(seed)
+    rng = random.Random(seed)
 
     async def work(number: int) -> Counter[str]:
-        done: Counter[str] = Counter()
+        outcomes: Counter[str] = Counter()
         for _ in range(12):
-            server, name = wanted.choice(servers), f"s{wanted.randrange(8)}"
-            port, ip = 30000 + wanted.randrange(4), f"10.96.0.{wanted.randrange(20, 24)}"
-            asked = wanted.choice([{}, {"clusterIP": ip}, {"ports": [{"port": 80, "nodePort": port}]}])
-            action = wanted.choice(["create", "create", "external", "delete"])
+            server, name = rng.choice(servers), f"s{rng.randrange(8)}"
+            port, ip = 30000 + rng.randrange(4), f"10.96.0.{rng.randrange(20, 24)}"
+            spec = rng.choice([{}, {"clusterIP": ip}, {"ports": [{"port": 80, "nodePort": port}]}])
+            action = rng.choice(["create", "create", "external", "delete"])
             try:
                 if action == "create":
-                    await server.create(service(name, **asked))
+                    await server.create(service(name, **spec))
                 elif action == "delete":
                     await server.delete(SERVICES, "default", name)
                 else:
                     external = {"type": "ExternalName", "externalName": "example.com", "clusterIP": None}
                     await server.patch(SERVICES, "default", name, "merge", {"spec": external})
-                done[action] += 1
+                outcomes[action] += 1
             except (errors.AlreadyExists, errors.NotFound, errors.Invalid) as err:
-                done[type(err).__name__] += 1
-        return done
+                outcomes[type(err).__name__] += 1
+        return outcomes
 
-    done = sum(await asyncio.gather(*(work(number) for number in range(6))), Counter())
-    assert done["create"] > 3 and done["delete"] > 1, done
+    totals = sum(await asyncio.gather(*(work(number) for number in range(6))), Counter())
+    assert totals["create"] > 3 and totals["delete"] > 1, totals
     for server in servers:
         await check_addresses(server)
 
 
-async def test_a_port_that_many_ask_for_is_given_once(servers: list[Registry]) -> None:
+async def test_a_contended_node_port_is_allocated_once(servers: list[Registry]) -> None:
     for port in range(30100, 30105):
-        wanted = {"ports": [{"port": 80, "nodePort": port}]}
-        asked = (server.create(service(f"s{port}-{n}", **wanted)) for n, server in enumerate(servers))
-        results = await asyncio.gather(*asked, return_exceptions=True)
-        refused = [each for each in results if isinstance(each, errors.Invalid)]
-        assert len(refused) == 2 and "port is already allocated" in str(refused[0]), results
+        spec = {"ports": [{"port": 80, "nodePort": port}]}
+        creates = (server.create(service(f"s{port}-{n}", **spec)) for n, server in enumerate(servers))
+        results = await asyncio.gather(*creates, return_exceptions=True)
+        rejected = [result for result in results if isinstance(result, errors.Invalid)]
+        assert len(rejected) == 2 and "port is already allocated" in str(rejected[0]), results
 
 
-async def test_every_address_of_a_range_is_given_once(servers: list[Registry]) -> None:
+async def test_every_address_of_a_range_is_allocated_once(servers: list[Registry]) -> None:
     results = await asyncio.gather(
         *(servers[n % 3].create(service(f"s{n}")) for n in range(32)), return_exceptions=True
     )
-    refused = [each for each in results if isinstance(each, Exception)]
-    assert len(refused) == 4 and all("is full" in str(each) for each in refused)  # 30, less those of the API and DNS
+    rejected = [result for result in results if isinstance(result, Exception)]
+    assert len(rejected) == 4 and all(
+        "is full" in str(error) for error in rejected
+    )  # 30, less those of the API and DNS
     await check_addresses(servers[0])
     await servers[1].create(ServiceCIDR(metadata={"name": "more"}, spec={"cidrs": ["10.97.0.0/28"]}))
     added = await servers[2].create(service("added"))
@@ -112,64 +114,67 @@ async def test_every_address_of_a_range_is_given_once(servers: list[Registry]) -
     with pytest.raises(errors.InternalError, match="is full"):
         await servers[1].create(service("late"))
 
-    async def waits() -> None:
+    async def wait_for_terminating() -> None:
         while True:
-            (more,) = [each for each in await listed(servers[0], RANGES) if each.metadata.name == "more"]
+            (more,) = [cidr for cidr in await list_all(servers[0], RANGES) if cidr.metadata.name == "more"]
             if any(
-                each.reason == "Terminating" and added.spec.clusterIP in each.message for each in more.status.conditions
+                condition.reason == "Terminating" and added.spec.clusterIP in condition.message
+                for condition in more.status.conditions
             ):
                 return
             await asyncio.sleep(0.05)
 
-    await asyncio.wait_for(waits(), 10)
+    await asyncio.wait_for(wait_for_terminating(), 10)
     await servers[1].delete(SERVICES, "default", "added")
 
-    async def gone() -> None:
-        while len(await listed(servers[0], RANGES)) > 1:  # noqa: ASYNC110
+    async def wait_for_deletion() -> None:
+        while len(await list_all(servers[0], RANGES)) > 1:  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
-    await asyncio.wait_for(gone(), 10)
+    await asyncio.wait_for(wait_for_deletion(), 10)
 
 
-async def test_the_last_piece_of_a_quota_is_given_once(servers: list[Registry]) -> None:
+async def test_the_last_unit_of_a_quota_is_granted_once(servers: list[Registry]) -> None:
     quota = core.ResourceQuota(metadata={"name": "few", "namespace": "default"})
     quota.spec.hard["pods"].string = "1"
     await servers[0].create(quota)
     results = await asyncio.gather(*(servers[n % 3].create(pod(f"p{n}")) for n in range(12)), return_exceptions=True)
-    assert sum(isinstance(each, core.Pod) for each in results) == 1
-    assert all(isinstance(each, core.Pod | errors.Forbidden) for each in results)
+    assert sum(isinstance(result, core.Pod) for result in results) == 1
+    assert all(isinstance(result, core.Pod | errors.Forbidden) for result in results)
 
 
-async def test_nothing_is_created_in_a_namespace_that_ends(servers: list[Registry]) -> None:
+async def test_concurrent_creates_leave_nothing_in_a_deleted_namespace(servers: list[Registry]) -> None:
     for number in range(5):
         name = f"n{number}"
         await servers[0].create(core.Namespace(metadata={"name": name}))
-        later = [servers[n % 3].create(core.ConfigMap(metadata={"name": f"c{n}", "namespace": name})) for n in range(9)]
+        creates = [
+            servers[n % 3].create(core.ConfigMap(metadata={"name": f"c{n}", "namespace": name})) for n in range(9)
+        ]
         results = await asyncio.gather(
-            *later, servers[1].delete(by_name("namespaces"), "", name), return_exceptions=True
+            *creates, servers[1].delete(by_name("namespaces"), "", name), return_exceptions=True
         )
-        assert all(isinstance(each, core.ConfigMap | errors.Forbidden | errors.NotFound | tuple) for each in results), (
-            results
-        )
+        assert all(
+            isinstance(result, core.ConfigMap | errors.Forbidden | errors.NotFound | tuple) for result in results
+        ), results
 
     async with asyncio.timeout(20):
         names = by_name("namespaces")
-        while any(each.metadata.name.startswith("n") for each in await listed(servers[2], names)):  # noqa: ASYNC110
+        while any(namespace.metadata.name.startswith("n") for namespace in await list_all(servers[2], names)):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
-    assert [each for each in await listed(servers[0], by_name("configmaps")) if each.metadata.name[0] == "c"] == []
+    assert [item for item in await list_all(servers[0], by_name("configmaps")) if item.metadata.name[0] == "c"] == []
 
 
 async def test_nodes_get_ranges_that_do_not_overlap(servers: list[Registry]) -> None:
     for name in ("a", "b", "c"):
         await servers[0].create(core.Node(metadata={"name": name}))
-    given = {"spec": {"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]}}
-    tried = (server.patch(NODES, "", name, "merge", given) for server, name in zip(servers, "abc", strict=True))
-    done = await asyncio.gather(*tried, return_exceptions=True)
-    refused = [each for each in done if isinstance(each, errors.Conflict)]
-    assert len(refused) == 2 and "overlaps with the pod addresses of node" in refused[0].message
+    patch = {"spec": {"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]}}
+    patches = (server.patch(NODES, "", name, "merge", patch) for server, name in zip(servers, "abc", strict=True))
+    results = await asyncio.gather(*patches, return_exceptions=True)
+    rejected = [result for result in results if isinstance(result, errors.Conflict)]
+    assert len(rejected) == 2 and "overlaps with the pod addresses of node" in rejected[0].message
 
 
-async def test_a_new_node_may_not_come_with_the_range_of_another(servers: list[Registry]) -> None:
+async def test_a_new_node_cannot_register_with_an_overlapping_pod_cidr(servers: list[Registry]) -> None:
     def node(name: str, cidr: str) -> core.Node:
         return core.Node(metadata={"name": name}, spec={"podCIDR": cidr})
 
@@ -182,7 +187,7 @@ async def test_a_new_node_may_not_come_with_the_range_of_another(servers: list[R
 
 
 async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[Registry], store: Any) -> None:
-    """They wrote no IPAddress in the transaction of a service, and two of them could give one address twice."""
+    """Those releases created no IPAddress along with a service, so two servers could allocate the same address."""
     async with Etcd([store.url]) as etcd:
         storage = Storage(etcd)
         for name in ("old", "twin"):
@@ -191,33 +196,33 @@ async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[R
             created.spec.type, created.spec.ports[0].nodePort = "NodePort", 30009
             key = key_of(SERVICES, "default", name)
             await storage.replace(SERVICES, key, created, int(created.metadata.resourceVersion))
-        left = {"labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}, "name": "10.96.0.8"}
+        leaked = {"labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}, "name": "10.96.0.8"}
         parent = {"resource": "services", "namespace": "default", "name": "gone"}
-        await servers[0].create(IPAddress(metadata=left, spec={"parentRef": parent}))
+        await servers[0].create(IPAddress(metadata=leaked, spec={"parentRef": parent}))
     await servers[1].feed.reach(await servers[1].revision(), 5)
     await repair(servers[1])
-    names = {each.metadata.name for each in await listed(servers[0], ADDRESSES)}
+    names = {address.metadata.name for address in await list_all(servers[0], ADDRESSES)}
     assert "10.96.0.9" in names and "10.96.0.8" not in names
-    events = {each.reason: each for each in await listed(servers[0], EVENTS)}
+    events = {event.reason: event for event in await list_all(servers[0], EVENTS)}
     assert events.keys() == {"ClusterIPAlreadyAllocated", "PortAlreadyAllocated"}
     assert "is also allocated to service default/old" in events["PortAlreadyAllocated"].message
     assert events["PortAlreadyAllocated"].involvedObject.name == "twin"
 
 
-async def test_the_service_kubernetes_has_every_living_server(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_kubernetes_service_lists_every_live_server(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(endpoint_reconciler, "TTL_S", 1)
     monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
 
-    async def shown(server: Registry, *wanted: str) -> None:
+    async def wait_for_endpoints(server: Registry, *expected: str) -> None:
         async with asyncio.timeout(15):
             while True:
                 endpoints = await server.get(by_name("endpoints"), "default", "kubernetes")
                 slices = await server.list(select(by_name("endpointslices"), "default", "", ""))
                 both = (
                     {f"{a.ip}:{subset.ports[0].port}" for subset in endpoints.subsets for a in subset.addresses},
-                    {f"{e.addresses[0]}:{each.ports[0].port}" for each in slices.items for e in each.endpoints},
+                    {f"{e.addresses[0]}:{slice_.ports[0].port}" for slice_ in slices.items for e in slice_.endpoints},
                 )
-                if both == ({*wanted}, {*wanted}):
+                if both == ({*expected}, {*expected}):
                     return
                 await asyncio.sleep(0.05)
 
@@ -226,19 +231,19 @@ async def test_the_service_kubernetes_has_every_living_server(store: Any, monkey
 
     async with apiserver(options("192.0.2.1:6443")) as first:
         async with apiserver(options("192.0.2.2:6443")), apiserver(options("192.0.2.3:7443")):
-            await shown(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
-            async with Etcd([store.url]) as etcd:  # one more, which dies without a word
+            await wait_for_endpoints(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
+            async with Etcd([store.url]) as etcd:  # a fourth server, which dies without deregistering
                 lease = (await etcd.lease_grant(1)).ID
                 dead = core.Endpoints(subsets=[{"addresses": [{"ip": "192.0.2.4"}], "ports": [{"port": 6443}]}])
                 await etcd.put(endpoint_reconciler.PREFIX + b"192.0.2.4", to_envelope(dead), lease)
-            await shown(first, *(f"192.0.2.{n}:6443" for n in (1, 2, 4)), "192.0.2.3:7443")
-            await shown(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
-        stored = await first.get(by_name("endpoints"), "default", "kubernetes")  # gone at once, not with a lease
-        assert [each.ip for subset in stored.subsets for each in subset.addresses] == ["192.0.2.1"]
-        await shown(first, "192.0.2.1:6443")
+            await wait_for_endpoints(first, *(f"192.0.2.{n}:6443" for n in (1, 2, 4)), "192.0.2.3:7443")
+            await wait_for_endpoints(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
+        stored = await first.get(by_name("endpoints"), "default", "kubernetes")  # removed before the leases expire
+        assert [address.ip for subset in stored.subsets for address in subset.addresses] == ["192.0.2.1"]
+        await wait_for_endpoints(first, "192.0.2.1:6443")
 
 
-async def test_endpoints_of_an_early_release_get_the_label_that_ends_their_mirrored_slice(store: Any) -> None:
+async def test_endpoints_from_an_earlier_release_get_the_skip_mirror_label(store: Any) -> None:
     options = Options((store.url,), "127.0.0.1:1", rest_listen="192.0.2.1:6443")
     async with apiserver(options) as before:
         await before.patch(
@@ -249,12 +254,12 @@ async def test_endpoints_of_an_early_release_get_the_label_that_ends_their_mirro
     assert endpoints.metadata.labels == {endpoint_reconciler.SKIP_MIRROR: "true"}
 
 
-async def test_a_new_service_costs_no_look_at_the_others(
+async def test_creating_a_service_does_not_scan_the_others(
     servers: list[Registry], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server, looks = servers[0], []
+    server, inspected = servers[0], []
     for number in range(20):
         await server.create(service(f"s{number}"))
-    monkeypatch.setattr(allocation, "claims_of", lambda each: looks.append(each) or claims_of(each))
+    monkeypatch.setattr(allocation, "claims_of", lambda svc: inspected.append(svc) or claims_of(svc))
     await server.create(service("last"))
-    assert 0 < len(looks) < 20
+    assert 0 < len(inspected) < 20

@@ -1,4 +1,4 @@
-"""The fields that an update leaves of an object, before it is judged."""
+"""Create and update strategies: how an object is prepared before validation."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from protos.k8s.core_v1_pb2 import Node, PersistentVolume, Pod, Service
 from protos.k8s.meta_v1_pb2 import Time
 
 
-def test_a_service_loses_what_its_new_type_has_no_use_for() -> None:
+def test_a_service_drops_fields_that_its_new_type_does_not_use() -> None:
     old = Service()
     old.spec.type, old.spec.externalTrafficPolicy, old.spec.loadBalancerClass = "LoadBalancer", "Local", "acme.io/lb"
     old.status.loadBalancer.ingress.add(ip="10.98.0.1")
@@ -26,35 +26,35 @@ def test_a_service_loses_what_its_new_type_has_no_use_for() -> None:
     new.spec.type, new.spec.externalTrafficPolicy = (
         "ClusterIP",
         "Cluster",
-    )  # asked for in the same breath: refused later
+    )  # changed in the same update, so validation rejects it later
     prepare_update(by_message(new), new, old)
     assert new.spec.externalTrafficPolicy == "Cluster"
 
 
-def test_a_service_that_is_only_a_name_has_no_policy_for_traffic() -> None:
+def test_an_external_name_service_has_no_internal_traffic_policy() -> None:
     old = Service(spec={"type": "ClusterIP", "internalTrafficPolicy": "Cluster"})
     new = Service(spec={"type": "ExternalName", "internalTrafficPolicy": "Cluster", "externalName": "a.example"})
     prepare_update(by_message(new), new, old)
     assert not new.spec.HasField("internalTrafficPolicy")
 
 
-def test_only_a_node_comes_with_a_status() -> None:
+def test_only_a_node_keeps_its_status_on_create() -> None:
     node, volume = Node(status={"phase": "Running"}), PersistentVolume(status={"phase": "Bound"})
     for new in (node, volume):
         prepare_create(by_message(new), new, Time())
     assert (node.status.phase, volume.status.phase) == ("Running", "Pending")
 
 
-def test_a_volume_tells_since_when_it_is_in_its_phase() -> None:
+def test_a_volume_records_its_last_phase_transition_time() -> None:
     volume = PersistentVolume()
     kind = by_message(volume)
     prepare_create(kind, volume, Time(seconds=1))
     seen = [volume.status.lastPhaseTransitionTime.seconds]
-    for now, phase, given_time in ((2, "Bound", None), (3, "Bound", None), (4, "Released", 9)):
+    for now, phase, explicit_time in ((2, "Bound", None), (3, "Bound", None), (4, "Released", 9)):
         new = copy_of(volume)
         new.status.phase = phase
-        if given_time:
-            new.status.lastPhaseTransitionTime.seconds = given_time
+        if explicit_time:
+            new.status.lastPhaseTransitionTime.seconds = explicit_time
         prepare(kind, new, volume, "status", Time(seconds=now))
         seen.append(new.status.lastPhaseTransitionTime.seconds)
         volume = new
@@ -74,7 +74,7 @@ COPY = {"kind": "PersistentVolumeClaim", "name": "other"}
         {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {"dataSource": COPY}},
     ],
 )
-def test_the_manifest_of_an_object_changes_nothing_in_it(manifest: dict[str, Any]) -> None:
+def test_an_update_with_the_original_manifest_changes_nothing(manifest: dict[str, Any]) -> None:
     sent = from_json({**manifest, "metadata": {"name": "x", "namespace": "default"}})
     kind, old = by_message(sent), copy_of(sent)
     prepare_create(kind, old, Time(seconds=1))
@@ -84,7 +84,7 @@ def test_the_manifest_of_an_object_changes_nothing_in_it(manifest: dict[str, Any
     assert new == old
 
 
-def test_an_api_service_listens_where_web_servers_do() -> None:
+def test_the_port_of_an_api_service_defaults_to_443() -> None:
     service = APIService(spec={"service": {"name": "s", "namespace": "n"}})
     set_defaults(service)
     prepare_create(by_message(service), service, Time())
@@ -98,22 +98,22 @@ def test_an_updated_pod_keeps_its_priority() -> None:
     assert new.spec == old.spec
 
 
-def status_written(old: Any, **status: Any) -> Any:
+def write_status(old: Any, **status: Any) -> Any:
     new = copy_of(old)
     new.status.CopyFrom(type(new.status)(**status))
     prepare(by_message(new), new, old, "status", Time())
     return new.status
 
 
-def test_a_status_is_completed() -> None:
-    pod = status_written(Pod(status={"qosClass": "Burstable"}), podIP="10.244.0.2")
-    assert (pod.qosClass, [each.ip for each in pod.podIPs]) == ("Burstable", ["10.244.0.2"])
-    service = status_written(Service(spec={"type": "LoadBalancer"}), loadBalancer={"ingress": [{"ip": "10.98.0.1"}]})
+def test_derived_status_fields_are_filled_in() -> None:
+    pod = write_status(Pod(status={"qosClass": "Burstable"}), podIP="10.244.0.2")
+    assert (pod.qosClass, [entry.ip for entry in pod.podIPs]) == ("Burstable", ["10.244.0.2"])
+    service = write_status(Service(spec={"type": "LoadBalancer"}), loadBalancer={"ingress": [{"ip": "10.98.0.1"}]})
     assert service.loadBalancer.ingress[0].ipMode == "VIP"
-    assert status_written(Node(), capacity={"cpu": {"string": "2"}}).allocatable["cpu"].string == "2"
+    assert write_status(Node(), capacity={"cpu": {"string": "2"}}).allocatable["cpu"].string == "2"
 
 
-def test_a_status_comes_with_labels_and_finalizers() -> None:
+def test_a_status_update_can_set_labels_and_finalizers() -> None:
     old = Pod(metadata={"labels": {"a": "b"}, "ownerReferences": [{"name": "x"}]})
     new = Pod(metadata={"labels": {"a": "c"}, "finalizers": ["acme.io/x"]}, spec={"nodeName": "n"})
     prepare(by_message(new), new, old, "status", Time())

@@ -1,4 +1,4 @@
-"""The Swagger 2.0 document: what it says of built-in and custom kinds, and its binary form."""
+"""The Swagger 2.0 document: built-in and custom kinds, and its protobuf encoding."""
 
 import json
 from typing import Any
@@ -23,7 +23,7 @@ SPEC = {
 }
 
 
-def with_tabs(kinds: Kinds, schema: dict[str, Any]) -> dict[str, Any]:
+def define_crontabs(kinds: Kinds, schema: dict[str, Any]) -> dict[str, Any]:
     """Define a custom kind. Returns the document's definitions."""
     version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": schema}}
     names = {"plural": "crontabs", "kind": "CronTab"}
@@ -35,9 +35,9 @@ def with_tabs(kinds: Kinds, schema: dict[str, Any]) -> dict[str, Any]:
     return definitions
 
 
-def test_a_custom_kind_has_its_schema_until_it_goes() -> None:
+def test_a_custom_kinds_schema_is_published_until_the_kind_is_removed() -> None:
     kinds = Kinds()
-    schema = with_tabs(kinds, {"type": "object", "properties": {"spec": SPEC}})[TAB]
+    schema = define_crontabs(kinds, {"type": "object", "properties": {"spec": SPEC}})[TAB]
     assert schema["properties"]["spec"] == SPEC
     metadata = schema["properties"]["metadata"]
     assert metadata["$ref"] == "#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
@@ -51,35 +51,37 @@ def test_a_custom_kind_has_its_schema_until_it_goes() -> None:
     assert after.digest != before.digest and TAB not in json.loads(after.json)["definitions"]
 
 
-def test_kubectl_finds_no_members_where_others_are_allowed() -> None:
+def test_properties_are_omitted_where_unknown_fields_are_preserved() -> None:
     members = {"properties": {"a": {"type": "string"}}}
     unknown = {"x-kubernetes-preserve-unknown-fields": True}
     inner = {"open": {"type": "object", **unknown, **members}, "null": {"type": "object", "nullable": True, **members}}
     junctors = {"type": "string", "anyOf": [{"minLength": 1}], "not": {"enum": ["x"]}}
-    schema = with_tabs(Kinds(), {"type": "object", "properties": {**inner, "either": junctors}})[TAB]["properties"]
+    schema = define_crontabs(Kinds(), {"type": "object", "properties": {**inner, "either": junctors}})[TAB][
+        "properties"
+    ]
     assert (schema["open"], schema["null"], schema["either"]) == (unknown, {}, {"type": "string"})
     inner = {"list": {"type": "array", "items": {"type": "string"}, **unknown}, "text": {"type": "string", **unknown}}
-    schema = with_tabs(Kinds(), {"type": "object", "properties": inner})[TAB]["properties"]
+    schema = define_crontabs(Kinds(), {"type": "object", "properties": inner})[TAB]["properties"]
     assert (schema["list"], schema["text"]) == (unknown, inner["text"])
-    schema = with_tabs(Kinds(), {"type": "object", **unknown, **members})[TAB]
+    schema = define_crontabs(Kinds(), {"type": "object", **unknown, **members})[TAB]
     assert schema.keys() == {"type", "x-kubernetes-group-version-kind"}
 
 
-def test_the_binary_form_says_the_same() -> None:
+def test_the_protobuf_form_matches_the_json_form() -> None:
     kinds = Kinds()
-    known = with_tabs(kinds, {"type": "object", "properties": {"spec": SPEC}})
+    known = define_crontabs(kinds, {"type": "object", "properties": {"spec": SPEC}})
     message = pb.Document.FromString(swagger.document(kinds).protobuf)
-    definitions = {each.name: each.value for each in message.definitions.additional_properties}
+    definitions = {entry.name: entry.value for entry in message.definitions.additional_properties}
     assert message.swagger == "2.0" and definitions.keys() == known.keys()
     assert len(message.definitions.additional_properties) == len(known), "none occurs twice"
-    (spec,) = (each.value for each in definitions[TAB].properties.additional_properties if each.name == "spec")
+    (spec,) = (entry.value for entry in definitions[TAB].properties.additional_properties if entry.name == "spec")
     assert (spec.description, list(spec.required)) == (SPEC["description"], ["when"])
-    inner = {each.name: each.value for each in spec.properties.additional_properties}
+    inner = {entry.name: entry.value for entry in spec.properties.additional_properties}
     when, sizes = inner["when"], inner["sizes"]
     assert (when.type.value, when.enum[1].yaml, when.default.yaml) == (["string"], '"2 2"', '"1 1"')
     assert (sizes.max_items, sizes.items.schema[0].minimum) == (3, 1)
-    (path,) = (each.value for each in message.paths.path if each.name == "/api/v1/nodes/{name}")
-    names = [each.parameter.non_body_parameter.query_parameter_sub_schema.name for each in path.patch.parameters]
+    (path,) = (entry.value for entry in message.paths.path if entry.name == "/api/v1/nodes/{name}")
+    names = [entry.parameter.non_body_parameter.query_parameter_sub_schema.name for entry in path.patch.parameters]
     assert "dryRun" in names and path.patch.vendor_extension[1].name == "x-kubernetes-group-version-kind"
 
 
@@ -92,5 +94,5 @@ def test_the_binary_form_says_the_same() -> None:
         ("text/html", ""),
     ],
 )
-def test_the_client_chooses_the_form(accept: str, form: str) -> None:
+def test_the_accept_header_selects_the_encoding(accept: str, form: str) -> None:
     assert swagger.form_of(accept) == form

@@ -1,4 +1,4 @@
-"""JSON texts of stored objects: made once per version, and never those of another version."""
+"""The JSON cache: each version of an object is encoded once, and never served for another version."""
 
 import asyncio
 import json
@@ -25,40 +25,40 @@ def pod(version: str, uid: str = "u", **labels: str) -> Any:
     return obj
 
 
-def test_a_text_is_that_of_the_object() -> None:
-    texts, web = JsonCache(), pod("7", app="wéb")
-    assert json.loads(texts.whole(web)) == to_json(web)
+def test_cached_json_matches_the_object() -> None:
+    cache, web = JsonCache(), pod("7", app="wéb")
+    assert json.loads(cache.whole(web)) == to_json(web)
     listed = {name: value for name, value in to_json(web).items() if name not in ("apiVersion", "kind")}
-    assert json.loads(texts.of(web)) == listed
+    assert json.loads(cache.of(web)) == listed
 
 
 def test_each_version_is_encoded_once() -> None:
-    texts = JsonCache()
-    first, second = texts.of(pod("7")), texts.of(pod("8", a="b"))
-    assert texts.of(pod("8", a="b")) is second
-    assert texts.of(pod("7")) == first != second
+    cache = JsonCache()
+    first, second = cache.of(pod("7")), cache.of(pod("8", a="b"))
+    assert cache.of(pod("8", a="b")) is second
+    assert cache.of(pod("7")) == first != second
 
 
-def test_kinds_share_no_texts_and_objects_without_identity_have_none() -> None:
-    texts, node = JsonCache(), Node()
+def test_kinds_share_no_entries_and_objects_without_uid_or_version_are_not_cached() -> None:
+    cache, node = JsonCache(), Node()
     node.metadata.uid, node.metadata.resourceVersion = "u", "7"
-    assert texts.of(node) != texts.of(pod("7"))
-    assert texts.of(pod("7", uid="")) != texts.of(pod("7", uid="", a="b"))
-    assert texts.of(pod("", a="b")) != texts.of(pod(""))
+    assert cache.of(node) != cache.of(pod("7"))
+    assert cache.of(pod("7", uid="")) != cache.of(pod("7", uid="", a="b"))
+    assert cache.of(pod("", a="b")) != cache.of(pod(""))
 
 
-def test_the_cache_of_texts_is_limited() -> None:
+def test_the_cache_size_is_bounded() -> None:
     size = len(JsonCache().of(pod("7")))
-    texts = JsonCache(bytes_max=size * 2)
-    one = texts.of(pod("7", uid="1"))
-    assert texts.of(pod("7", uid="1")) is one
-    texts.of(pod("7", uid="2"))
-    assert texts.of(pod("7", uid="1")) is one
-    texts.of(pod("7", uid="3"))
-    assert texts.of(pod("7", uid="1")) is not one
+    cache = JsonCache(bytes_max=size * 2)
+    one = cache.of(pod("7", uid="1"))
+    assert cache.of(pod("7", uid="1")) is one
+    cache.of(pod("7", uid="2"))
+    assert cache.of(pod("7", uid="1")) is one
+    cache.of(pod("7", uid="3"))
+    assert cache.of(pod("7", uid="1")) is not one
 
 
-async def test_an_object_that_leaves_a_selection_is_read_as_it_is_now() -> None:
+async def test_a_synthetic_deleted_event_does_not_poison_the_cache() -> None:
     before, now = pod("7", app="web"), pod("8", app="other")
     event = Event("DELETED", 8, Change("/registry/pods/default/web", 8, now, before))
     metadata = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
@@ -67,21 +67,21 @@ async def test_an_object_that_leaves_a_selection_is_read_as_it_is_now() -> None:
 
 
 @pytest.mark.parametrize("form", [Form(), Form(transform="Table"), Form(encoding=PROTOBUF)])
-async def test_others_get_turns_while_a_long_list_is_made(form: Form, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_encoding_a_long_list_yields_to_other_tasks(form: Form, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("knarr.offload.LOOP_CPU_S", 1e-5)
-    kind, turns = by_name("configmaps"), 0
+    kind, ticks = by_name("configmaps"), 0
     items = [ConfigMap(metadata={"name": f"c{number}", "uid": str(number)}) for number in range(5 * STEP)]
 
-    async def others() -> None:
-        nonlocal turns
+    async def count_ticks() -> None:
+        nonlocal ticks
         while True:
-            turns += 1
+            ticks += 1
             await asyncio.sleep(0)
 
-    waiting = asyncio.create_task(others())
+    ticker = asyncio.create_task(count_ticks())
     body = (await list_response(kind, Listing(items, 7, "next", 3), form, "", JsonCache())).body
-    waiting.cancel()
-    assert turns >= 4 and isinstance(body, bytes)
+    ticker.cancel()
+    assert ticks >= 4 and isinstance(body, bytes)
     if form.encoding == PROTOBUF:
         decoded = from_envelope(body)
         assert [*decoded.items] == items

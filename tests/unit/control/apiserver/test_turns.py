@@ -1,36 +1,36 @@
-"""Writes begin one by one, and none waits for a flood of another sort."""
+"""Write pacing: writes start one at a time, and a flood in one flow does not delay another flow."""
 
 import asyncio
 
 from control.apiserver.requests.write_pacing import WritePacer
 
 
-async def test_reads_are_answered_between_writes() -> None:
-    turns, order = WritePacer(), []
+async def test_reads_are_served_between_writes() -> None:
+    pacer, order = WritePacer(), []
 
     async def write(flow: str, name: str) -> None:
-        await turns.take(flow)
+        await pacer.take(flow)
         order.append(name)
 
     async def read() -> None:
-        while len([each for each in order if each != "read"]) < 5:
+        while len([entry for entry in order if entry != "read"]) < 5:
             order.append("read")
             await asyncio.sleep(0)
 
     flood = [asyncio.create_task(write("a", f"a{number}")) for number in range(4)]
     other = asyncio.create_task(write("b", "b"))
     await asyncio.gather(read(), *flood, other)
-    assert [each for each in order if each != "read"] == ["a0", "a1", "b", "a2", "a3"]
-    writes = "".join("." if each == "read" else "w" for each in order)
+    assert [entry for entry in order if entry != "read"] == ["a0", "a1", "b", "a2", "a3"]
+    writes = "".join("." if entry == "read" else "w" for entry in order)
     assert "ww" not in writes, writes
-    assert await asyncio.wait_for(turns.take("a"), 1) is None
+    assert await asyncio.wait_for(pacer.take("a"), 1) is None
 
 
-async def test_a_client_that_left_keeps_nobody_waiting() -> None:
-    turns = WritePacer()
-    await turns.take("a")
-    gone, left = (asyncio.create_task(turns.take("a")) for _ in range(2))
+async def test_a_cancelled_write_does_not_block_the_queue() -> None:
+    pacer = WritePacer()
+    await pacer.take("a")
+    cancelled, remaining = (asyncio.create_task(pacer.take("a")) for _ in range(2))
     await asyncio.sleep(0)
-    gone.cancel()
+    cancelled.cancel()
     async with asyncio.timeout(1):
-        await left
+        await remaining

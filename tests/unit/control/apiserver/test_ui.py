@@ -1,4 +1,4 @@
-"""The page's listener: who gets in, with what, and what it serves."""
+"""The web UI's listener: sign-in, sessions, and the content that it serves."""
 
 import base64
 import json
@@ -20,7 +20,7 @@ ANN = User("ann", ("staff",))
 PODS = "/api/v1/pods"
 
 
-def test_a_secret_works_once_and_not_for_long() -> None:
+def test_a_sign_in_secret_is_single_use_and_expires() -> None:
     now = [0.0]
     sessions = Sessions(lambda: now[0])
     secret, late = sessions.invite(ANN), sessions.invite(ANN)
@@ -35,7 +35,7 @@ def test_a_secret_works_once_and_not_for_long() -> None:
     assert sessions.user_of(token) is None
 
 
-def test_a_session_ends_when_its_user_leaves() -> None:
+def test_signing_out_revokes_the_session() -> None:
     sessions = Sessions()
     ticket = sessions.enter(sessions.invite(ANN), 7) or ""
     token, other_tab = (sessions.token_for(ticket, 7) or "" for _ in range(2))
@@ -65,15 +65,15 @@ def test_after_a_restart_only_the_same_linux_user_gets_a_token_for_a_ticket() ->
     assert resumed == user and (resumed.asker, resumed.valid_from_s) == (ANN, 5.0)
 
 
-def test_a_token_stands_beside_the_protocols_of_a_websocket() -> None:
+def test_a_bearer_token_is_extracted_from_websocket_subprotocols() -> None:
     token = "0_-~" * 11
-    named = bearer.PREFIX + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")
-    assert bearer.split(f"v1.watch, {named},v2") == (["v1.watch", "v2"], token)
+    protocol = bearer.PREFIX + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")
+    assert bearer.split(f"v1.watch, {protocol},v2") == (["v1.watch", "v2"], token)
     assert bearer.split("v1.watch") == (["v1.watch"], None)
     assert bearer.split(f"{bearer.PREFIX}!") == ([], "")
 
 
-def test_the_owner_of_a_connection_is_the_one_of_the_clients_end() -> None:
+def test_the_owner_of_a_connection_is_the_owner_of_the_client_socket() -> None:
     lines = [
         "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode",
         "   0: 0100007F:1D38 0100007F:C350 01 00000000:00000000 00:00000000 00000000     0        0 1 1",
@@ -83,14 +83,14 @@ def test_the_owner_of_a_connection_is_the_one_of_the_clients_end() -> None:
     assert find_owner(lines, ("127.0.0.1", 50001), ("127.0.0.1", 7480)) is None
 
 
-def test_the_kernel_knows_the_owner_of_a_connection() -> None:
+def test_the_owner_of_a_live_connection_is_read_from_the_kernel() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as client:
         served, _ = server.accept()
         with served:
             assert owner_of(client.getsockname(), served.getsockname()) == os.geteuid()
-            ends = client.getsockname(), served.getsockname()
+            endpoints = client.getsockname(), served.getsockname()
             client.close()
-            assert owner_of(*ends) is None, "the kernel shows a closed socket as root's"
+            assert owner_of(*endpoints) is None, "the kernel shows a closed socket as root's"
 
 
 @pytest.fixture
@@ -107,56 +107,56 @@ async def client(store: Any, make_server: Any) -> AsyncIterator[Client]:
     await server.stop()
 
 
-async def test_a_browser_signs_in_once_and_can_do_what_its_user_may(client: Client) -> None:
+async def test_a_browser_signs_in_once_and_has_its_users_permissions(client: Client) -> None:
     me = os.geteuid()
     invited, other = await client.open_page(owner=me), await client.open_page(owner=me + 1)
     async with aiohttp.ClientSession(invited.address.removesuffix("/ui/")) as http:
 
-        async def ask(method: str, path: str, data: str | None = None, **headers: str) -> tuple[int, str]:
-            async with http.request(method, path, data=data, headers=headers) as answer:
-                assert "frame-ancestors 'none'" in answer.headers["Content-Security-Policy"]
-                assert "Access-Control-Allow-Origin" not in answer.headers and not answer.cookies
-                return answer.status, await answer.text()
+        async def send(method: str, path: str, data: str | None = None, **headers: str) -> tuple[int, str]:
+            async with http.request(method, path, data=data, headers=headers) as response:
+                assert "frame-ancestors 'none'" in response.headers["Content-Security-Policy"]
+                assert "Access-Control-Allow-Origin" not in response.headers and not response.cookies
+                return response.status, await response.text()
 
-        assert (await ask("GET", "/"))[1].startswith("<!doctype html>")
-        assert (await ask("GET", "/ui/main.js"))[0] == 200
-        assert (await ask("GET", "/ui/..%2Fserving.py"))[0] == 404
-        assert (await ask("GET", "/ui/", Host="attacker.test"))[0] == 403
-        assert (await ask("GET", PODS))[0] == 401
-        assert (await ask("GET", PODS, Authorization=f"Bearer {invited.secret}"))[0] == 401
+        assert (await send("GET", "/"))[1].startswith("<!doctype html>")
+        assert (await send("GET", "/ui/main.js"))[0] == 200
+        assert (await send("GET", "/ui/..%2Fserving.py"))[0] == 404
+        assert (await send("GET", "/ui/", Host="attacker.test"))[0] == 403
+        assert (await send("GET", PODS))[0] == 401
+        assert (await send("GET", PODS, Authorization=f"Bearer {invited.secret}"))[0] == 401
 
-        assert (await ask("POST", "/ui/session", invited.secret, Origin="http://attacker.test"))[0] == 403
-        assert (await ask("POST", "/ui/session", other.secret))[0] == 403, "it is for the browser of another user"
-        status, body = await ask("POST", "/ui/session", invited.secret)
+        assert (await send("POST", "/ui/session", invited.secret, Origin="http://attacker.test"))[0] == 403
+        assert (await send("POST", "/ui/session", other.secret))[0] == 403, "it is for the browser of another user"
+        status, body = await send("POST", "/ui/session", invited.secret)
         assert status == 200
-        assert (await ask("POST", "/ui/session", invited.secret))[0] == 401, "it works once"
+        assert (await send("POST", "/ui/session", invited.secret))[0] == 401, "it works once"
 
         token = json.loads(body)["token"]
-        status, pods = await ask("GET", PODS, Authorization=f"Bearer {token}")
+        status, pods = await send("GET", PODS, Authorization=f"Bearer {token}")
         assert status == 200 and json.loads(pods)["kind"] == "PodList"
-        await _watches(http, token, json.loads(pods)["metadata"]["resourceVersion"])
+        await _check_watch(http, token, json.loads(pods)["metadata"]["resourceVersion"])
 
-        assert (await ask("DELETE", "/ui/session", Authorization=f"Bearer {token}"))[0] == 204
-        assert (await ask("GET", PODS, Authorization=f"Bearer {token}"))[0] == 401
+        assert (await send("DELETE", "/ui/session", Authorization=f"Bearer {token}"))[0] == 204
+        assert (await send("GET", PODS, Authorization=f"Bearer {token}"))[0] == 401
 
 
-async def _watches(http: aiohttp.ClientSession, token: str, version: str) -> None:
-    """A browser's WebSocket has its token in the name of a protocol, and gets a message per event."""
+async def _check_watch(http: aiohttp.ClientSession, token: str, version: str) -> None:
+    """A browser's WebSocket passes its token as a subprotocol, and receives one message per event."""
     login = bearer.PREFIX + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")
     path = f"/api/v1/configmaps?watch=true&resourceVersion={version}"
     async with http.ws_connect(path, protocols=["v1.watch", login]) as socket:
         assert socket.protocol == "v1.watch"
         settings = {"metadata": {"name": "settings"}}
         headers = {"Authorization": f"Bearer {token}"}
-        async with http.post("/api/v1/namespaces/default/configmaps", json=settings, headers=headers) as answer:
-            assert answer.status == 201
+        async with http.post("/api/v1/namespaces/default/configmaps", json=settings, headers=headers) as response:
+            assert response.status == 201
         event = await socket.receive_json(timeout=30)
         assert (event["type"], event["object"]["metadata"]["name"]) == ("ADDED", "settings")
     with pytest.raises(aiohttp.WSServerHandshakeError):
         await http.ws_connect(path, protocols=["v1.watch", login[:-3]])
 
 
-async def test_an_apiserver_without_a_page_says_so(store: Any, make_server: Any) -> None:
+async def test_an_apiserver_without_a_web_ui_suggests_the_flag(store: Any, make_server: Any) -> None:
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client:

@@ -1,4 +1,4 @@
-"""Unsupported fields cause a warning and one event, or are refused."""
+"""Unsupported fields cause a warning and one event, or are rejected."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -49,8 +49,8 @@ def manifest(plural: str, name: str, spec: dict[str, Any], controller: Any = Non
     return from_json({"apiVersion": kind.api_version, "kind": kind.kind, "metadata": metadata, "spec": spec})
 
 
-async def reported(client: Client) -> list[tuple[str, str]]:
-    """The object and the first field of each event. Events are written in order, so a last one marks the end."""
+async def reported_fields(client: Client) -> list[tuple[str, str]]:
+    """The object and first field of each event. Events are written in order, so a sentinel event marks the end."""
     await client.create(manifest("pods", "last", LABELED))
     async with asyncio.timeout(60):
         while True:
@@ -76,7 +76,7 @@ async def test_a_workload_is_reported_once(cluster: Cluster) -> None:
     await client.create(manifest("pods", "injected", {**LABELED, "schedulingGroup": {"podGroupName": "g"}}, replicas))
     with pytest.raises(errors.AlreadyExists):
         await client.create(manifest("deployments", "web", LABELED))
-    assert await reported(client) == [("injected", "spec.schedulingGroup"), ("web", f"spec.template.{PATH}")]
+    assert await reported_fields(client) == [("injected", "spec.schedulingGroup"), ("web", f"spec.template.{PATH}")]
 
 
 async def test_an_update_reports_what_it_adds(cluster: Cluster) -> None:
@@ -91,10 +91,10 @@ async def test_an_update_reports_what_it_adds(cluster: Cluster) -> None:
     await client.patch(core.Pod, "web", patch, "default", subresource="ephemeralcontainers")
     added = "spec.ephemeralContainers[0].securityContext.seLinuxOptions"
     assert any(text.startswith(added) for text in warnings)
-    assert await reported(client) == [("web", added), ("web", PATH)]
+    assert await reported_fields(client) == [("web", added), ("web", PATH)]
 
 
-def test_a_restriction_is_refused_unless_the_stored_object_has_it() -> None:
+def test_a_restriction_is_rejected_unless_the_stored_object_has_it() -> None:
     accounts, account = by_name("serviceaccounts"), core.ServiceAccount(metadata={"name": "a", "annotations": ENFORCED})
     for old in (None, core.ServiceAccount(metadata={"name": "a"})):
         with pytest.raises(errors.Invalid, match=r"enforce-mountable-secrets\]: Forbidden: true is not supported"):

@@ -33,7 +33,7 @@ def types_and_names(events: list[WatchEvent[Any]]) -> list[tuple[str, str]]:
     return [(event.type, event.object.metadata.name) for event in events]
 
 
-async def test_a_watch_tells_every_change_after_its_version_in_order(client: Client) -> None:
+async def test_a_watch_delivers_every_change_after_its_version_in_order(client: Client) -> None:
     start = (await client.list(core.ConfigMap)).resource_version
     created = await client.create(config_map("a"))
     created.data["x"] = "1"
@@ -50,7 +50,7 @@ async def test_a_watch_tells_every_change_after_its_version_in_order(client: Cli
     assert types_and_names(middle) == [("ADDED", "b"), ("DELETED", "a")]
 
 
-async def test_a_watch_without_version_begins_with_what_exists(client: Client) -> None:
+async def test_a_watch_without_a_version_starts_with_the_existing_objects(client: Client) -> None:
     await client.create(config_map("a"))
     await client.create(config_map("b"))
     assert types_and_names(await take(client.watch(core.ConfigMap), 2)) == [("ADDED", "a"), ("ADDED", "b")]
@@ -69,12 +69,12 @@ async def test_objects_enter_and_leave_a_selection(client: Client) -> None:
     events = await take(client.watch(core.ConfigMap, label_selector="color=red", resource_version=start), 4)
     assert [event.type for event in events] == ["ADDED", "DELETED", "ADDED", "MODIFIED"]
     named = client.watch(core.ConfigMap, field_selector="metadata.name=b", resource_version=start)
-    watching = asyncio.create_task(take(named, 1))
+    watch_task = asyncio.create_task(take(named, 1))
     await client.create(config_map("b"))
-    assert types_and_names(await watching) == [("ADDED", "b")]
+    assert types_and_names(await watch_task) == [("ADDED", "b")]
 
 
-async def test_namespaces_are_apart(client: Client) -> None:
+async def test_lists_and_watches_are_scoped_to_their_namespace(client: Client) -> None:
     await client.create(from_json({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "default-2"}}))
     await client.create(config_map("a"))
     await client.create(config_map("b", namespace="default-2"))
@@ -102,7 +102,7 @@ async def test_pages_are_pinned_to_the_first_ones_version(client: Client) -> Non
     assert [c.metadata.name for c in [*odd.items, *more.items]] == ["c1", "c3", "c5"]
 
 
-async def test_a_list_goes_on_although_cache_and_store_have_forgotten_its_revision(
+async def test_a_list_can_continue_inconsistently_after_its_revision_is_compacted(
     client: Client, server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("control.apiserver.store.cache.Cache.items_at", lambda *_: None)
@@ -120,7 +120,7 @@ async def test_a_list_goes_on_although_cache_and_store_have_forgotten_its_revisi
     assert [c.metadata.name for c in rest.items] == ["c3"] and int(rest.resource_version) > int(page.resource_version)
 
 
-async def test_a_list_sees_every_write_that_was_answered(client: Client) -> None:
+async def test_a_list_sees_every_acknowledged_write(client: Client) -> None:
     for index in range(20):
         await client.create(config_map(f"c{index}"))
         assert len((await client.list(core.ConfigMap)).items) == index + 1
@@ -131,9 +131,9 @@ async def test_versions_too_old_and_too_new_are_reported(client: Client, server:
         await store.compact(int((await client.list(core.ConfigMap)).resource_version))
     other = make_server(server.store_url)
     await other.start()
-    async with Client(other.address) as young:
+    async with Client(other.address) as new_client:
         with pytest.raises(errors.Expired, match=r"too old resource version: 2 .*list again"):
-            await take(young.watch(core.ConfigMap, resource_version="2"), 1)
+            await take(new_client.watch(core.ConfigMap, resource_version="2"), 1)
     await other.stop()
     with pytest.raises(errors.Timeout, match="Too large resource version: 999999"):
         await client.list(core.ConfigMap, resource_version="999999")
@@ -141,13 +141,13 @@ async def test_versions_too_old_and_too_new_are_reported(client: Client, server:
         await take(client.watch(core.ConfigMap, resource_version="x"), 1)
 
 
-async def test_a_watch_ends_by_itself_when_its_time_is_over(client: Client) -> None:
+async def test_a_watch_closes_after_its_timeout(client: Client) -> None:
     async with asyncio.timeout(60):
         events = [event async for event in client.watch(core.ConfigMap, timeout_seconds=1)]
     assert events == []
 
 
-async def test_a_restarted_server_knows_everything_and_watches_go_on(
+async def test_a_restarted_server_keeps_all_objects_and_resumes_watches(
     client: Client, server: Any, make_server: Any
 ) -> None:
     created = await client.create(config_map("a"))
@@ -155,23 +155,25 @@ async def test_a_restarted_server_knows_everything_and_watches_go_on(
     await server.stop()
     other = make_server(server.store_url)
     await other.start()
-    async with Client(other.address) as again:
-        assert (await again.list(core.ConfigMap)).items == before.items
-        watching = asyncio.create_task(take(again.watch(core.ConfigMap, resource_version=before.resource_version), 1))
-        await again.create(config_map("b"))
-        assert types_and_names(await watching) == [("ADDED", "b")]
+    async with Client(other.address) as new_client:
+        assert (await new_client.list(core.ConfigMap)).items == before.items
+        watch_task = asyncio.create_task(
+            take(new_client.watch(core.ConfigMap, resource_version=before.resource_version), 1)
+        )
+        await new_client.create(config_map("b"))
+        assert types_and_names(await watch_task) == [("ADDED", "b")]
         since = str(int(created.metadata.resourceVersion) - 1)
-        assert types_and_names(await take(again.watch(core.ConfigMap, resource_version=since), 2)) == [
+        assert types_and_names(await take(new_client.watch(core.ConfigMap, resource_version=since), 2)) == [
             ("ADDED", "a"),
             ("ADDED", "b"),
         ]
     await other.stop()
 
 
-async def test_a_store_that_went_away_is_found_again(client: Client, store: Any) -> None:
+async def test_a_watch_survives_a_store_restart(client: Client, store: Any) -> None:
     await client.create(config_map("a"))
     start = (await client.list(core.ConfigMap)).resource_version
-    watching = asyncio.create_task(take(client.watch(core.ConfigMap, resource_version=start), 1))
+    watch_task = asyncio.create_task(take(client.watch(core.ConfigMap, resource_version=start), 1))
     store.stop()
     store.start()
     async with asyncio.timeout(60):
@@ -183,15 +185,15 @@ async def test_a_store_that_went_away_is_found_again(client: Client, store: Any)
                 continue
             except errors.AlreadyExists:
                 break
-    assert types_and_names(await watching) == [("ADDED", "b")]
+    assert types_and_names(await watch_task) == [("ADDED", "b")]
 
 
-async def test_a_watch_goes_on_between_events_of_one_revision(client: Client, server: Any) -> None:
+async def test_a_watch_can_resume_between_events_of_one_revision(client: Client, server: Any) -> None:
     created = [await client.create(config_map(name)) for name in "abc"]
     since = created[-1].metadata.resourceVersion
     async with Etcd([server.store_url]) as store:
         await store.delete_range(b"/registry/configmaps/", b"/registry/configmaps0")
     events = await take(client.watch(core.ConfigMap, "default", resource_version=since), 3)
     assert types_and_names(events) == [("DELETED", name) for name in "abc"]
-    gone = events[-1].object.metadata.resourceVersion
-    assert [event.resource_version for event in events] == [since, since, gone]
+    deletion_version = events[-1].object.metadata.resourceVersion
+    assert [event.resource_version for event in events] == [since, since, deletion_version]

@@ -1,4 +1,4 @@
-"""Admission webhooks: a real HTTPS server that is asked before objects are written."""
+"""Admission webhooks, tested with a real HTTPS server."""
 
 import asyncio
 import base64
@@ -21,7 +21,7 @@ from protos.k8s.admissionregistration_v1_pb2 import (
     ValidatingWebhookConfiguration,
 )
 
-Answer = Callable[[dict[str, Any]], dict[str, Any]]
+Responder = Callable[[dict[str, Any]], dict[str, Any]]
 
 
 @pytest.fixture
@@ -30,11 +30,11 @@ def store_kind() -> str:
 
 
 class Hook:
-    """A webhook server. ``answers`` has a function for each path; ``asked`` the requests of all reviews."""
+    """A webhook server. ``answers`` maps paths to handlers, and ``asked`` records the admission requests."""
 
     def __init__(self, port: int, ca: bytes) -> None:
         self.port, self.ca = port, base64.b64encode(ca).decode()
-        self.answers: dict[str, Answer] = {}
+        self.answers: dict[str, Responder] = {}
         self.asked: list[dict[str, Any]] = []
         self.listen: Callable[[str], Awaitable[None]]
 
@@ -48,8 +48,8 @@ class Hook:
         response = {"uid": review["request"]["uid"], "allowed": True, **self.answers[request.path](review["request"])}
         return web.json_response({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response})
 
-    def at(self, path: str, answer: Answer, **more: Any) -> dict[str, Any]:
-        """The configuration of a webhook at ``path``, for creates and updates of ConfigMaps if nothing else is said."""
+    def at(self, path: str, answer: Responder, **more: Any) -> dict[str, Any]:
+        """The configuration of a webhook at ``path``. By default, it matches creates and updates of ConfigMaps."""
         self.answers[path] = answer
         rule = {
             "operations": ["CREATE", "UPDATE"],
@@ -104,59 +104,59 @@ def config_map(name: str, labels: dict[str, str] | None = None, **data: str) -> 
     return obj
 
 
-def patching(*operations: dict[str, Any]) -> Answer:
+def patch_with(*operations: dict[str, Any]) -> Responder:
     text = base64.b64encode(json.dumps(operations).encode()).decode()
     return lambda request: {"patch": text, "patchType": "JSONPatch"}
 
 
-def refusing(**status: Any) -> Answer:
+def deny_with(**status: Any) -> Responder:
     return lambda request: {"allowed": False, "status": status}
 
 
-async def test_a_validating_webhook_refuses_with_its_reason(client: Client, hook: Hook) -> None:
-    said = refusing(code=403, reason="Forbidden", message="no such data")
-    await client.create(configuration("Validating", hook.at("/deny", said)))
+async def test_a_validating_webhook_denies_with_its_reason(client: Client, hook: Hook) -> None:
+    responder = deny_with(code=403, reason="Forbidden", message="no such data")
+    await client.create(configuration("Validating", hook.at("/deny", responder)))
     with pytest.raises(errors.Forbidden, match=r"^admission webhook .* denied the request: no such data$"):
         await client.create(config_map("a", x="y"))
-    asked = hook.asked[0]
-    assert (asked["operation"], asked["name"], asked["namespace"]) == ("CREATE", "a", "default")
-    assert asked["object"]["data"] == {"x": "y"} and asked["oldObject"] is None
-    assert asked["resource"] == {"group": "", "version": "v1", "resource": "configmaps"}
-    assert asked["userInfo"]["username"] == "system:local"
+    review = hook.asked[0]
+    assert (review["operation"], review["name"], review["namespace"]) == ("CREATE", "a", "default")
+    assert review["object"]["data"] == {"x": "y"} and review["oldObject"] is None
+    assert review["resource"] == {"group": "", "version": "v1", "resource": "configmaps"}
+    assert review["userInfo"]["username"] == "system:local"
     hook.answers["/deny"] = lambda request: {"warnings": ["mind the data"]}
     await client.create(config_map("a", x="y"))
-    hook.answers["/deny"] = refusing()
+    hook.answers["/deny"] = deny_with()
     with pytest.raises(errors.ApiError, match="denied the request without explanation"):
         await client.patch(core.ConfigMap, "a", {"data": {"x": "z"}}, "default")
     assert hook.asked[-1]["operation"] == "UPDATE" and hook.asked[-1]["oldObject"]["data"] == {"x": "y"}
-    await client.delete(core.ConfigMap, "a", "default")  # no rule is for it
+    await client.delete(core.ConfigMap, "a", "default")  # no rule matches a deletion
 
 
-async def test_a_webhook_that_knows_only_v1beta1_gets_that_version(client: Client, hook: Hook) -> None:
-    await client.create(configuration("Validating", hook.at("/old", refusing(), admissionReviewVersions=["v1beta1"])))
+async def test_a_webhook_that_supports_only_v1beta1_gets_that_version(client: Client, hook: Hook) -> None:
+    await client.create(configuration("Validating", hook.at("/old", deny_with(), admissionReviewVersions=["v1beta1"])))
     with pytest.raises(errors.ApiError, match="denied the request: got v1beta1"):
         await client.create(config_map("a"))
 
 
-async def test_mutating_webhooks_change_objects_in_turn(client: Client, hook: Hook) -> None:
-    first = patching({"op": "add", "path": "/data/one", "value": "1"})
-    second = patching({"op": "add", "path": "/data/two", "value": "2"})
-    again = hook.at("/first", first, reinvocationPolicy="IfNeeded")
-    await client.create(configuration("Mutating", again, hook.at("/second", second)))
+async def test_mutating_webhooks_run_in_order(client: Client, hook: Hook) -> None:
+    first = patch_with({"op": "add", "path": "/data/one", "value": "1"})
+    second = patch_with({"op": "add", "path": "/data/two", "value": "2"})
+    reinvoked = hook.at("/first", first, reinvocationPolicy="IfNeeded")
+    await client.create(configuration("Mutating", reinvoked, hook.at("/second", second)))
     created = await client.create(config_map("a", x="y"))
     assert dict(created.data) == {"x": "y", "one": "1", "two": "2"}
-    assert [("two" in each["object"]["data"]) for each in hook.asked] == [False, False, True]
+    assert [("two" in review["object"]["data"]) for review in hook.asked] == [False, False, True]
     assert created.metadata.uid
-    hook.answers["/first"] = patching({"op": "replace", "path": "/metadata/uid", "value": "mine"})
+    hook.answers["/first"] = patch_with({"op": "replace", "path": "/metadata/uid", "value": "mine"})
     assert (await client.create(config_map("b", x="y"))).metadata.uid != "mine"
-    hook.answers["/first"] = patching({"op": "remove", "path": "/nowhere"})
+    hook.answers["/first"] = patch_with({"op": "remove", "path": "/nowhere"})
     with pytest.raises(errors.InternalError, match=r"the patch of admission webhook .* cannot be applied"):
         await client.create(config_map("c", x="y"))
 
 
 async def test_defaults_apply_to_what_a_webhook_adds(client: Client, hook: Hook) -> None:
     rules = [{"operations": ["CREATE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["pods"]}]
-    added = patching({"op": "add", "path": "/spec/initContainers", "value": [{"name": "i", "image": "x"}]})
+    added = patch_with({"op": "add", "path": "/spec/initContainers", "value": [{"name": "i", "image": "x"}]})
     await client.create(configuration("Mutating", hook.at("/pods", added, rules=rules)))
     containers = [{"name": "c", "image": "x"}]
     head = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "a", "namespace": "default"}}
@@ -164,7 +164,7 @@ async def test_defaults_apply_to_what_a_webhook_adds(client: Client, hook: Hook)
     assert to_json(created)["spec"]["initContainers"][0]["terminationMessagePolicy"] == "File"
 
 
-async def test_a_silent_webhook_refuses_or_is_ignored(client: Client, hook: Hook) -> None:
+async def test_a_webhook_timeout_follows_the_failure_policy(client: Client, hook: Hook) -> None:
     slow = hook.at("/slow", lambda request: {}, timeoutSeconds=1)
     created = await client.create(configuration("Validating", slow))
     url = rf"https://127.0.0.1:{hook.port}/slow\?timeout=1s"
@@ -175,17 +175,17 @@ async def test_a_silent_webhook_refuses_or_is_ignored(client: Client, hook: Hook
     assert (await client.create(config_map("a"))).metadata.uid
 
 
-async def test_selectors_and_conditions_choose_the_requests(client: Client, hook: Hook) -> None:
-    chosen = hook.at(
+async def test_selectors_and_match_conditions_filter_requests(client: Client, hook: Hook) -> None:
+    webhook = hook.at(
         "/deny",
-        refusing(message="no"),
+        deny_with(message="no"),
         objectSelector={"matchLabels": {"checked": "yes"}},
         namespaceSelector={
             "matchExpressions": [{"key": "kubernetes.io/metadata.name", "operator": "In", "values": ["default"]}]
         },
         matchConditions=[{"name": "not-skipped", "expression": "object.metadata.name != 'skipped'"}],
     )
-    await client.create(configuration("Validating", chosen))
+    await client.create(configuration("Validating", webhook))
     await client.create(config_map("free"))
     await client.create(config_map("skipped", {"checked": "yes"}))
     with pytest.raises(errors.ApiError, match="denied the request: no"):
@@ -198,8 +198,8 @@ async def test_selectors_and_conditions_choose_the_requests(client: Client, hook
 async def test_a_webhook_behind_a_service(client: Client, hook: Hook, address: str) -> None:
     await hook.listen(address)
     service = {"name": "hook", "namespace": "default", "path": "/deny"}
-    asked = hook.at("/deny", refusing(message="no"), clientConfig={"service": service, "caBundle": hook.ca})
-    await client.create(configuration("Validating", asked))
+    webhook = hook.at("/deny", deny_with(message="no"), clientConfig={"service": service, "caBundle": hook.ca})
+    await client.create(configuration("Validating", webhook))
     with pytest.raises(errors.InternalError, match='services "hook" not found'):
         await client.create(config_map("a"))
     metadata = {"name": "hook", "namespace": "default"}
@@ -219,10 +219,10 @@ async def test_a_webhook_behind_a_service(client: Client, hook: Hook, address: s
         await client.create(config_map("a"))
 
 
-async def test_nothing_guards_the_configurations_themselves(client: Client, hook: Hook) -> None:
+async def test_webhook_configurations_are_exempt_from_webhooks(client: Client, hook: Hook) -> None:
     rules = [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]
     await client.create(core.Namespace(metadata={"name": "mine"}))
-    await client.create(configuration("Validating", hook.at("/deny", refusing(message="no"), rules=rules)))
+    await client.create(configuration("Validating", hook.at("/deny", deny_with(message="no"), rules=rules)))
     with pytest.raises(errors.ApiError, match="denied the request: no"):
         await client.delete(core.Namespace, "mine")
     await client.create(configuration("Mutating"))
@@ -230,10 +230,10 @@ async def test_nothing_guards_the_configurations_themselves(client: Client, hook
     await client.delete(MutatingWebhookConfiguration, "mutating")
 
 
-async def test_a_bad_configuration_is_refused_field_by_field(client: Client, hook: Hook) -> None:
+async def test_an_invalid_configuration_is_reported_by_field(client: Client, hook: Hook) -> None:
     bad = hook.at(
         "/x",
-        refusing(),
+        deny_with(),
         name="short.name",
         clientConfig={"url": "http://a"},
         timeoutSeconds=31,
@@ -242,9 +242,9 @@ async def test_a_bad_configuration_is_refused_field_by_field(client: Client, hoo
     )
     with pytest.raises(errors.Invalid) as caught:
         await client.create(configuration("Validating", bad))
-    wrong = {cause.field for cause in caught.value.details.causes}
+    invalid_fields = {cause.field for cause in caught.value.details.causes}
     names = ("name", "clientConfig.url", "timeoutSeconds", "sideEffects", "matchConditions[0].expression")
-    assert wrong == {f"webhooks[0].{name}" for name in names}
+    assert invalid_fields == {f"webhooks[0].{name}" for name in names}
 
 
 @pytest.mark.parametrize(
@@ -262,7 +262,7 @@ async def test_a_bad_configuration_is_refused_field_by_field(client: Client, hoo
         (["services"], "", False),
     ],
 )
-def test_rules_name_resources(resources: list[str], subresource: str, is_concerned: bool) -> None:
+def test_rules_match_resources_and_subresources(resources: list[str], subresource: str, is_concerned: bool) -> None:
     rule = Rule(apiGroups=[""], apiVersions=["*"], resources=resources, scope="Namespaced")
     resource = Resource("", "v1", "pods", subresource)
     assert matches_rules([RuleWithOperations(operations=["UPDATE"], rule=rule)], "UPDATE", resource) is is_concerned
@@ -275,7 +275,7 @@ async def test_an_injected_container_gets_its_token_and_default_resources(
     tls = authority.issue("kube-apiserver", "system:masters")
     server = make_server(store.url, tls, signing_key=tls.key)
     await server.start()
-    inject = patching({"op": "add", "path": "/spec/containers/-", "value": {"name": "mesh", "image": "i"}})
+    inject = patch_with({"op": "add", "path": "/spec/containers/-", "value": {"name": "mesh", "image": "i"}})
     rule = {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}
     limits = [{"type": "Container", "default": {"cpu": {"string": "200m"}}}]
     metadata = {"name": "a", "namespace": "default"}
@@ -292,13 +292,13 @@ async def test_an_injected_container_gets_its_token_and_default_resources(
     assert injected.volumeMounts == own.volumeMounts
 
 
-async def test_what_a_webhook_sets_has_no_owner_and_it_cannot_corrupt_the_entries(server: Any, hook: Hook) -> None:
+async def test_a_webhook_owns_no_fields_and_cannot_corrupt_managed_fields(server: Any, hook: Hook) -> None:
     rule = {"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "pods/status"]}
     label = {"op": "add", "path": "/metadata/labels", "value": {"injected": "yes"}}
     corrupt = {"op": "replace", "path": "/metadata/managedFields/0/operation", "value": "Steal"}
     warnings: list[str] = []
     async with Client(server.address, field_manager="me", warn=warnings.append) as client:
-        await client.create(configuration("Mutating", hook.at("/label", patching(label, corrupt), rules=[rule])))
+        await client.create(configuration("Mutating", hook.at("/label", patch_with(label, corrupt), rules=[rule])))
         spec = {"containers": [{"name": "c", "image": "i"}]}
         pod = await client.create(core.Pod(metadata={"name": "a", "namespace": "default"}, spec=spec))
         pod.status.phase = "Running"

@@ -1,4 +1,4 @@
-"""Which images an object names."""
+"""The images that a workload references."""
 
 import asyncio
 import json
@@ -28,7 +28,7 @@ BODIES = {
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.plural)
-def test_containers_init_containers_and_image_volumes_count(kind: Any) -> None:
+def test_containers_init_containers_and_image_volumes_are_included(kind: Any) -> None:
     body = BODIES.get(kind.message.DESCRIPTOR.name, {"spec": TEMPLATE})
     assert images_of(from_json(body, kind.message)) == {"app:1", "init:1", "data:1"}
 
@@ -41,7 +41,7 @@ def test_a_revision_of_another_controller_may_have_any_content(data: object) -> 
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])
-async def test_a_node_follows_the_images_and_a_user_without_a_role_cannot(
+async def test_a_node_can_watch_workload_images_but_a_user_without_a_role_cannot(
     store: Any, authority: Any, make_server: Any
 ) -> None:
     server = make_server(store.url, authority.issue("kube-apiserver", "system:masters"))
