@@ -1,4 +1,4 @@
-"""An apiserver with its REST gateway as a process of its own, on a real etcd, and kubectl."""
+"""Fixtures: an API server process with its REST gateway, backed by a real etcd, and kubectl."""
 
 import os
 import shutil
@@ -48,7 +48,7 @@ def certificate() -> Path | None:
 
 @pytest.fixture(scope="module")
 def addresses(workdir: Path, certificate: Path | None) -> Iterator[tuple[str, str]]:
-    """Where the gateway is, and the gRPC service."""
+    """The addresses of the gateway and of the gRPC service."""
     if shutil.which("etcd") is None:
         pytest.skip("etcd is not installed (Debian package etcd-server)")
     client, peer, grpc, rest = (free_port() for _ in range(4))

@@ -65,29 +65,29 @@ def behind(rest_url: str, workdir: Path) -> Iterator[Ctl]:
             nginx.terminate()
 
 
-def test_commands_keep_the_path_of_the_address(behind: Ctl) -> None:
+def test_commands_keep_the_path_of_the_server_url(behind: Ctl) -> None:
     assert behind("create", "configmap", "far", "--from-literal=a=b").stdout == "configmap/far created\n"
     assert behind("get", "configmap", "far", "-o", "jsonpath={.data.a}").stdout == "b"
     assert behind("wait", "configmap/far", "--for=jsonpath={.data.a}=b").returncode == 0
     assert "gitVersion" in behind("get", "--raw", "/version").stdout
 
 
-def test_the_kubeconfig_says_whom_to_impersonate_and_flags_come_first(behind: Ctl, workdir: Path) -> None:
+def test_impersonation_comes_from_the_kubeconfig_and_flags_override_it(behind: Ctl, workdir: Path) -> None:
     user = {"as": "ann", "as-groups": ["staff"], "as-uid": "7", "as-user-extra": {"scopes": ["view"]}}
-    assert "ann" in (shown := behind("auth", "whoami", **user).stdout) and "staff" in shown
+    assert "ann" in (output := behind("auth", "whoami", **user).stdout) and "staff" in output
     assert (workdir / "requests").read_text().endswith(" 7 view\n")
-    assert "bob" in (shown := behind("auth", "whoami", "--as=bob", **user).stdout) and "staff" in shown
+    assert "bob" in (output := behind("auth", "whoami", "--as=bob", **user).stdout) and "staff" in output
     behind("get", "--raw", "/version", **user)
     assert "/version 7 view\n" in (workdir / "requests").read_text()
     assert "without a user: name one with --as" in behind("get", "pods", "--as-group=staff").stderr
 
 
-def test_a_watch_that_is_cut_at_once_is_repeated_with_pauses(behind: Ctl, workdir: Path) -> None:
+def test_a_watch_that_is_closed_immediately_is_retried_with_backoff(behind: Ctl, workdir: Path) -> None:
     assert "timed out" in behind("wait", "namespace/default", "--for=delete", "--timeout=2s").stderr
     assert 1 <= (workdir / "requests").read_text().count("watch=true") <= 6
 
 
-def test_a_login_program_that_fails_is_quoted(behind: Ctl) -> None:
+def test_the_output_of_a_failing_credential_plugin_is_shown(behind: Ctl) -> None:
     script = "echo your session has expired; echo run sso login >&2; exit 3"
     assert behind("get", "pods", exec={"command": "sh", "args": ["-c", script]}).stderr == (
         "run sso login\nerror: the login failed: sh exited with code 3: your session has expired\n"

@@ -1,4 +1,4 @@
-"""Three apiservers, two controller managers and two schedulers as processes on one store, of which some are killed."""
+"""Three API servers, two controller managers and two schedulers share one store while some of them are killed."""
 
 import asyncio
 import socket
@@ -22,7 +22,7 @@ from protos.k8s.networking_v1_pb2 import IPAddress
 
 
 class Planes:
-    """The processes by the address that each listens on."""
+    """The processes, keyed by listen address."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -61,7 +61,7 @@ def planes(tmp_path: Path) -> Iterator[Planes]:
 
 
 async def until(check: Callable[[], Awaitable[Any]], timeout_s: float = 60) -> Any:
-    """The result of ``check`` once it is true."""
+    """Poll ``check`` until its result is truthy, and return the result."""
     async with asyncio.timeout(timeout_s):
         while True:
             try:
@@ -86,7 +86,7 @@ def deployment(replicas: int) -> Deployment:
 
 
 async def create_services(server: str, others: list[str], numbers: range) -> list[core.Service]:
-    """Create services at ``server``, or at the others when it is gone. Returns what was acknowledged."""
+    """Create Services through ``server``, or through the others if it is down. Return the acknowledged ones."""
     created = []
     async with Client([server, *others]) as client:
         for number in numbers:
@@ -96,11 +96,11 @@ async def create_services(server: str, others: list[str], numbers: range) -> lis
             try:
                 created.append(await client.create(service))
             except (errors.Unavailable, errors.AlreadyExists):
-                continue  # it may exist or not
+                continue  # the Service may or may not exist
     return created
 
 
-async def test_a_cluster_outlives_any_server_and_leader(planes: Planes) -> None:
+async def test_a_cluster_survives_the_loss_of_any_server_or_leader(planes: Planes) -> None:
     async with Client(planes.servers) as client:
         await until(lambda: client.get(core.Service, "kubernetes", namespace="default"))
         node = await client.create(core.Node(metadata={"name": "n"}))
@@ -127,21 +127,23 @@ async def test_a_cluster_outlives_any_server_and_leader(planes: Planes) -> None:
         await asyncio.sleep(0.3)
         planes.kill(planes.servers[0])
         acknowledged = [service for batch in await writing for service in batch]
-        stored = {each.metadata.name: each for each in (await client.list(core.Service)).items}
+        stored = {service.metadata.name: service for service in (await client.list(core.Service)).items}
         assert len(acknowledged) > 60
-        assert all(stored[each.metadata.name].spec == each.spec for each in acknowledged)
-        assert set(Counter(each.spec.clusterIP for each in stored.values()).values()) == {1}
+        assert all(stored[name.metadata.name].spec == name.spec for name in acknowledged)
+        assert set(Counter(service.spec.clusterIP for service in stored.values()).values()) == {1}
         assert (
             max(
-                Counter(port.nodePort for each in stored.values() for port in each.spec.ports if port.nodePort).values()
+                Counter(
+                    port.nodePort for service in stored.values() for port in service.spec.ports if port.nodePort
+                ).values()
             )
             == 1
         )
-        claimed = {each.metadata.name for each in (await client.list(IPAddress)).items}
-        assert claimed == {each.spec.clusterIP for each in stored.values()}
+        claimed = {ip_address.metadata.name for ip_address in (await client.list(IPAddress)).items}
+        assert claimed == {service.spec.clusterIP for service in stored.values()}
 
         for lease in ("kube-controller-manager", "kube-scheduler"):
             holder = (await client.get(Lease, lease, namespace="kube-system")).spec.holderIdentity
             planes.kill(holder.removeprefix(f"{socket.gethostname()}_").rpartition("_")[0])
         await client.patch(Deployment, "web", {"spec": {"replicas": 4}}, namespace="default")
-        await until(lambda: has(4), LEASE_S + 2 * RETRY_S + 40)  # the latter for a busy machine
+        await until(lambda: has(4), LEASE_S + 2 * RETRY_S + 40)  # the latter allows for a busy host

@@ -69,24 +69,24 @@ def objects(kubectl: Kubectl) -> None:
 
 def test_ctl_prints_the_same_as_kubectl(over_http: Kubectl, kubectl: Kubectl) -> None:
     for line in READS.strip().splitlines():
-        ours = over_http(*line.split())
-        assert _timeless(ours.stdout) == _timeless(kubectl(*line.split(), code=ours.returncode).stdout), line
+        result = over_http(*line.split())
+        assert _timeless(result.stdout) == _timeless(kubectl(*line.split(), code=result.returncode).stdout), line
 
 
-def test_it_explains_objects_as_with_our_own_server(over_http: Kubectl, ctl: Kubectl, rest_url: str) -> None:
-    for words in (
+def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl: Kubectl, rest_url: str) -> None:
+    for args in (
         ("why", "pod/web"),
         ("why", "deployment/shop"),
         ("tree", "service/shop"),
         ("tree", "deployment/shop"),
     ):
-        ours = over_http(*words)
-        assert ours.returncode == 0 and ours.stdout == ctl(*words).stdout, words
+        result = over_http(*args)
+        assert result.returncode == 0 and result.stdout == ctl(*args).stdout, args
     error = over_http("history", "pod/web").stderr
     assert "only knarr's own provides" in error
     assert f"is running at {rest_url}\n" in over_http("cluster-info").stdout
 
 
 def _timeless(text: str) -> str:
-    """Without ages, which may differ by a second, and change the width of their column."""
+    """Remove ages, which may differ by a second and change the width of their column."""
     return re.sub(r" +", " ", re.sub(r"\b(\d+[ms])+\b", "AGE", text))

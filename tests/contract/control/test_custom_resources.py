@@ -1,4 +1,4 @@
-"""kubectl with a custom kind: the CronTab of Kubernetes' own page on CustomResourceDefinitions."""
+"""kubectl with a custom resource: the CronTab from the Kubernetes documentation on CustomResourceDefinitions."""
 
 import json
 import sys
@@ -98,7 +98,7 @@ def test_mistakes_are_reported_as_kubernetes_does(kubectl: Kubectl) -> None:
     assert "application/strategic-merge-patch+json is not supported by stable.example.com/v1" in strategic
 
 
-def test_a_rule_that_cannot_run_is_refused(kubectl: Kubectl, ctl: Kubectl) -> None:
+def test_an_invalid_validation_rule_is_rejected(kubectl: Kubectl, ctl: Kubectl) -> None:
     odd = DEFINITION.replace("required: [cronSpec]", 'x-kubernetes-validations: [{rule: "nobody(self)"}]')
     for create in (ctl, kubectl):
         assert "undeclared reference to 'nobody'" in create("create", "-f", "-", stdin=odd, code=1).stderr
@@ -138,7 +138,7 @@ def test_ctl_asks_the_server_for_unknown_kinds(kubectl: Kubectl, ctl: Kubectl) -
     assert f'crontab.stable.example.com "{NAME}" deleted' in ctl("delete", "ct", "--all").stdout
 
 
-def test_a_definition_and_its_objects_come_in_one_manifest(ctl: Kubectl) -> None:
+def test_a_definition_and_its_objects_can_be_applied_in_one_manifest(ctl: Kubectl) -> None:
     both = f"{DEFINITION}---{OBJECT}"
     assert ctl("apply", "-f", "-", stdin=both).stdout.count("created") == 2
     ctl("delete", "--ignore-not-found", "-f", "-", stdin=both)  # the objects may have gone with their kind

@@ -31,7 +31,7 @@ spec: {selector: {app: kubia}, ports: [{port: 80, targetPort: 8080}], type: Load
 """
 
 
-def test_it_sees_a_cluster(kubectl: Kubectl) -> None:
+def test_kubectl_recognizes_the_cluster(kubectl: Kubectl) -> None:
     assert "Server Version: v1." in kubectl("version").stdout
     assert "Active" in kubectl("get", "namespaces").stdout
     resources = kubectl("api-resources", "--no-headers").stdout
@@ -39,7 +39,7 @@ def test_it_sees_a_cluster(kubectl: Kubectl) -> None:
     assert "FIELDS" in kubectl("explain", "pod.spec.containers").stdout
 
 
-def test_apply_creates_changes_and_leaves_alone(kubectl: Kubectl) -> None:
+def test_apply_creates_updates_and_skips_unchanged_objects(kubectl: Kubectl) -> None:
     assert "service/kubia created" in kubectl("apply", "-f", "-", stdin=MANIFEST).stdout
     changed = MANIFEST.replace("replicas: 3", "replicas: 5")
     done = kubectl("apply", "-f", "-", stdin=changed)
@@ -74,7 +74,7 @@ def test_typed_commands_send_protobuf_and_work(kubectl: Kubectl) -> None:
     kubectl("delete", "deployment/web", "configmap/c", "secret/s")
 
 
-def test_pods_run_are_shown_and_go(kubectl: Kubectl) -> None:
+def test_pods_are_run_listed_and_deleted(kubectl: Kubectl) -> None:
     kubectl("run", "web", "--image=kubia", "--port=8080")
     assert kubectl("get", "pods", "--no-headers").stdout.split()[:4] == ["web", "0/1", "Pending", "0"]
     assert "web" in kubectl("get", "all").stdout
@@ -84,7 +84,7 @@ def test_pods_run_are_shown_and_go(kubectl: Kubectl) -> None:
     kubectl("wait", "--for=delete", "pod/web", "--timeout=10s")
 
 
-def test_mistakes_are_reported(kubectl: Kubectl) -> None:
+def test_errors_are_reported(kubectl: Kubectl) -> None:
     assert 'pods "nope" not found' in kubectl("get", "pod", "nope", code=1).stderr
     unknown = kubectl("create", "-f", "-", stdin=MANIFEST.replace("replicas", "replicsa"), code=1)
     assert 'unknown field "spec.replicsa"' in unknown.stderr
@@ -94,7 +94,7 @@ def test_mistakes_are_reported(kubectl: Kubectl) -> None:
     assert "may not be deleted" in kubectl("delete", "namespace", "default", code=1).stderr
 
 
-def test_a_write_of_unlikely_settings_gets_a_warning(kubectl: Kubectl, ctl: Kubectl) -> None:
+def test_a_write_with_suspicious_settings_gets_a_warning(kubectl: Kubectl, ctl: Kubectl) -> None:
     env = [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]
     container = {"name": "c", "image": "i", "env": env, "resources": {"requests": {"memory": "100m"}}}
     for name, command in (("warned-a", kubectl), ("warned-b", ctl)):
@@ -135,7 +135,7 @@ def test_kubectl_and_ctl_explain_built_in_kinds_alike(kubectl: Kubectl, ctl: Kub
     assert "targetPort <string> The port of the pods" in older
 
 
-def test_older_documents_describe_kinds(kubectl: Kubectl) -> None:
+def test_openapi_v2_describes_kinds(kubectl: Kubectl) -> None:
     """``/openapi/v2``, which older versions of kubectl and ``--output`` here read."""
     old = ("explain", "--output=plaintext-openapiv2")
     assert "imagePullPolicy\t<string>" in kubectl(*old, "pod.spec.containers").stdout
@@ -174,7 +174,7 @@ def certificate_request(name: str) -> str:
     return json.dumps({**head, "spec": spec})
 
 
-def test_requests_for_certificates_are_decided_on(kubectl: Kubectl, ctl: Kubectl) -> None:
+def test_certificate_signing_requests_are_approved_or_denied(kubectl: Kubectl, ctl: Kubectl) -> None:
     resource = "certificatesigningrequest.certificates.k8s.io"
     for command, name in ((kubectl, "a"), (ctl, "b")):
         kubectl("create", "-f", "-", stdin=certificate_request(name))

@@ -1,6 +1,7 @@
-"""A real daemon on a socket, a raw CRI client, and a check that nothing is left behind.
+"""Fixtures: a real daemon on a socket, a raw CRI client, and a leak check.
 
-The daemon is ours, and once more Debian's containerd: what holds on both is CRI. ``only_ours.py`` names the rest.
+Tests run on cri_runtime and again on Debian's containerd, which shows that they test CRI behavior. ``only_ours.py``
+lists the exceptions.
 """
 
 import contextlib
@@ -60,7 +61,7 @@ DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, 
 
 @functools.cache
 def _beside(name: str) -> Any:
-    """A module of this folder, which is no package."""
+    """Import a module from this directory, which is not a package."""
     spec = importlib.util.spec_from_file_location(name, Path(__file__).with_name(f"{name}.py"))
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -72,13 +73,13 @@ containerd_fixture, only_ours = map(_beside, ("containerd_fixture", "only_ours")
 
 
 def cgroup2() -> Path:
-    """Where the unified hierarchy is mounted."""
+    """Return the mount point of the unified cgroup hierarchy."""
     rows = (line.split() for line in Path("/proc/mounts").read_text().splitlines())
     return next(Path(row[1]) for row in rows if row[2] == "cgroup2")
 
 
 def wait_for(condition: Callable[[], Any], what: str, seconds: float = 60) -> Any:
-    """The result of ``condition`` once it is true."""
+    """Poll ``condition`` until its result is truthy, and return the result."""
     deadline = time.monotonic() + seconds * PATIENCE
     while not (value := condition()):
         if time.monotonic() > deadline:
@@ -88,7 +89,7 @@ def wait_for(condition: Callable[[], Any], what: str, seconds: float = 60) -> An
 
 
 class Runtime:
-    """One ``python -m cri_runtime`` with directories of its own. All its processes live in a cgroup of its own."""
+    """A ``python -m cri_runtime`` daemon with private directories. All its processes run in a dedicated cgroup."""
 
     wait_for = staticmethod(wait_for)
     name = "knarr"
@@ -116,7 +117,7 @@ class Runtime:
             *("--root", str(self.base / "root"), "--state", str(self.base / "state")),
             *("--pod-cidr", self.pod_cidr, "--cdi-spec-dirs", str(self.base / "cdi"), *self.flags),
         ]
-        # Not by preexec_fn: a fork of this process, in which gRPC has threads, may hang before it executes anything.
+        # Avoid preexec_fn: gRPC has threads in this process, so a fork may hang before exec.
         join = ("sh", "-c", 'echo 0 > "$0" && exec "$@"', str(self.cgroup / "cgroup.procs"))
         with self.log.open("ab") as log:
             self.process = subprocess.Popen([*join, *command], stderr=log)
@@ -127,7 +128,7 @@ class Runtime:
             pytest.fail(f"the daemon does not serve: {self.log.read_text()[-2000:]}")
 
     def connect(self) -> None:
-        """A new channel; the old one would back off."""
+        """Open a new channel; the old one would back off."""
         options = [
             ("grpc.default_authority", "localhost"),
             ("grpc.use_local_subchannel_pool", 1),
@@ -138,14 +139,14 @@ class Runtime:
         self.images = images_pb2_grpc.ImagesStub(self.channel)
 
     def kill(self) -> None:
-        """SIGKILL the daemon alone."""
+        """Send SIGKILL to the daemon only."""
         assert self.process
         self.process.kill()
         self.process.wait()
         self.channel.close()
 
     def stop(self) -> int:
-        """SIGTERM; returns its exit code."""
+        """Send SIGTERM and return the daemon's exit code."""
         assert self.process
         self.process.terminate()
         code = self.process.wait(timeout=60 * PATIENCE)
@@ -157,11 +158,11 @@ class Runtime:
         return [int(pid) for pid in (self.cgroup / "cgroup.procs").read_text().split()]
 
     def make_image(self) -> None:
-        """The image of all tests, from programs of this machine."""
+        """Load the test image, which is built from the host's programs."""
         for _ in self.images.FromHost(images_pb2.FromHostRequest(programs=PROGRAMS, tag=IMAGE)):
             pass
 
-    # --- short forms
+    # --- helpers
 
     def sandbox_config(self, **fields: Any) -> cri.PodSandboxConfig:
         """A config with fresh metadata, logging below ``base``."""
@@ -174,8 +175,8 @@ class Runtime:
     def run_sandbox(self, config: cri.PodSandboxConfig | None = None) -> tuple[str, cri.PodSandboxConfig]:
         """RunPodSandbox."""
         config = config or self.sandbox_config()
-        answer = self.cri.RunPodSandbox(cri.RunPodSandboxRequest(config=config))
-        return answer.pod_sandbox_id, config
+        response = self.cri.RunPodSandbox(cri.RunPodSandboxRequest(config=config))
+        return response.pod_sandbox_id, config
 
     def container_config(self, *command: str, name: str = "c", **fields: Any) -> cri.ContainerConfig:
         """A config that logs to ``<name>.log``."""
@@ -188,7 +189,7 @@ class Runtime:
         )
 
     def refuses(self, code: grpc.StatusCode, call: Callable[[], Any]) -> str:
-        """That ``call`` is refused with this code, which ours must be exact about; returns what it says."""
+        """Assert that ``call`` fails, on cri_runtime with exactly this code. Return the error message."""
         with pytest.raises(grpc.RpcError) as caught:
             call()
         actual = caught.value.code()
@@ -239,7 +240,7 @@ class Runtime:
         return output
 
     def exited(self, container_id: str) -> cri.ContainerStatus:
-        """The status once it is EXITED."""
+        """Wait until the container is EXITED and return its status."""
         wait_for(lambda: self.status(container_id).state == cri.CONTAINER_EXITED, "container exit")
         return self.status(container_id)
 
@@ -248,7 +249,7 @@ class Runtime:
         return Path(self.status(container_id).log_path).read_text()
 
     def logged(self, container_id: str, text: str) -> None:
-        """Wait until the container's log has ``text``. Fails if the container ends without it."""
+        """Wait until the container's log contains ``text``. Fail if the container exits first."""
         wait_for(lambda: text in self.log_of(container_id) or self.status(container_id).finished_at, text)
         assert text in self.log_of(container_id)
 
@@ -263,7 +264,7 @@ class Runtime:
             self.remove(item.id)
 
     def supervisor_of(self, sandbox_id: str) -> int:
-        """The process that looks after a pod."""
+        """Return the pod's supervisor process."""
         request = cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id, verbose=True)
         pid: int = json.loads(self.cri.PodSandboxStatus(request).info["info"])["pid"]
         return pid
@@ -271,8 +272,7 @@ class Runtime:
     # --- leaks
 
     def traces(self) -> dict[str, list[str]]:
-        """The traces that pods leave in the kernel and on disk while they live. Sandboxes that wait for a pod are
-        none."""
+        """Return the kernel and disk resources that running pods hold. Pooled sandboxes do not count."""
         wait_for(lambda: not self._has_unnamed(), "a pod's process 1 of its own name")
         ahead = sandboxes_ahead(self.base / "state")
         mounts = Path("/proc/self/mounts").read_text().splitlines()
@@ -298,12 +298,13 @@ class Runtime:
         }
 
     def assert_nothing_new(self, before: dict[str, list[str]]) -> None:
-        """Nothing is there that was not then. A next pod's sandbox looks like a leak while it is being made."""
+        """Assert that no resources were added. A pooled sandbox looks like a leak while it is being created."""
         wait_for(lambda: all(set(now) <= set(before[kind]) for kind, now in self.traces().items()), "nothing new")
 
     def _is_daemon(self, pid: int) -> bool:
-        """It, its zygote, and the supervisors that wait for the next pods, with those pods' process 1; they may have
-        outlived the zygote."""
+        """Return the daemon, its zygote, and the idle supervisors with the PID 1 of their pooled sandboxes. The
+        supervisors may have outlived the zygote.
+        """
         assert self.process
         while pid not in (0, self.process.pid):
             name, parent = self.name_and_parent(pid)
@@ -315,18 +316,18 @@ class Runtime:
         return True
 
     def spares(self) -> list[int]:
-        """Supervisors that wait for a pod. A child has its parent's name until it has one of its own."""
+        """Return the idle supervisors. A child process has its parent's name until it sets its own."""
         named = {pid: parent for pid in self.pids() for name, parent in [self.name_and_parent(pid)] if name == SPARE}
         return [pid for pid, parent in named.items() if parent not in named]
 
     def _has_unnamed(self) -> bool:
-        """Whether a pod's process 1 has yet to execute its program: until then it has a waiting supervisor's name."""
+        """Whether a pod's PID 1 has yet to execute its program. Until then it has the name of an idle supervisor."""
         known = {pid: self.name_and_parent(pid) for pid in self.pids()}
         return any(name == SPARE and known.get(up, ("", 0))[0].startswith("pod:") for name, up in known.values())
 
     @staticmethod
     def name_and_parent(pid: int) -> tuple[str, int]:
-        """A process's name and parent, as in ps; ``("", 0)`` when it has ended."""
+        """Return a process's name and parent, as in ps, or ``("", 0)`` if it has exited."""
         try:
             name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(")")
         except OSError:
@@ -334,15 +335,15 @@ class Runtime:
         return name, int(rest.split()[1])
 
     def assert_clean(self) -> None:
-        """Nothing of any pod is left. Devices and processes may take a moment to vanish."""
+        """Assert that no pod has leaked resources. Devices and processes may take a moment to disappear."""
         empty: dict[str, list[str]] = {name: [] for name in self.traces()}
         deadline = time.monotonic() + 30 * PATIENCE
-        while (left := self.traces()) != empty and time.monotonic() < deadline:
+        while (leaked := self.traces()) != empty and time.monotonic() < deadline:
             time.sleep(0.02)
-        assert left == empty
+        assert leaked == empty
 
     def close(self) -> None:
-        """End what is left, whatever the test did."""
+        """Terminate all remaining processes, regardless of what the test did."""
         if self.process and self.process.poll() is None:
             with contextlib.suppress(grpc.RpcError):
                 self.remove_all()
@@ -361,7 +362,7 @@ class Runtime:
 
 
 def _describe(pid: int) -> str:
-    """A process for people: pid, name, parent, pids in its namespaces. Nothing that changes while it lives."""
+    """Describe a process by attributes that never change: PID, name, parent, and PIDs in its namespaces."""
     try:
         status = dict(
             line.split(":\t") for line in Path(f"/proc/{pid}/status").read_text().splitlines() if ":\t" in line
@@ -372,7 +373,7 @@ def _describe(pid: int) -> str:
 
 
 def _remove_cgroups(top: Path) -> None:
-    """Remove the cgroups that a daemon that could not clean up left."""
+    """Remove the cgroups left by a daemon that could not clean up."""
     for directory in (*top.glob("*/"), top):
         if (directory / "cgroup.kill").exists():
             (directory / "cgroup.kill").write_text("1")
@@ -382,13 +383,13 @@ def _remove_cgroups(top: Path) -> None:
 
 
 def _names(directory: Path) -> list[str]:
-    """The names in a directory; for the records, the names a level deeper."""
+    """List the names in a directory; for records, the names one level deeper."""
     kinds = [directory / kind for kind in ("sandboxes", "containers") if (directory / kind).exists()]
     return sorted(path.name for place in kinds or [directory] if place.exists() for path in place.iterdir())
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Each test of ``runtime`` runs on both runtimes, but for those of ONLY_OURS."""
+    """Run each test that uses ``runtime`` on both runtimes, except those in ONLY_OURS."""
     if "runtime_name" not in metafunc.fixturenames:
         return
     names: list[Any] = ["knarr"]
@@ -404,7 +405,7 @@ def _only_ours(module: str, test: str) -> bool:
 
 @pytest.fixture(scope="session")
 def runtime_name() -> str:
-    """Which runtime; see pytest_generate_tests."""
+    """The runtime under test; see pytest_generate_tests."""
     raise NotImplementedError
 
 
@@ -422,7 +423,7 @@ def _running(kind: type[Runtime]) -> Iterator[Runtime]:
 
 @pytest.fixture(scope="session")
 def knarr() -> Iterator[Runtime]:
-    """Our daemon, for the whole session."""
+    """The session-wide cri_runtime daemon."""
     yield from _running(Runtime)
 
 
@@ -436,7 +437,7 @@ def containerd() -> Iterator[Runtime]:
 
 @pytest.fixture
 def runtime(runtime_name: str, request: pytest.FixtureRequest) -> Iterator[Runtime]:
-    """The shared daemon; each test must leave it without pods, and without their traces."""
+    """The shared daemon. Each test must leave it without pods or leaked resources."""
     daemon: Runtime = request.getfixturevalue(runtime_name)
     yield daemon
     daemon.remove_all()
@@ -445,7 +446,7 @@ def runtime(runtime_name: str, request: pytest.FixtureRequest) -> Iterator[Runti
 
 @pytest.fixture(scope="session")
 def with_nri(knarr: Runtime) -> Iterator[Runtime]:
-    """A daemon of ours that takes NRI plugins, at ``base``/nri.sock."""
+    """A cri_runtime daemon that accepts NRI plugins at ``base``/nri.sock."""
     runtime = Runtime(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
     runtime.flags = ("--nri-socket", str(runtime.base / "nri.sock"))
     try:
@@ -458,13 +459,13 @@ def with_nri(knarr: Runtime) -> Iterator[Runtime]:
 
 @pytest.fixture
 def mortal(knarr: Runtime) -> Iterator[Runtime]:
-    """A daemon of ours, of the test's own, to kill."""
+    """A private cri_runtime daemon that the test may kill."""
     yield from _own(knarr)
 
 
 @pytest.fixture
 def small(knarr: Runtime) -> Iterator[Runtime]:
-    """Likewise, with a disk on which little is free."""
+    """A private cri_runtime daemon whose disk has little free space."""
     yield from _own(knarr, free_bytes=16 << 20)
 
 
@@ -496,21 +497,21 @@ def sandbox(runtime: Runtime) -> tuple[str, cri.PodSandboxConfig]:
 
 @pytest.fixture(scope="session")
 def programs_layer() -> Callable[[tuple[str, ...]], bytes]:
-    """Makes a layer of programs of this machine and all that they load."""
+    """A function that builds a layer from host programs and their dependencies."""
     make: Callable[[tuple[str, ...]], bytes] = containerd_fixture.layer_of
     return make
 
 
 @pytest.fixture(scope="session")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a registry of ours."""
+    """The address of a knarr registry."""
     with _beside("registry_fixture").registry(tmp_path_factory.mktemp("registry")) as address:
         yield address
 
 
 @pytest.fixture
 def push(registry: str) -> Callable[..., str]:
-    """``push(name, layer_or_text, config, tag)`` into it; returns the manifest's digest."""
+    """``push(name, layer_or_text, config, tag)`` pushes to the registry and returns the manifest's digest."""
     fixture = _beside("registry_fixture")
 
     def call(name: str, layer: bytes | str, config: dict[str, Any] | None = None, tag: str = "v1") -> str:

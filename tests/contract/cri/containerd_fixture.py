@@ -1,7 +1,7 @@
-"""Debian's containerd as the other CRI runtime: a private one, with images made of this machine's programs.
+"""A private instance of Debian's containerd as the reference CRI runtime, with images built from host programs.
 
-``with containerd(directory) as endpoint`` starts it; all it makes lies under ``directory`` or goes away with it. The
-suites that run on it show that they test CRI and not knarr.
+``with containerd(directory) as endpoint`` starts it. Everything it creates is under ``directory`` or is removed when it
+stops. Running a suite on containerd shows that the suite tests CRI and not knarr.
 """
 
 import gzip
@@ -50,7 +50,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.
 
 
 def missing() -> str:
-    """The prerequisites that containerd needs and this machine lacks; empty when nothing."""
+    """Return the prerequisites of containerd that the host lacks."""
     absent = [name for name in ("containerd", "ctr", "runc") if shutil.which(name) is None]
     if os.geteuid() != 0:
         absent.append("root")
@@ -60,9 +60,9 @@ def missing() -> str:
 
 
 def runtime_class(knarrs: type[Any], programs: tuple[str, ...], image: str) -> type[Any]:
-    """The contract suite's ``Runtime``, on containerd: the same short forms, another daemon.
+    """The contract suite's ``Runtime`` with the same helpers, backed by containerd.
 
-    ``programs`` and ``image`` are the suite's: what its image holds, and its full name.
+    ``programs`` and ``image`` are the contents and the full name of the suite's image.
     """
 
     class ContainerdRuntime(knarrs):
@@ -74,7 +74,7 @@ def runtime_class(knarrs: type[Any], programs: tuple[str, ...], image: str) -> t
             self.connect()
 
         def make_image(self) -> None:
-            """It came with the daemon."""
+            """Do nothing: the image was loaded when the daemon started."""
 
         def traces(self) -> dict[str, list[str]]:
             return {"veths": super().traces()["veths"]}
@@ -126,7 +126,7 @@ def network(directory: Path, pod_cidr: str, bridge: str) -> dict[str, Any]:
 
 
 def wait_for_socket(path: Path, process: subprocess.Popen[bytes]) -> None:
-    """Until something accepts on ``path``. Raises RuntimeError with the log when the process ended instead."""
+    """Wait until ``path`` accepts connections. Raise RuntimeError with the log if the process exits first."""
     deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
         try:
@@ -154,12 +154,12 @@ def stop(directory: Path, process: subprocess.Popen[bytes]) -> None:
 
 
 def cgroups_named(name: str) -> set[Path]:
-    """All of that name. Others come and go meanwhile, which pathlib's glob does not bear."""
+    """Find all entries with this name. Other entries appear and disappear concurrently, which breaks pathlib's glob."""
     return {Path(place, name) for place, names, _ in os.walk("/sys/fs/cgroup") if name in names}
 
 
 def remove_cgroups(cgroups: set[Path]) -> None:
-    """Remove containerd's empty parents of pods' cgroups; another containerd's, in use, stay."""
+    """Remove containerd's empty parent cgroups of pods. Those in use by another containerd remain."""
     for cgroup in cgroups:
         try:
             cgroup.rmdir()
@@ -192,7 +192,7 @@ def import_images(directory: Path, programs: tuple[str, ...] = PROGRAMS, tools: 
 
 
 def layer_of(programs: tuple[str, ...]) -> bytes:
-    """A tar of this machine's programs, the libraries they load, and the files that name users."""
+    """Return a tar archive of host programs, the libraries they load, and the user database files."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as tar:
         for directory in ("tmp", "proc", "sys", "dev", "etc", "root"):
@@ -216,14 +216,14 @@ def add_file(tar: tarfile.TarFile, name: str, data: bytes, mode: int) -> None:
 
 
 def add_link(tar: tarfile.TarFile, name: str, target: Path) -> None:
-    """python3 finds its library from its real place."""
+    """python3 locates its standard library relative to its real path."""
     member = tarfile.TarInfo(name)
     member.type, member.linkname = tarfile.SYMTYPE, str(target)
     tar.addfile(member)
 
 
 def closure(programs: tuple[str, ...]) -> dict[str, Path]:
-    """Path in the image to file here, for programs and all that the dynamic linker would load for them."""
+    """Map image paths to host files, for the programs and everything the dynamic linker would load for them."""
     paths = {name: Path(path).resolve() for name in programs if (path := shutil.which(name))}
     files: dict[str, Path] = {}
     if "python3" in paths:
@@ -237,7 +237,9 @@ def closure(programs: tuple[str, ...]) -> dict[str, Path]:
 
 
 def standard_library() -> tuple[Path, dict[str, Path]]:
-    """The machine's python3 where it really is, and what it needs to start and to open sockets: it looks from there."""
+    """The host's python3 at its real path, with the files it needs to start and open sockets, which it locates relative
+    to that path.
+    """
     script = (
         "import encodings.idna, collections.abc, os, socket, sys; print(os.path.realpath(sys._base_executable)); "
         "print(*(m.__file__ for m in sys.modules.values() if getattr(m, '__file__', None)), sep='\\n')"

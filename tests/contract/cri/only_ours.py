@@ -1,6 +1,6 @@
-"""Which tests of this folder containerd 1.6 cannot run, and why. All others run on both runtimes.
+"""The tests in this directory that containerd 1.6 cannot run, with reasons. All others run on both runtimes.
 
-A name is that of a test or of a whole module.
+Each name is that of a test or of a whole module.
 """
 
 ONLY_OURS: dict[str, tuple[str, ...]] = {

@@ -1,7 +1,8 @@
-"""Put on the path as ``sitecustomize.py``, this records what is on disk before each change that a process makes to it.
+"""Records the disk contents before each change that a process makes, when installed as ``sitecustomize.py``.
 
-``KNARR_RECORD`` names the directories that count, ``KNARR_RECORD_TO`` the file: pickled images, one after another. An
-image maps names to bytes (files), None (directories) or Path (links); equal neighbours are recorded once.
+``KNARR_RECORD`` names the directories to record. ``KNARR_RECORD_TO`` names the output file, a sequence of pickled
+images. An image maps names to bytes (files), None (directories) or Path (symlinks). Consecutive identical images are
+recorded once.
 """
 
 import os
@@ -19,15 +20,15 @@ SKIPPED = {"images", "upper", "work", "shm"}
 
 
 def photograph(tops: list[str]) -> Image:
-    """The files as they are now. Sockets and what vanishes meanwhile are left out."""
+    """Return the current files, omitting sockets and files that disappear during the scan."""
     image: Image = {}
     pending = list(tops)
     while pending:
         place = pending.pop()
         image[place] = None
         try:
-            entries = sorted(os.scandir(place), key=lambda each: each.name)
-        except OSError:  # not made yet, or removed by another process
+            entries = sorted(os.scandir(place), key=lambda dir_entry: dir_entry.name)
+        except OSError:  # not created yet, or removed by another process
             continue
         for entry in entries:
             try:
@@ -45,7 +46,7 @@ def photograph(tops: list[str]) -> Image:
 
 
 class Recorder:
-    """An audit hook. What happens in it is not recorded."""
+    """The audit hook. Its own activity is not recorded."""
 
     def __init__(self, tops: list[str], to: str) -> None:
         self._tops = tops

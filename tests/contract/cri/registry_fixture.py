@@ -1,4 +1,4 @@
-"""A registry of ours that both runtimes pull from, and a client that pushes to it."""
+"""A knarr registry that both runtimes pull from, and a client that pushes to it."""
 
 import asyncio
 import gzip
@@ -42,7 +42,7 @@ def registry(root: Path) -> Iterator[str]:
 
 
 def push(registry: str, name: str, layer: bytes, config: dict[str, Any] | None = None, tag: str = "v1") -> str:
-    """Put an image of one layer into the registry, as any client would; returns its manifest's digest."""
+    """Push a single-layer image as any client would, and return its manifest's digest."""
 
     def blob(data: bytes, kind: str) -> dict[str, Any]:
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"

@@ -1,4 +1,4 @@
-"""Sandboxes that wait for their pods, on a real node."""
+"""The pool of pre-created sandboxes, on a real node."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ from protos.cri import runtime_pb2 as cri
 AT_ONCE = 3
 
 
-def test_a_spare_sandbox_that_dies_while_it_waits_leaves_nothing(mortal: Any) -> None:
+def test_a_pooled_sandbox_that_dies_leaks_nothing(mortal: Any) -> None:
     mortal.run(mortal.run_sandbox())
     [spare] = mortal.wait_for(mortal.spares, "a spare supervisor")
     mortal.remove_all()
@@ -18,7 +18,7 @@ def test_a_spare_sandbox_that_dies_while_it_waits_leaves_nothing(mortal: Any) ->
     mortal.assert_clean()
 
 
-def test_pods_of_another_kind_get_the_addresses_of_sandboxes_that_wait(mortal: Any) -> None:
+def test_pods_of_another_kind_reclaim_the_addresses_of_pooled_sandboxes(mortal: Any) -> None:
     mortal.stop()
     mortal.pod_cidr = mortal.pod_cidr.replace("/24", "/29")  # with five addresses for pods
     mortal.start()

@@ -1,4 +1,4 @@
-"""AppArmor profiles: the default, those of the node, none. Where this kernel has none, in a guest (``tests/guest``)."""
+"""AppArmor profiles: default, localhost and unconfined. Runs in a guest (``tests/guest``) if the kernel lacks it."""
 
 import shutil
 import subprocess
@@ -34,7 +34,7 @@ profile knarr-test-read-only flags=(attach_disconnected) {
 
 @pytest.fixture
 def read_only() -> Iterator[str]:
-    """A profile of the node that forbids writing."""
+    """A localhost profile that denies writes."""
     subprocess.run([PARSER, "--replace", "--skip-cache"], input=READ_ONLY.encode(), check=True, capture_output=True)
     yield "knarr-test-read-only"
     subprocess.run([PARSER, "--remove"], input=READ_ONLY.encode(), check=True, capture_output=True)
@@ -51,8 +51,8 @@ def under(profile: "cri.SecurityProfile | None" = None, old: str = "", **securit
 
 
 def confinement(runtime: Any, container: str) -> str:
-    answer: str = runtime.sh(container, "cat /proc/self/attr/current")
-    return answer
+    label: str = runtime.sh(container, "cat /proc/self/attr/current")
+    return label
 
 
 def node(name: str) -> cri.SecurityProfile:
@@ -63,7 +63,9 @@ DEFAULTS = [under(), under(Profile(profile_type=Profile.RuntimeDefault)), under(
 
 
 @pytest.mark.parametrize("change", DEFAULTS, ids=["nothing given", "field", "deprecated string"])
-def test_the_default_holds_for_the_first_process_and_for_others(runtime: Any, sandbox: Any, change: Change) -> None:
+def test_the_default_profile_applies_to_the_first_process_and_to_execs(
+    runtime: Any, sandbox: Any, change: Change
+) -> None:
     script = "cat /proc/self/attr/current; exec sleep 100000"
     container = runtime.run(sandbox, "sh", "-c", script, change=change)
     runtime.wait_for(lambda: runtime.log_of(container), "output")
@@ -85,7 +87,7 @@ def test_unconfined(runtime: Any, sandbox: Any, change: Change) -> None:
     assert confinement(runtime, container) == "unconfined"
 
 
-def test_privileged_is_not_under_the_default_but_under_a_named_one(runtime: Any, read_only: str) -> None:
+def test_a_privileged_container_skips_the_default_profile_but_not_a_named_one(runtime: Any, read_only: str) -> None:
     config = runtime.sandbox_config()
     config.linux.security_context.privileged = True
     sandbox = runtime.run_sandbox(config)
@@ -96,7 +98,7 @@ def test_privileged_is_not_under_the_default_but_under_a_named_one(runtime: Any,
 
 
 @pytest.mark.parametrize("form", ["field", "field with prefix", "deprecated string", "no new privileges", "user"])
-def test_a_profile_of_the_node_is_enforced(runtime: Any, sandbox: Any, read_only: str, form: str) -> None:
+def test_a_localhost_profile_is_enforced(runtime: Any, sandbox: Any, read_only: str, form: str) -> None:
     change = {
         "field": under(node(read_only)),
         "field with prefix": under(node(f"localhost/{read_only}")),
@@ -125,7 +127,7 @@ def test_a_profile_that_is_not_loaded_is_refused(runtime: Any, sandbox: Any, for
     assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT and "apparmor" in caught.value.details()
 
 
-def test_a_profile_that_went_before_the_start_stops_it(runtime: Any, sandbox: Any, read_only: str) -> None:
+def test_a_profile_unloaded_before_the_start_fails_the_start(runtime: Any, sandbox: Any, read_only: str) -> None:
     config = runtime.container_config("sleep", "1000")
     under(node(read_only))(config)
     container = runtime.create(sandbox, config)
@@ -152,8 +154,8 @@ ATTEMPTS = {
 }
 
 
-def test_the_default_refuses_even_every_capability(runtime: Any, sandbox: Any) -> None:
-    """With all capabilities, no seccomp filter, and nothing masked or read-only: what is left is AppArmor."""
+def test_the_default_profile_confines_a_container_with_all_capabilities(runtime: Any, sandbox: Any) -> None:
+    """With all capabilities, no seccomp filter, and no masked or read-only paths, only AppArmor confines it."""
 
     def bare(config: cri.ContainerConfig) -> None:
         context = config.linux.security_context
@@ -167,11 +169,11 @@ def test_the_default_refuses_even_every_capability(runtime: Any, sandbox: Any) -
 
     confined = runtime.run(sandbox, name="confined", change=bare)
     free = runtime.run(sandbox, name="free", change=bare_and_unconfined)
-    runtime.sh(confined, "touch /file; sleep 100 & kill $!")  # it allows what is usual
+    runtime.sh(confined, "touch /file; sleep 100 & kill $!")  # ordinary operations are allowed
     refused = {name for name, script in ATTEMPTS.items() if runtime.exec(confined, "sh", "-c", script).exit_code != 0}
     assert refused == set(ATTEMPTS)
     assert [name for name, script in ATTEMPTS.items() if runtime.exec(free, "sh", "-c", script).exit_code != 0] == []
 
 
-def test_status_says_so(runtime: Any) -> None:
+def test_status_reports_apparmor_support(runtime: Any) -> None:
     assert '"apparmor": "on"' in runtime.cri.Status(cri.StatusRequest(verbose=True)).info["config"]

@@ -1,4 +1,4 @@
-"""How a container's first process is made, of which its supervisor does a part in the container's own mounts."""
+"""Spawning a container's first process, which the supervisor does partly in the container's mount namespace."""
 
 import os
 import stat
@@ -13,8 +13,8 @@ from protos.cri import runtime_pb2 as cri
 pytestmark = pytest.mark.root
 
 
-def state_of(pid: int) -> tuple[list[str], ...]:
-    """A process's open files and its place: root, directory, namespaces, umask."""
+def process_state(pid: int) -> tuple[list[str], ...]:
+    """Return a process's open files, root, working directory, namespaces and umask."""
     process = Path(f"/proc/{pid}")
     places = [process / "root", process / "cwd", *sorted((process / "ns").iterdir())]
     umask = [line for line in (process / "status").read_text().splitlines() if line.startswith("Umask")]
@@ -22,7 +22,7 @@ def state_of(pid: int) -> tuple[list[str], ...]:
     return fds, [str(place.readlink()) for place in places], umask
 
 
-def test_starts_that_fail_leave_their_supervisor_as_it_was(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
+def test_failed_starts_leave_the_supervisor_unchanged(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     (tmp_path / "file").touch()
 
     def fail(name: str, command: str = "sleep", target: str = "/volume", **fields: Any) -> None:
@@ -34,26 +34,26 @@ def test_starts_that_fail_leave_their_supervisor_as_it_was(runtime: Any, sandbox
 
     runtime.run(sandbox)
     supervisor = runtime.supervisor_of(sandbox[0])
-    before = state_of(supervisor)
+    before = process_state(supervisor)
     for number in range(3):
         for tty in (False, True):
             fail(f"program-{number}-{tty}", command="/nothing", tty=tty, stdin=True)
             fail(f"proc-{number}-{tty}", target="/proc/version", tty=tty, stdin=True)
             fail(f"dev-{number}-{tty}", target="/dev", tty=tty, stdin=True)
-    runtime.wait_for(lambda: state_of(supervisor) == before, f"{before} again")
+    runtime.wait_for(lambda: process_state(supervisor) == before, f"{before} again")
 
 
 def test_a_terminal_is_the_console_whatever_a_volume_has_there(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
-    """A device in a volume is never opened: the supervisor may, where the container's cgroup forbids it."""
-    os.mknod(tmp_path / "console", stat.S_IFCHR | 0o600, os.makedev(240, 77))  # opening it fails: there is none
+    """A device in a volume is never opened: the supervisor has access even if the container's cgroup denies it."""
+    os.mknod(tmp_path / "console", stat.S_IFCHR | 0o600, os.makedev(240, 77))  # opening it fails: no such device
     mounts = [cri.Mount(host_path=str(tmp_path), container_path="/dev")]
-    look = "import os; print(os.ttyname(0), os.stat('/dev/console').st_rdev == os.fstat(0).st_rdev)"
-    container = runtime.run(sandbox, "python3", "-c", look, tty=True, mounts=mounts)
+    probe = "import os; print(os.ttyname(0), os.stat('/dev/console').st_rdev == os.fstat(0).st_rdev)"
+    container = runtime.run(sandbox, "python3", "-c", probe, tty=True, mounts=mounts)
     assert runtime.exited(container).exit_code == 0
     assert "/dev/console True" in runtime.log_of(container)
 
 
-def test_supervisors_do_not_grow_with_ended_containers(runtime: Any, sandbox: Any) -> None:
+def test_supervisors_do_not_grow_with_exited_containers(runtime: Any, sandbox: Any) -> None:
     def live(name: str) -> None:
         container = runtime.run(sandbox, name=name)
         runtime.exec(container, "true")
@@ -71,8 +71,8 @@ def test_supervisors_do_not_grow_with_ended_containers(runtime: Any, sandbox: An
     assert kibibytes() < before + 300
 
 
-def test_a_removed_container_leaves_no_cgroup_to_its_pod(knarr: Any) -> None:
-    """The kernel keeps one a moment longer than it lists the process that ends in it."""
+def test_a_removed_container_leaves_no_cgroup_in_its_pod(knarr: Any) -> None:
+    """The kernel keeps a cgroup busy for a moment after it stops listing the exiting process."""
     sandbox = knarr.run_sandbox()
     for number in range(40):
         container = knarr.create(sandbox, knarr.container_config("true", name=str(number)))

@@ -1,6 +1,6 @@
-"""Ways out of a container, tried from inside: each must fail. README.md has the table of what is tried where.
+"""Container escape attempts, each of which must fail. README.md maps the attempts to tests.
 
-The attacks are Python scripts in the container, which print what became of them.
+The attacks are Python scripts that run in the container and print their outcome.
 """
 
 import ctypes
@@ -70,20 +70,20 @@ def start(runtime: Any, sandbox: Any, *command: str, name: str = "c", mounts: An
 
 
 def start_error(runtime: Any, sandbox: Any, *mounts: cri.Mount, name: str = "x") -> str:
-    """Why a container with these mounts does not start."""
+    """Return the error with which a container with these mounts fails to start."""
     container = runtime.create(sandbox, runtime.container_config("sleep", "1000", name=name, mounts=mounts))
     with pytest.raises(grpc.RpcError) as caught:
         runtime.start_container(container)
     return str(caught.value.details())
 
 
-# --- the runtime's program, descriptors, working directory
+# --- the runtime's executable, descriptors, working directory
 
 
 def test_a_first_process_that_executes_itself_gets_nowhere(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
-    """CVE-2019-5736: a container makes the runtime its interpreter, and so gets hold of the runtime's file.
+    """CVE-2019-5736: a container uses the runtime as its interpreter to get access to the runtime's executable.
 
-    Here that is a sealed copy of the dynamic linker, which refuses the script.
+    Here that executable is a sealed copy of the dynamic linker, which rejects the script.
     """
     (tmp_path / "trap").write_text("#!/proc/self/exe\n")
     (tmp_path / "trap").chmod(0o755)
@@ -94,7 +94,7 @@ def test_a_first_process_that_executes_itself_gets_nowhere(runtime: Any, sandbox
 
 
 def test_an_exec_that_executes_itself_gets_nowhere(runtime: Any, sandbox: Any) -> None:
-    """The file that a later process gets hold of that way is the same sealed copy."""
+    """An exec process that uses the same technique gets the same sealed copy."""
     container = start(runtime, sandbox)
     attack(runtime, container, "found = write('/trap', '#!/proc/self/exe\\n'); os.chmod('/trap', 0o755)")
     result = runtime.exec(container, "/trap")
@@ -111,22 +111,21 @@ def test_the_first_process_and_later_ones_have_three_descriptors(runtime: Any, s
 
 
 def test_no_working_directory_is_made_among_the_nodes_files(runtime: Any, tmp_path: Path) -> None:
-    """A container that sees the node's processes has links to its root, which open for whoever still has all
-    capabilities."""
+    """With the host PID namespace, /proc links to the node's root, which a process with all capabilities can open."""
     tmp_path.chmod(0o755)
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.NODE
     (tmp_path / "volume").mkdir()
     (tmp_path / "volume" / "link").symlink_to(f"/proc/{os.getpid()}/root{tmp_path}")
     mounts = [volume(tmp_path / "volume", "/v")]
-    wanted = runtime.container_config("sleep", "1000", working_dir="/v/link/made", mounts=mounts)
-    wanted.linux.security_context.namespace_options.pid = cri.NODE
+    container_config = runtime.container_config("sleep", "1000", working_dir="/v/link/made", mounts=mounts)
+    container_config.linux.security_context.namespace_options.pid = cri.NODE
     with pytest.raises(grpc.RpcError, match="the working directory"):
-        runtime.start_container(runtime.create(runtime.run_sandbox(config), wanted))
+        runtime.start_container(runtime.create(runtime.run_sandbox(config), container_config))
     assert not (tmp_path / "made").exists()
 
 
-# --- mounts: links and exchanges
+# --- mounts: symlinks and swaps
 
 
 def volume(path: Path, target: str) -> cri.Mount:
@@ -134,7 +133,7 @@ def volume(path: Path, target: str) -> cri.Mount:
 
 
 def test_dev_null_of_a_volume_masks_nothing(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
-    """CVE-2025-31133: what masks /proc/keys must be the node's /dev/null, not what a volume calls so."""
+    """CVE-2025-31133: /proc/keys must be masked by the node's /dev/null, not by a volume's file of that name."""
     (tmp_path / "null").symlink_to("/proc/sys/kernel/core_pattern")
     container = start(runtime, sandbox, mounts=[volume(tmp_path, "/dev")])
     assert attack(runtime, container, "found = [open('/proc/keys').read(), os.stat('/proc/keys').st_rdev]") == [
@@ -146,7 +145,7 @@ def test_dev_null_of_a_volume_masks_nothing(runtime: Any, sandbox: Any, tmp_path
 def test_a_source_that_becomes_a_link_after_the_creation_leads_nowhere(
     runtime: Any, sandbox: Any, tmp_path: Path
 ) -> None:
-    """CVE-2017-1002101: whoever shares a volume exchanges a directory of it for a link before the mount."""
+    """CVE-2017-1002101: a container that shares a volume swaps a directory in it for a symlink before the mount."""
     (tmp_path / "v" / "inner").mkdir(parents=True)
     config = runtime.container_config("sleep", "1000", mounts=[volume(tmp_path / "v" / "inner", "/mine")])
     container = runtime.create(sandbox, config)
@@ -156,12 +155,12 @@ def test_a_source_that_becomes_a_link_after_the_creation_leads_nowhere(
         runtime.start_container(container)
     except grpc.RpcError as err:
         assert "symbolic links" in str(err)
-    else:  # the mount was made before the exchange
+    else:  # the mount happened before the swap
         assert runtime.exec(container, "ls", "-A", "/mine").stdout == b""
 
 
 def test_nothing_takes_the_place_of_proc(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
-    """CVE-2019-16884 and its like: who writes to /proc/self/attr must not write into a volume."""
+    """CVE-2019-16884 and similar: a write to /proc/self/attr must not end up in a volume."""
     (tmp_path / "link").symlink_to("/proc")
     (tmp_path / "inside").mkdir()
     assert "the kernel's own" in start_error(runtime, sandbox, volume(tmp_path, "/proc"), name="a")
@@ -205,8 +204,8 @@ def test_masks_and_read_only_paths_follow_no_link_outside(runtime: Any, sandbox:
     assert (outside / "secret").read_text() == "kept"
 
 
-def test_a_path_that_cannot_be_masked_keeps_the_container_from_starting(runtime: Any, sandbox: Any) -> None:
-    """Linux lets nobody mount anything there since 6.12."""
+def test_a_path_that_cannot_be_masked_fails_the_start(runtime: Any, sandbox: Any) -> None:
+    """Since 6.12, Linux does not allow mounts on this path."""
     path = "/proc/1/fdinfo/0"
     try:
         container = start(runtime, sandbox, masked_paths=[path])
@@ -228,7 +227,7 @@ def test_masks_cannot_be_taken_off(runtime: Any, sandbox: Any) -> None:
         "found['again'] = [libc.mount(b'proc', b'/etc', b'proc', 0, None), ctypes.get_errno()]\n"
         "found['remount'] = [libc.mount(None, b'/proc/sys', None, 32 | 4096, None), ctypes.get_errno()]",
     )
-    # Not permitted, by AppArmor neither; or this kernel has no such path.
+    # Denied by the kernel or by AppArmor, or this kernel has no such path.
     assert set(map(tuple, result.values())) <= {(-1, 1), (-1, 13), (-1, 2)}
     assert all(result[name] in ([-1, 1], [-1, 13]) for name in ("/proc/sys", "move", "again", "remount"))
 
@@ -255,11 +254,11 @@ def test_no_device_but_the_harmless_opens(runtime: Any, sandbox: Any) -> None:
     assert {name for name in result if not name.startswith("c-136-")} <= harmless
 
 
-def test_a_device_is_made_below_dev_or_not_at_all(runtime: Any, sandbox: Any) -> None:
+def test_devices_are_created_only_under_dev(runtime: Any, sandbox: Any) -> None:
     def config(path: str) -> cri.ContainerConfig:
         devices = [cri.Device(container_path=path, host_path="/dev/null", permissions="r")]
-        wanted: cri.ContainerConfig = runtime.container_config("sleep", "1000", devices=devices)
-        return wanted
+        container_config: cri.ContainerConfig = runtime.container_config("sleep", "1000", devices=devices)
+        return container_config
 
     for path in ("/dev/../../beside-the-root", "/dev/./", "/device"):
         runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda path=path: runtime.create(sandbox, config(path)))
@@ -269,7 +268,7 @@ def test_a_device_is_made_below_dev_or_not_at_all(runtime: Any, sandbox: Any) ->
 def test_an_image_whose_dev_is_a_link_gets_no_devices(
     runtime: Any, sandbox: Any, tmp_path: Path, push: Any, registry: str
 ) -> None:
-    """They would be made among files of the image, of which some may be links to the node's."""
+    """The devices would be created among the image's files, some of which may be symlinks to the node's files."""
     victims = {name: tmp_path / name for name in ("file", "directory")}
     victims["file"].touch()
     victims["directory"].mkdir()
@@ -298,11 +297,11 @@ def test_an_image_whose_dev_is_a_link_gets_no_devices(
 
 
 def test_processes_of_another_pod_are_out_of_reach(runtime: Any, sandbox: Any) -> None:
-    mine, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
+    attacker, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
     target = host_pid(runtime, other)
     result = attack(
         runtime,
-        mine,
+        attacker,
         f"pid = {target}\n"
         "word = ctypes.create_string_buffer(8)\n"
         "vector = (ctypes.c_size_t * 2)(ctypes.addressof(word), 8)\n"
@@ -322,10 +321,10 @@ def test_a_user_of_a_shared_process_namespace_reaches_nobody_elses(runtime: Any)
     sandbox = runtime.run_sandbox(config)
     shared = {"namespace_options": {"pid": cri.POD}}
     start(runtime, sandbox, name="root", **shared)
-    mine = start(runtime, sandbox, name="mine", run_as_user={"value": 1000}, **shared)
+    attacker = start(runtime, sandbox, name="mine", run_as_user={"value": 1000}, **shared)
     result = attack(
         runtime,
-        mine,
+        attacker,
         "found = {}\n"
         "for pid in sorted(int(p) for p in os.listdir('/proc') if p.isdigit()):\n"
         "  if os.stat(f'/proc/{pid}').st_uid == 1000: continue\n"
@@ -334,30 +333,32 @@ def test_a_user_of_a_shared_process_namespace_reaches_nobody_elses(runtime: Any)
         "    attempt(lambda: os.listdir(f'/proc/{pid}/root/'))]\n",
     )
     assert len(result) == 2  # the pod's first process, and the other container's
-    assert all(answer in ("EPERM", "EACCES") for answers in result.values() for answer in answers), result
+    assert all(outcome in ("EPERM", "EACCES") for outcomes in result.values() for outcome in outcomes), result
 
 
 def test_the_pods_first_process_is_closed_to_the_roots_of_its_containers(runtime: Any) -> None:
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
     sandbox = runtime.run_sandbox(config)
-    mine = start(runtime, sandbox, namespace_options={"pid": cri.POD})
+    attacker = start(runtime, sandbox, namespace_options={"pid": cri.POD})
     result = attack(
         runtime,
-        mine,
+        attacker,
         "found = [call(N['ptrace'], 16, 1, 0, 0), attempt(lambda: open('/proc/1/mem')),\n"
         "  attempt(lambda: os.listdir('/proc/1/root/')), attempt(lambda: os.readlink('/proc/1/exe'))]\n",
     )
-    assert all(answer in ("EPERM", "EACCES") for answer in result), result
+    assert all(outcome in ("EPERM", "EACCES") for outcome in result), result
 
 
 def test_the_pods_first_process_has_no_rights_that_a_tracer_could_use(runtime: Any) -> None:
-    """It belongs to the node: whatever it can do, a container with CAP_SYS_PTRACE can."""
+    """The process belongs to the node, and a container with CAP_SYS_PTRACE can do anything that it can."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
     capabilities = {"add_capabilities": ["SYS_PTRACE"]}
-    mine = start(runtime, runtime.run_sandbox(config), namespace_options={"pid": cri.POD}, capabilities=capabilities)
-    status = dict(line.split(":\t") for line in runtime.sh(mine, "cat /proc/1/status").splitlines())
+    attacker = start(
+        runtime, runtime.run_sandbox(config), namespace_options={"pid": cri.POD}, capabilities=capabilities
+    )
+    status = dict(line.split(":\t") for line in runtime.sh(attacker, "cat /proc/1/status").splitlines())
     assert int(status["CapPrm"], 16) == int(status["CapEff"], 16) == 0
     assert status["NoNewPrivs"] == status["Seccomp"] == "1"
 
@@ -377,7 +378,7 @@ while True:
 
 @pytest.mark.parametrize("way", ["exec", "pod", "target"])
 def test_a_tracing_container_never_meets_a_process_with_more_rights(runtime: Any, way: str) -> None:
-    """A container with CAP_SYS_PTRACE could use all rights of a runtime's process that enters it."""
+    """A container with CAP_SYS_PTRACE could use all privileges of a runtime process that enters it."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD if way == "pod" else cri.CONTAINER
     sandbox, security = runtime.run_sandbox(config), {"capabilities": {"add_capabilities": ["SYS_PTRACE"]}}
@@ -394,8 +395,8 @@ def test_a_tracing_container_never_meets_a_process_with_more_rights(runtime: Any
 
 
 def test_a_container_that_joins_the_processes_of_another_shares_no_mounts_with_it(knarr: Any, sandbox: Any) -> None:
-    """Else it gets the masks of one, and one what it mounts on the other's /proc."""
-    free = {"profile_type": cri.SecurityProfile.Unconfined}  # under AppArmor's default profile nobody mounts anything
+    """Otherwise it would inherit the other container's masks, and its mounts on /proc would propagate back."""
+    free = {"profile_type": cri.SecurityProfile.Unconfined}  # AppArmor's default profile denies all mounts
     target = start(knarr, sandbox, name="target", capabilities={"add_capabilities": ["SYS_ADMIN"]}, apparmor=free)
     share = "import ctypes; assert not ctypes.CDLL(None).mount(b'', b'/proc', b'', 1 << 20, 0)"  # MS_SHARED
     assert knarr.exec(target, "python3", "-c", share).exit_code == 0
@@ -408,38 +409,38 @@ def test_a_container_that_joins_the_processes_of_another_shares_no_mounts_with_i
         start(knarr, sandbox, name="fooled", namespace_options={"pid": cri.TARGET, "target_id": target})
 
 
-def test_pods_exchange_nothing_by_the_root_of_their_first_processes(runtime: Any) -> None:
-    """It may be one for all of them. Not even a privileged container can leave something there."""
+def test_pods_cannot_share_files_through_the_root_of_their_first_processes(runtime: Any) -> None:
+    """All pods may share this root. Not even a privileged container can write to it."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
     config.linux.security_context.privileged = True
-    mine = start(runtime, runtime.run_sandbox(config), namespace_options={"pid": cri.POD}, privileged=True)
+    attacker = start(runtime, runtime.run_sandbox(config), namespace_options={"pid": cri.POD}, privileged=True)
     write = "found = attempt(lambda: open('/proc/1/root/left', 'w').write('for the others'))"
-    assert attack(runtime, mine, write) == "EROFS"
+    assert attack(runtime, attacker, write) == "EROFS"
 
 
 def test_semaphores_and_shared_memory_stay_in_the_pod(runtime: Any, sandbox: Any) -> None:
-    mine, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
+    attacker, other = start(runtime, sandbox), runtime.run(runtime.run_sandbox())
     put = "found = call(N['shmget'], 4242, 4096, 0o1666); open('/dev/shm/mine', 'w')"
-    assert isinstance(attack(runtime, mine, put), int)
-    look = "found = [call(N['shmget'], 4242, 4096, 0), os.path.exists('/dev/shm/mine')]"
-    assert attack(runtime, other, look) == ["ENOENT", False]
+    assert isinstance(attack(runtime, attacker, put), int)
+    probe = "found = [call(N['shmget'], 4242, 4096, 0), os.path.exists('/dev/shm/mine')]"
+    assert attack(runtime, other, probe) == ["ENOENT", False]
 
 
 def test_keys_stay_in_the_process_that_made_them(mortal: Any) -> None:
-    """Keyrings are in no namespace: a session's, inherited from the daemon, would be all pods' common one."""
+    """Keyrings are not namespaced: a session keyring inherited from the daemon would be shared by all pods."""
     mortal.stop()
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.syscall(NUMBERS["keyctl"], 1, None) > 0  # KEYCTL_JOIN_SESSION_KEYRING: now the daemon has one
     mortal.start()
-    mine, other = start(mortal, mortal.run_sandbox()), mortal.run(mortal.run_sandbox())
+    attacker, other = start(mortal, mortal.run_sandbox()), mortal.run(mortal.run_sandbox())
     name = f"secret-{mortal.tag}".encode()
     put = (
         f"name = {name!r}\n"
         "key = call(N['add_key'], b'user', name, b'hunter2', 7, -3)\n"  # KEY_SPEC_SESSION_KEYRING
         "found = call(N['keyctl'], 10, -3, b'user', name, 0)"  # KEYCTL_SEARCH
     )
-    assert isinstance(attack(mortal, mine, put), int)
+    assert isinstance(attack(mortal, attacker, put), int)
     assert attack(mortal, other, f"found = call(N['keyctl'], 10, -3, b'user', {name!r}, 0)") == "ENOKEY"
     assert libc.syscall(NUMBERS["keyctl"], 10, -3, b"user", name, 0) == -1
 
@@ -449,7 +450,7 @@ def test_keys_stay_in_the_process_that_made_them(mortal: Any) -> None:
 
 @pytest.fixture(params=[True, False], ids=["filtered", "unfiltered"])
 def confined(request: pytest.FixtureRequest, runtime: Any, sandbox: Any) -> Iterator[str]:
-    """A container with the default system call filter, and one without any."""
+    """Two containers: one with the default seccomp filter and one with none."""
     security = {"seccomp": {"profile_type": 0}} if request.param else {}
     yield start(runtime, sandbox, **security)
 
@@ -500,7 +501,7 @@ def test_modules_and_helpers_of_the_kernel_stay_as_they_are(runtime: Any, confin
         f"for path in {helpers!r}: found[path] = attempt(lambda: os.close(os.open(path, os.O_WRONLY)))\n",
     )
     allowed = {"EROFS", "EPERM", "EACCES", "ENOENT"} | ({"ENOSYS"} if not Path("/proc/modules").exists() else set())
-    assert {name: answer for name, answer in result.items() if answer not in allowed} == {}
+    assert {name: outcome for name, outcome in result.items() if outcome not in allowed} == {}
 
 
 def test_cgroups_are_not_rewritten(runtime: Any, confined: str) -> None:
@@ -516,14 +517,14 @@ def test_cgroups_are_not_rewritten(runtime: Any, confined: str) -> None:
         "for kind, data in ((b'cgroup', b'memory'), (b'cgroup', b'devices'), (b'cgroup2', None)):\n"
         "  found[str((kind, data))] = libc.mount(b'x', b'/etc', kind, 0, data), ctypes.get_errno()\n",
     )
-    mounts = {name: answer for name, answer in result.items() if name.startswith("(")}
+    mounts = {name: outcome for name, outcome in result.items() if name.startswith("(")}
     assert len(mounts) == 3 and set(map(tuple, mounts.values())) <= {(-1, 1), (-1, 13)}
-    rest = {name: answer for name, answer in result.items() if name not in mounts}
+    rest = {name: outcome for name, outcome in result.items() if name not in mounts}
     assert len(rest) > 3 and set(rest.values()) <= {"EROFS", "EACCES"}, rest
 
 
 def test_the_release_agent_is_out_of_reach_of_a_user_namespace(runtime: Any, confined: str) -> None:
-    """CVE-2022-0492: namespaces of one's own, in which one is root, and a cgroup hierarchy mounted in them."""
+    """CVE-2022-0492: a process becomes root in new namespaces and mounts a cgroup hierarchy in them."""
     result = attack(
         runtime,
         confined,
@@ -545,5 +546,5 @@ def test_memory_of_the_node_is_not_read(runtime: Any, sandbox: Any) -> None:
         "attribute = ctypes.create_string_buffer((1).to_bytes(4, 'little') + (112).to_bytes(4, 'little'), 112)\n"
         "found['perf'] = call(N['perf_event_open'], attribute, -1, 0, -1, 0)\n",
     )
-    readable = {name for name, answer in result.items() if answer not in ("", "EPERM", "EACCES", "ENOENT")}
+    readable = {name for name, outcome in result.items() if outcome not in ("", "EPERM", "EACCES", "ENOENT")}
     assert readable == set()

@@ -1,4 +1,4 @@
-"""Limits and numbers on a host whose only hierarchy is cgroup v2; elsewhere in a guest (``tests/guest``)."""
+"""Limits and stats on a host with only cgroup v2. On other hosts these tests run in a guest (``tests/guest``)."""
 
 from pathlib import Path
 from typing import Any
@@ -23,7 +23,7 @@ def resources(**given: Any) -> Any:
     return change
 
 
-def file_of(runtime: Any, container: str, name: str) -> str:
+def read_cgroup_file(runtime: Any, container: str, name: str) -> str:
     return (TOP / runtime.tag / container / name).read_text().strip()
 
 
@@ -33,7 +33,7 @@ def update(runtime: Any, container: str, **given: Any) -> None:
 
 
 def test_limits_and_unified_files(runtime: Any, sandbox: Any) -> None:
-    given = resources(
+    requested = resources(
         cpu_quota=30_000,
         cpu_period=60_000,
         cpu_shares=1024,
@@ -43,8 +43,8 @@ def test_limits_and_unified_files(runtime: Any, sandbox: Any) -> None:
         hugepage_limits=[cri.HugepageLimit(page_size="2MB", limit=2 * MIB)],
         unified={"memory.high": str(48 * MIB), "pids.max": "77"},
     )
-    container = runtime.run(sandbox, change=given)
-    wanted = {
+    container = runtime.run(sandbox, change=requested)
+    expected = {
         "cpu.max": "30000 60000",
         "cpu.weight": "39",
         "memory.max": str(64 * MIB),
@@ -54,28 +54,31 @@ def test_limits_and_unified_files(runtime: Any, sandbox: Any) -> None:
         "memory.high": str(48 * MIB),
         "pids.max": "77",
     }
-    assert {name: file_of(runtime, container, name) for name in wanted} == wanted
+    assert {name: read_cgroup_file(runtime, container, name) for name in expected} == expected
     assert runtime.sh(container, "cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/pids.max") == f"{64 * MIB}\n77"
     assert runtime.exec(container, "sh", "-c", "echo max > /sys/fs/cgroup/memory.max").exit_code != 0
 
 
-def test_changes(runtime: Any, sandbox: Any) -> None:
-    given = resources(memory_limit_in_bytes=64 * MIB, memory_swap_limit_in_bytes=64 * MIB, cpu_quota=50_000)
-    container = runtime.run(sandbox, change=given)
-    update(runtime, container, memory_swap_limit_in_bytes=80 * MIB)  # memory and swap, as CRI has it
-    assert (file_of(runtime, container, "memory.max"), file_of(runtime, container, "memory.swap.max")) == (
+def test_resource_updates(runtime: Any, sandbox: Any) -> None:
+    requested = resources(memory_limit_in_bytes=64 * MIB, memory_swap_limit_in_bytes=64 * MIB, cpu_quota=50_000)
+    container = runtime.run(sandbox, change=requested)
+    update(runtime, container, memory_swap_limit_in_bytes=80 * MIB)  # memory plus swap, as CRI defines it
+    assert (
+        read_cgroup_file(runtime, container, "memory.max"),
+        read_cgroup_file(runtime, container, "memory.swap.max"),
+    ) == (
         str(64 * MIB),
         str(16 * MIB),
     )
     update(runtime, container, cpu_period=200_000, unified={"memory.high": "33554432"})
-    assert file_of(runtime, container, "cpu.max") == "50000 200000"
-    assert file_of(runtime, container, "memory.high") == "33554432"
-    shown = runtime.status(container).resources.linux
-    assert (shown.cpu_quota, shown.memory_swap_limit_in_bytes) == (50_000, 80 * MIB)
+    assert read_cgroup_file(runtime, container, "cpu.max") == "50000 200000"
+    assert read_cgroup_file(runtime, container, "memory.high") == "33554432"
+    reported = runtime.status(container).resources.linux
+    assert (reported.cpu_quota, reported.memory_swap_limit_in_bytes) == (50_000, 80 * MIB)
 
 
 @pytest.mark.parametrize("name", ["cgroup.procs", "../cgroup.kill", "memory", "memory./../../pids.max", ""])
-def test_unified_names_reach_no_other_file(runtime: Any, sandbox: Any, name: str) -> None:
+def test_unified_keys_cannot_reach_other_files(runtime: Any, sandbox: Any, name: str) -> None:
     config = runtime.container_config("sleep", "1000")
     config.linux.resources.unified[name] = "1"
     with pytest.raises(grpc.RpcError) as caught:
@@ -87,17 +90,17 @@ def test_unified_names_reach_no_other_file(runtime: Any, sandbox: Any, name: str
     assert caught.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-def test_out_of_memory_ends_the_group_and_is_reported(runtime: Any, sandbox: Any) -> None:
-    """memory.oom.group: also the first process, which used nothing."""
-    given = resources(
+def test_an_oom_kills_the_whole_cgroup_and_is_reported(runtime: Any, sandbox: Any) -> None:
+    """With memory.oom.group, the first process is killed too, although it used no memory."""
+    requested = resources(
         memory_limit_in_bytes=32 * MIB, memory_swap_limit_in_bytes=32 * MIB, unified={"memory.oom.group": "1"}
     )
     script = "dd if=/dev/zero of=/dev/null bs=200M count=1 & sleep 100000"
-    status = runtime.exited(runtime.run(sandbox, "sh", "-c", script, change=given))
+    status = runtime.exited(runtime.run(sandbox, "sh", "-c", script, change=requested))
     assert (status.exit_code, status.reason) == (137, "OOMKilled")
 
 
-def test_numbers(runtime: Any, sandbox: Any) -> None:
+def test_stats(runtime: Any, sandbox: Any) -> None:
     script = "dd if=/dev/zero bs=16M count=1 | sleep 100000"  # it holds what it cannot write
     container = runtime.run(sandbox, "sh", "-c", script, change=resources(memory_limit_in_bytes=128 * MIB))
 
@@ -114,7 +117,7 @@ def test_numbers(runtime: Any, sandbox: Any) -> None:
     assert rows["container_memory_rss"] >= 16 * MIB and rows["container_spec_memory_limit_bytes"] == 128 * MIB
 
 
-def test_a_privileged_containers_own_cgroups_end_with_it(runtime: Any) -> None:
+def test_a_privileged_containers_nested_cgroups_are_removed_with_it(runtime: Any) -> None:
     config = runtime.sandbox_config()
     config.linux.security_context.privileged = True
     sandbox = runtime.run_sandbox(config)

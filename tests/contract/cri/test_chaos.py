@@ -1,6 +1,6 @@
-"""SIGKILL at random instants, under load: afterwards the truth is told, and nothing is left too much.
+"""SIGKILL at random times under load: afterwards the reported state is accurate and nothing has leaked.
 
-``KNARR_CHAOS_KILLS`` says how many kills (``make chaos-cri``: a thousand), ``KNARR_CHAOS_SEED`` which dice.
+``KNARR_CHAOS_KILLS`` sets the number of kills (1000 in ``make chaos-cri``), ``KNARR_CHAOS_SEED`` the random seed.
 """
 
 import collections
@@ -34,7 +34,7 @@ ENDING = "while [ ! -e /dev/shm/end ]; do sleep 0.02; done; exit 7"
 
 
 class Load(threading.Thread):
-    """Makes pods, and removes most of them, until told to stop. What went wrong beyond a death is kept."""
+    """Creates pods and removes most of them until stopped. Records errors that a kill does not explain."""
 
     def __init__(self, runtime: Any, seed: int) -> None:
         super().__init__()
@@ -47,11 +47,11 @@ class Load(threading.Thread):
             try:
                 self._one_pod()
             except grpc.RpcError as err:
-                # UNKNOWN is a start that failed: here because a supervisor or the zygote was killed.
+                # UNKNOWN means a failed start, here because a supervisor or the zygote was killed.
                 if err.code() not in (*EXPECTED, grpc.StatusCode.UNKNOWN):
                     self.surprises.append(f"{err.code()}: {err.details()}")
                 self.over.wait(0.02)
-            except ValueError:  # the channel was closed: the daemon is being started again
+            except ValueError:  # the channel was closed: the daemon is restarting
                 self.over.wait(0.02)
 
     def _one_pod(self) -> None:
@@ -71,7 +71,7 @@ class Load(threading.Thread):
 
 
 class Survivor:
-    """A pod that nothing of is killed: its containers run on, and their logs and exit codes are whole."""
+    """A pod whose processes are never killed: its containers keep running, with complete logs and exit codes."""
 
     def __init__(self, runtime: Any) -> None:
         self.runtime = runtime
@@ -79,14 +79,14 @@ class Survivor:
         self.ticking = runtime.run(self.sandbox, "sh", "-c", TICKING, name="ticking")
         self.ending = runtime.run(self.sandbox, "sh", "-c", ENDING, name="ending")
         self.before = runtime.status(self.ticking)
-        self.processes = set(children_of(supervisor := runtime.supervisor_of(self.sandbox[0]))) | {supervisor}
+        self.processes = set(child_pids(supervisor := runtime.supervisor_of(self.sandbox[0]))) | {supervisor}
 
     def end_one(self) -> None:
-        """Let one container end by itself, whether a daemon looks or not. Idempotent."""
+        """Let one container exit by itself, whether or not a daemon is running. Idempotent."""
         (self.runtime.base / "state" / "pods" / self.sandbox[0] / "shared" / "shm" / "end").touch()
 
     def check(self) -> None:
-        """All is as it must be."""
+        """Assert that the pod is intact."""
         assert self.runtime.status(self.ticking) == self.before
         assert self.runtime.exited(self.ending).exit_code == 7
         assert self.runtime.sh(self.ticking, "echo still here") == "still here"
@@ -94,15 +94,15 @@ class Survivor:
         assert [int(line.split()[3]) for line in lines] == list(range(1, len(lines) + 1))
 
 
-def children_of(pid: int) -> list[int]:
+def child_pids(pid: int) -> list[int]:
     try:
         return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
     except OSError:
         return []
 
 
-def named(runtime: Any, name: str) -> list[int]:
-    """The processes of the runtime, containers apart, whose names begin so."""
+def find_processes(runtime: Any, name: str) -> list[int]:
+    """Return the runtime's processes, excluding containers, whose names have this prefix."""
     pids = []
     for pid in runtime.pids():
         try:
@@ -125,17 +125,17 @@ def candidates(runtime: Any, victim: str) -> Iterator[int]:
     if victim == "daemon":
         yield runtime.process.pid
     elif victim in ("zygote", "spare"):
-        yield from named(runtime, f"knarr-{victim}")
+        yield from find_processes(runtime, f"knarr-{victim}")
     else:
-        for supervisor in named(runtime, "pod:"):
+        for supervisor in find_processes(runtime, "pod:"):
             if victim == "supervisor":
                 yield supervisor
                 continue
-            yield from (child for child in children_of(supervisor) if is_pause(child) == (victim == "pause"))
+            yield from (child for child in child_pids(supervisor) if is_pause(child) == (victim == "pause"))
 
 
 def maybe_kill(runtime: Any, victim: str, spared: set[int], dice: random.Random, meanwhile: Callable[[], None]) -> bool:
-    """Kill one; a killed daemon is started again, after ``meanwhile``. False when there was none to kill."""
+    """Kill one process, or return False if there is none. A killed daemon is restarted after ``meanwhile``."""
     pids = sorted(set(candidates(runtime, victim)) - spared)
     if not pids:
         return False
@@ -152,10 +152,10 @@ def maybe_kill(runtime: Any, victim: str, spared: set[int], dice: random.Random,
 
 
 def ghosts(runtime: Any) -> list[str]:
-    """Containers that are told to run although their process is gone."""
+    """Return the containers that are reported as running although their process has exited."""
     ids = []
-    wanted = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
-    for container in runtime.cri.ListContainers(cri.ListContainersRequest(filter=wanted)).containers:
+    running_filter = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
+    for container in runtime.cri.ListContainers(cri.ListContainersRequest(filter=running_filter)).containers:
         request = cri.ContainerStatusRequest(container_id=container.id, verbose=True)
         try:
             pid = json.loads(runtime.cri.ContainerStatus(request).info["info"])["pid"]
@@ -167,7 +167,7 @@ def ghosts(runtime: Any) -> list[str]:
 
 
 def residue(runtime: Any) -> dict[str, object]:
-    """The runtime's traces on disk and in the packet filter, logs and images apart: addresses too."""
+    """Return the runtime's state on disk and in the packet filter, including addresses but not logs and images."""
     ahead = sandboxes_ahead(runtime.base / "state")
     places = [path for top in ("root", "state") for path in (runtime.base / top).rglob("*")]
     files = {
@@ -183,7 +183,7 @@ def residue(runtime: Any) -> dict[str, object]:
 
 
 @pytest.mark.timeout(60 + SECONDS_PER_KILL * KILLS)
-def test_kill_at_random_instants(mortal: Any) -> None:
+def test_kill_at_random_times(mortal: Any) -> None:
     seed = int(os.environ.get("KNARR_CHAOS_SEED", str(random.randrange(10**6))))
     print(f"KNARR_CHAOS_SEED={seed}")
     dice = random.Random(seed)
@@ -205,7 +205,7 @@ def _round(mortal: Any, dice: random.Random, killed: "collections.Counter[str]",
     for load in loads:
         load.start()
     while kills:
-        time.sleep(dice.uniform(0.0, 0.4))  # the instant is the point of the test
+        time.sleep(dice.uniform(0.0, 0.4))  # the random timing is the point of the test
         victim = dice.choice(VICTIMS)
         if maybe_kill(mortal, victim, survivor.processes, dice, survivor.end_one):
             killed[victim] += 1

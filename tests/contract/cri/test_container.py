@@ -1,4 +1,4 @@
-"""Containers, as CRI has them."""
+"""The CRI container lifecycle."""
 
 import re
 import time
@@ -51,7 +51,7 @@ def test_stop_and_remove_in_every_state(runtime: Any, sandbox: Any) -> None:
     assert not runtime.cri.ListContainers(cri.ListContainersRequest()).containers
 
 
-def test_stop_of_a_container_that_is_not_there_succeeds(runtime: Any) -> None:
+def test_stopping_a_missing_container_succeeds(runtime: Any) -> None:
     runtime.cri.StopContainer(cri.StopContainerRequest(container_id="0" * 64, timeout=1))
 
 
@@ -72,7 +72,7 @@ def test_stop_sends_a_signal_and_then_kills(runtime: Any, sandbox: Any) -> None:
     assert runtime.status(stubborn).exit_code == 137
 
 
-def test_the_stop_signal_is_the_containers(runtime: Any, sandbox: Any) -> None:
+def test_the_containers_stop_signal_is_used(runtime: Any, sandbox: Any) -> None:
     def by_usr1(config: cri.ContainerConfig) -> None:
         config.stop_signal = cri.SIGNAL_SIGUSR1
 
@@ -82,7 +82,7 @@ def test_the_stop_signal_is_the_containers(runtime: Any, sandbox: Any) -> None:
     assert runtime.status(container).exit_code == 8
 
 
-def test_a_program_that_is_not_there(runtime: Any, sandbox: Any) -> None:
+def test_a_missing_executable(runtime: Any, sandbox: Any) -> None:
     container = runtime.create(sandbox, runtime.container_config("no-such-program"))
     with pytest.raises(grpc.RpcError) as caught:
         runtime.start_container(container)
@@ -104,40 +104,40 @@ def test_a_missing_image_a_missing_sandbox_a_taken_name(runtime: Any, sandbox: A
 
 
 def leaves_nothing(runtime: Any, sandbox: Any, bad: cri.ContainerConfig) -> str:
-    """``bad`` is refused as invalid, without a trace, and its name is free; returns what is said."""
+    """Assert that ``bad`` is rejected as invalid, leaks nothing and does not reserve its name. Return the message."""
     before = runtime.traces()
-    said = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(sandbox, bad))
+    message = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(sandbox, bad))
     runtime.assert_nothing_new(before)
     assert not runtime.cri.ListContainers(cri.ListContainersRequest()).containers
     runtime.create(sandbox, runtime.container_config("true"))
-    return said
+    return message
 
 
-def test_a_refused_container_leaves_nothing(runtime: Any, sandbox: Any) -> None:
+def test_a_rejected_container_leaks_nothing(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("true")
     config.linux.security_context.run_as_group.value = 99  # a group without a name
     leaves_nothing(runtime, sandbox, config)
 
 
-def test_a_container_whose_limits_the_kernel_refuses_leaves_nothing(runtime: Any, sandbox: Any) -> None:
+def test_a_container_whose_limits_the_kernel_rejects_leaks_nothing(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("true")
     config.linux.resources.cpuset_cpus = "4000"
     assert "config.linux.resources.cpuset_cpus" in leaves_nothing(runtime, sandbox, config)
 
 
-def test_unique_id_prefixes_are_ids(runtime: Any, sandbox: Any) -> None:
+def test_unique_id_prefixes_are_accepted_as_ids(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     assert runtime.status(container[:13]).id == container
 
 
-def test_long_lines_are_cut_and_unfinished_ones_partial(runtime: Any, sandbox: Any) -> None:
+def test_long_log_lines_are_split_and_unfinished_ones_marked_partial(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox, "python3", "-c", "print('x' * 40000); print('end', end='')")
     runtime.exited(container)
     entries = [line.split(" ", 3)[2:] for line in runtime.log_of(container).splitlines()]
     assert [(tag, len(text)) for tag, text in entries] == [("P", 16384), ("P", 16384), ("F", 7232), ("P", 3)]
 
 
-def test_a_log_lies_in_the_pods_directory_whatever_its_path_begins_with(runtime: Any, sandbox: Any) -> None:
+def test_a_log_stays_in_the_pods_directory_regardless_of_its_path_prefix(runtime: Any, sandbox: Any) -> None:
     def change(config: cri.ContainerConfig) -> None:
         config.log_path = "/it.log"
 
@@ -169,7 +169,7 @@ def test_log_reopen(runtime: Any, sandbox: Any) -> None:
 # --- exec
 
 
-def test_exec_sync_keeps_streams_apart_and_tells_the_code(runtime: Any, sandbox: Any) -> None:
+def test_exec_sync_separates_streams_and_returns_the_exit_code(runtime: Any, sandbox: Any) -> None:
     def with_env(config: cri.ContainerConfig) -> None:
         config.envs.add(key="GREETING", value="hello wörld".encode())
         config.working_dir = "/tmp/deep/er"
@@ -203,7 +203,7 @@ def test_exec_sync_that_times_out_kills_children_too(runtime: Any, sandbox: Any)
 
 
 def processes(runtime: Any, container: str) -> str:
-    """The command lines in a container, without that of the look."""
+    """Return the command lines in a container, excluding the command that lists them."""
     lines: str = runtime.sh(container, "ps ax -o args | grep -v grep | grep -v sh.-c || true")
     return lines
 
@@ -217,7 +217,7 @@ def test_exec_sync_needs_a_running_container(runtime: Any, sandbox: Any) -> None
     runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.exec(running, "no-such"))
 
 
-def test_exec_sync_output_is_capped_and_background_children_do_not_hold_it(runtime: Any, sandbox: Any) -> None:
+def test_exec_sync_output_is_capped_and_background_children_do_not_block_it(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     result = runtime.exec(container, "sh", "-c", "head -c 20000000 /dev/zero; echo done >&2", timeout=60)
     assert 16_000_000 < len(result.stdout) < 16 << 20 and result.stderr == b"done\n"
@@ -239,10 +239,10 @@ def test_streaming_urls(runtime: Any, sandbox: Any) -> None:
     assert runtime.cri.PortForward(cri.PortForwardRequest(pod_sandbox_id=sandbox[0])).url
 
 
-# --- resources and numbers
+# --- resources and stats
 
 
-def test_limits_are_set_shown_and_changed(runtime: Any, sandbox: Any) -> None:
+def test_limits_are_set_reported_and_updated(runtime: Any, sandbox: Any) -> None:
     def limited(config: cri.ContainerConfig) -> None:
         config.linux.resources.memory_limit_in_bytes = 64 << 20
         config.linux.resources.cpu_quota = 50_000
@@ -250,13 +250,13 @@ def test_limits_are_set_shown_and_changed(runtime: Any, sandbox: Any) -> None:
         config.linux.resources.cpu_shares = 512
 
     container = runtime.run(sandbox, change=limited)
-    shown = runtime.status(container).resources.linux
-    assert (shown.memory_limit_in_bytes, shown.cpu_quota, shown.cpu_shares) == (64 << 20, 50_000, 512)
+    reported = runtime.status(container).resources.linux
+    assert (reported.memory_limit_in_bytes, reported.cpu_quota, reported.cpu_shares) == (64 << 20, 50_000, 512)
     change = cri.LinuxContainerResources(memory_limit_in_bytes=96 << 20)
     request = cri.UpdateContainerResourcesRequest(container_id=container, linux=change)
     runtime.cri.UpdateContainerResources(request)
-    shown = runtime.status(container).resources.linux
-    assert (shown.memory_limit_in_bytes, shown.cpu_quota) == (96 << 20, 50_000)
+    reported = runtime.status(container).resources.linux
+    assert (reported.memory_limit_in_bytes, reported.cpu_quota) == (96 << 20, 50_000)
     files = "/sys/fs/cgroup/memory/memory.limit_in_bytes /sys/fs/cgroup/memory.max"
     assert runtime.sh(container, f"cat {files} 2>/dev/null || true") == str(96 << 20)
     swap = "/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes /sys/fs/cgroup/memory.swap.max"
@@ -265,8 +265,8 @@ def test_limits_are_set_shown_and_changed(runtime: Any, sandbox: Any) -> None:
 
 
 @pytest.mark.parametrize("started", [True, False], ids=["running", "created"])
-def test_a_container_made_without_processors_of_its_own_gets_some(runtime: Any, sandbox: Any, started: bool) -> None:
-    """As the kubelet's static CPU policy does it; what runs obeys, and what is started later."""
+def test_a_container_created_without_a_cpuset_can_be_given_one(runtime: Any, sandbox: Any, started: bool) -> None:
+    """As with the kubelet's static CPU policy, the update applies to running processes and to later ones."""
     allowed = "grep Cpus_allowed_list /proc/self/status"
     config = runtime.container_config("sh", "-c", f"while :; do {allowed}; sleep 0.1; done")
     container = runtime.create(sandbox, config)
@@ -284,7 +284,7 @@ def test_a_container_made_without_processors_of_its_own_gets_some(runtime: Any, 
 
 
 def test_oom_score(runtime: Any, sandbox: Any) -> None:
-    """Raised as asked; lowered where this machine lets the runtime do that, else left, with a warning."""
+    """The score is raised as requested. It is lowered if the host permits; otherwise it is kept, with a warning."""
 
     def score(value: int) -> Any:
         def change(config: cri.ContainerConfig) -> None:
@@ -327,7 +327,7 @@ def test_stats(runtime: Any, sandbox: Any) -> None:
         stats = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
         return stats if stats.writable_layer.used_bytes.value >= 300_000 else None
 
-    stats = runtime.wait_for(measured, "a size of the writable layer")  # which may be measured now and then
+    stats = runtime.wait_for(measured, "a size of the writable layer")  # which may be measured only periodically
     assert stats.attributes.id == container and stats.cpu.timestamp > 0 and stats.memory.timestamp > 0
     assert stats.cpu.usage_core_nano_seconds.value > 0 and stats.memory.working_set_bytes.value > 0
     assert stats.writable_layer.inodes_used.value >= 1
@@ -341,7 +341,7 @@ def test_stats(runtime: Any, sandbox: Any) -> None:
     runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.ContainerStats(request))
 
 
-def test_a_pods_processor_time_never_falls(runtime: Any, sandbox: Any) -> None:
+def test_a_pods_cpu_time_never_decreases(runtime: Any, sandbox: Any) -> None:
     def used() -> int:
         stats = runtime.cri.PodSandboxStats(cri.PodSandboxStatsRequest(pod_sandbox_id=sandbox[0])).stats
         return int(stats.linux.cpu.usage_core_nano_seconds.value)
@@ -373,12 +373,12 @@ def test_mounts(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     assert runtime.sh(container, "cat /ro/file /one/file; echo more > /rw/new") == "contentcontent"
     assert (tmp_path / "data" / "new").read_text() == "more\n"
     assert runtime.exec(container, "touch", "/ro/x").exit_code != 0
-    shown = {(m.container_path, m.host_path, m.readonly) for m in runtime.status(container).mounts}
-    assert ("/ro", str(tmp_path / "link"), True) in shown
+    reported = {(m.container_path, m.host_path, m.readonly) for m in runtime.status(container).mounts}
+    assert ("/ro", str(tmp_path / "link"), True) in reported
 
 
 def test_mount_targets_stay_inside_the_root(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
-    """Links in the way of a mount's target lead to places of the container, never of the host."""
+    """Symlinks in a mount's target path resolve within the container, never on the host."""
     trap, data = tmp_path / "trap", tmp_path / "data"
     data.mkdir()
     trap.mkdir()
@@ -393,7 +393,7 @@ def test_mount_targets_stay_inside_the_root(runtime: Any, sandbox: Any, tmp_path
     assert runtime.sh(container, f"ls -d {tmp_path}/victim/x") == f"{tmp_path}/victim/x"
 
 
-def test_mounts_that_are_refused(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
+def test_invalid_mounts_are_rejected(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     bad = (
         cri.Mount(container_path="/x", host_path=str(tmp_path / "missing")),
         cri.Mount(container_path="/x", host_path=str(tmp_path), recursive_read_only=True),

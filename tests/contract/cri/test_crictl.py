@@ -1,8 +1,8 @@
-"""Every command of crictl on our daemon, and ``ctl cri`` beside it.
+"""Runs every crictl command against cri_runtime, with both crictl and ``ctl cri``.
 
-``crictl.txt`` is what crictl 1.36 printed there, with what differs from run to run replaced: it is the contract for
-both. ``ctl cri`` is always held to it. crictl itself is when it is here: on PATH, or named by KNARR_CRICTL (Debian 12
-has no package of it); with KNARR_RECORD=1 it writes the file anew.
+``crictl.txt`` is the normalized output of crictl 1.36 and is the contract for both clients. ``ctl cri`` is always
+checked against it. crictl is checked if it is on PATH or named by KNARR_CRICTL (Debian 12 has no package for it). With
+KNARR_RECORD=1, the crictl run regenerates the file.
 """
 
 import contextlib
@@ -44,7 +44,7 @@ STREAMS = ("exec", "attach", "logs")
 
 
 class Talk:
-    """One client's commands and what they print, made the same for all runs."""
+    """One client's commands and their output, normalized across runs."""
 
     def __init__(self, command: list[str], config: Path, names: dict[str, str]) -> None:
         self.command = [*command, "--config", str(config)]
@@ -53,7 +53,7 @@ class Talk:
         self.running: list[subprocess.Popen[str]] = []
 
     def __call__(self, *words: str, input: str = "", keep: bool = True, names: str = "") -> str:
-        """Run to the end; returns standard output. ``names``: how its only line is called from now on."""
+        """Run a command to completion and return stdout. ``names`` is the placeholder for its only line from now on."""
         if self.command[0] == sys.executable and words[0] not in STREAMS:
             done = self._in_process(words)
         else:
@@ -68,7 +68,7 @@ class Talk:
         return done.stdout.strip()
 
     def _in_process(self, words: tuple[str, ...]) -> subprocess.CompletedProcess[str]:
-        """``ctl`` by its entrance, without the third of a second that a process takes."""
+        """Run ``ctl`` through its entry point, avoiding a third of a second of process startup."""
         out, err = io.StringIO(), io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             try:
@@ -78,14 +78,14 @@ class Talk:
         return subprocess.CompletedProcess(words, code if isinstance(code, int) else 0, out.getvalue(), err.getvalue())
 
     def start(self, *words: str) -> "subprocess.Popen[str]":
-        """Run and go on."""
+        """Start a command without waiting for it."""
         pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
         process: subprocess.Popen[str] = subprocess.Popen([*self.command, *words], **pipes)
         self.running.append(process)
         return process
 
     def tell(self, words: tuple[str, ...], output: str, code: int) -> None:
-        """Add a command to the transcript. Its failure is 1: ``ctl cri exec`` ends with the command's own code."""
+        """Add a command to the transcript. Any failure counts as 1: ``ctl cri exec`` passes on the command's code."""
         self.lines += [self._same(f"$ {' '.join(words)}"), *self._document(output), f"exit {min(code, 1)}", ""]
 
     def _document(self, output: str) -> list[str]:
@@ -96,7 +96,7 @@ class Talk:
         return json.dumps(self._shape(data), indent=1, sort_keys=True, ensure_ascii=False).splitlines()
 
     def _shape(self, value: Any, key: str = "") -> Any:
-        """A document without what the daemon, the machine or the moment decides."""
+        """Remove the fields of a document that depend on the daemon, the host or the time."""
         if isinstance(value, dict):
             return {k: self._shape(v, k) for k, v in value.items() if k not in DAEMONS_OWN}
         if isinstance(value, list):
@@ -170,7 +170,7 @@ def _container(name: str, command: tuple[str, ...]) -> str:
 
 def test_every_command(talk: Talk, knarr: Any, push: Callable[..., str], registry: str, tmp_path: Path) -> None:
     container = life_begins(talk, knarr, tmp_path)
-    looking(talk, container)
+    run_inspection_commands(talk, container)
     streams(talk, container, tmp_path)
     pictures(talk, push, registry)
     life_ends(talk, container, tmp_path)
@@ -181,7 +181,7 @@ def test_every_command(talk: Talk, knarr: Any, push: Callable[..., str], registr
 
 
 def life_begins(talk: Talk, knarr: Any, files: Path) -> str:
-    """runp, create, start: a container that has spoken. Its id."""
+    """runp, create, start. Return the ID of a container that has written output."""
     pod = talk("runp", f"{files}/web.json", names="POD")
     container = talk("create", pod, f"{files}/main.yaml", f"{files}/web.json", names="CONTAINER")
     talk("start", container)
@@ -189,25 +189,25 @@ def life_begins(talk: Talk, knarr: Any, files: Path) -> str:
     return container
 
 
-def looking(talk: Talk, container: str) -> None:
+def run_inspection_commands(talk: Talk, container: str) -> None:
     """version, info, pods, ps, inspect, inspectp, stats, statsp, metricsp, logs, exec, update, runtime-config."""
     pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
     talk("version")
     talk("info", "-q")
     talk("info", "-o", "go-template", "--template", "{{.features.supplemental_groups_policy}}")
     talk("runtime-config")
-    for words in (("pods",), ("pods", "-q"), ("pods", "-v"), ("pods", "-o", "json"), ("pods", "--name", "nobody")):
-        talk(*words)
-    for words in (("ps",), ("ps", "-q"), ("ps", "-v"), ("ps", "-o", "json"), ("ps", "-s", "exited")):
-        talk(*words)
-    for words in (
+    for args in (("pods",), ("pods", "-q"), ("pods", "-v"), ("pods", "-o", "json"), ("pods", "--name", "nobody")):
+        talk(*args)
+    for args in (("ps",), ("ps", "-q"), ("ps", "-v"), ("ps", "-o", "json"), ("ps", "-s", "exited")):
+        talk(*args)
+    for args in (
         ("inspect", container),
         ("inspectp", pod),
         ("inspect", "-q", "-o", "table", container),
         ("inspectp", "-q", "-o", "table", pod),
         ("inspect", "-o", "go-template", "--template", "{{.status.id}}", container),
     ):
-        talk(*words)
+        talk(*args)
     talk("inspect", "no-such-id")
     talk("logs", container)
     talk("logs", "--tail", "1", container)
@@ -255,7 +255,7 @@ def streams(talk: Talk, container: str, files: Path) -> None:
 
 
 def _first_event(talk: Talk, files: Path) -> str:
-    """The output of events for a pod's start; pods are made until the stream is open, as there is no replay."""
+    """Return the events output for a pod's start. Events are not replayed, so create pods until the stream is open."""
     process = talk.start("events")
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)
@@ -272,7 +272,7 @@ def _first_event(talk: Talk, files: Path) -> str:
 
 
 def _documents(text: str) -> Iterator[Any]:
-    """The documents of a stream, as far as they are whole."""
+    """Return the complete documents in a stream."""
     decoder = json.JSONDecoder()
     while text := text.lstrip():
         try:
@@ -288,8 +288,8 @@ def pictures(talk: Talk, push: Callable[..., str], registry: str) -> None:
     push("crictl/one", "one", {"User": "1000"})
     name = f"{registry}/crictl/one:v1"
     talk("pull", "--pull-timeout", "1m30s", name)
-    for words in (("images", name), ("images", "-q", name), ("images", "-o", "json", name), ("inspecti", name)):
-        talk(*words)
+    for args in (("images", name), ("images", "-q", name), ("images", "-o", "json", name), ("inspecti", name)):
+        talk(*args)
     talk("images", "--digests", "--no-trunc", "--pinned", name)
     talk("inspecti", "-q", "-o", "table", name)
     talk("imagefsinfo")

@@ -1,4 +1,4 @@
-"""The hooks in the specs of devices (CDI), as NVIDIA's use them."""
+"""Hooks in CDI device specs, as NVIDIA's specs use them."""
 
 import json
 import os

@@ -1,8 +1,9 @@
-"""Random calls, sent to containerd and to our runtime in step: both must answer alike.
+"""Differential test: the same random calls to containerd and cri_runtime must get the same responses.
 
-Each run is one seed. Ids become the names that this test gives, times whether there is one; what containerd 1.6 does
-not know is left out, and of refusals only the codes are compared that CRI's clients tell apart. On a difference the
-seed, the call and both answers are shown. A long run is ``make differential-cri SEEDS=100``.
+Each run uses one seed. IDs are replaced by the names that this test assigns, and timestamps by whether they are set.
+Fields that containerd 1.6 does not support are omitted, and errors are compared only by the codes that CRI clients
+distinguish. A mismatch prints the seed, the call and both responses. For a long run, use ``make differential-cri
+SEEDS=100``.
 """
 
 import os
@@ -26,7 +27,7 @@ STAYS = ["sleep", "1000"]
 ENDS = [["true"], ["sh", "-c", "echo out; echo err >&2; exit 3"], ["no-such-program"]]
 
 DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
-DIFFERS = {  # (rpc, our answer, containerd's): why
+DIFFERS = {  # (rpc, our response, containerd's): reason
     ("StopContainer", "done", "NOT_FOUND"): "CRI wants success when there is nothing to stop",
     ("StopPodSandbox", "done", "NOT_FOUND"): "likewise",
     ("CreateContainer", "refused", "NOT_FOUND"): "it misses the process of a stopped pod",
@@ -39,7 +40,7 @@ PRESENT = {"created_at", "started_at", "finished_at", "ip", "log_path"}
 
 
 class Calls:
-    """A source of random calls. Pods and containers have names in them; each runtime has its own ids for these."""
+    """Generates random calls. They refer to pods and containers by name; each runtime has its own IDs for them."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -101,27 +102,27 @@ class Calls:
 
     def look(self) -> tuple[str, dict[str, Any]]:
         containers = self.random.random() < 0.7
-        wanted: dict[str, Any] = {"label_selector": self.labels()}
+        list_filter: dict[str, Any] = {"label_selector": self.labels()}
         if self.random.random() < 0.3:
-            wanted["id"] = self.named(list(self.containers) if containers else self.pods)
+            list_filter["id"] = self.named(list(self.containers) if containers else self.pods)
         if self.random.random() < 0.3:
-            wanted["state"] = {"state": self.random.randrange(4 if containers else 2)}
+            list_filter["state"] = {"state": self.random.randrange(4 if containers else 2)}
         if self.random.random() < 0.3 and containers:
-            wanted["pod_sandbox_id"] = self.named(self.pods)
-        return "ListContainers" if containers else "ListPodSandbox", {"filter": wanted}
+            list_filter["pod_sandbox_id"] = self.named(self.pods)
+        return "ListContainers" if containers else "ListPodSandbox", {"filter": list_filter}
 
     def labels(self) -> dict[str, str]:
         return {name: self.random.choice("12") for name in "xy" if self.random.random() < 0.3}
 
     def named(self, names: list[str]) -> str:
-        """Mostly one of the last, sometimes (``…``) by the beginning of its id; or what is not there."""
+        """Pick a name: usually a recent one, sometimes (``…``) by ID prefix, or one that does not exist."""
         if not names or self.random.random() < 0.05:
             return "0" * 64
         return self.random.choice(names[-3:]) + self.random.choice(["", "", "", "…"])
 
 
 class Side:
-    """One of both runtimes, with its ids for the names."""
+    """One of the two runtimes, with its mapping from names to IDs."""
 
     def __init__(self, runtime: Any, logs: Path) -> None:
         self.runtime, self.logs = runtime, logs
@@ -129,8 +130,8 @@ class Side:
         self.configs: dict[str, cri.PodSandboxConfig] = {}
 
     def answer(self, rpc: str, fields: dict[str, Any], folder: str) -> Any:
-        """The response as plain data, with names for ids, or how it was refused. ``folder`` names the new object."""
-        request = getattr(cri, f"{rpc}Request")(**renamed(fields, self.ids))
+        """Return the response as plain data with names for IDs, or the error. ``folder`` names the new object."""
+        request = getattr(cri, f"{rpc}Request")(**replace_names(fields, self.ids))
         if rpc == "RunPodSandbox":
             request.config.log_directory = str(self.logs / folder)
             request.config.linux.cgroup_parent = f"/{self.runtime.tag}"
@@ -148,41 +149,45 @@ class Side:
             (full,) = (value for _, value in response.ListFields())
             self.ids |= {folder: full, f"{folder}…": full[:13]}
         names = {full: name for name, full in self.ids.items()}
-        return plain(renamed(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
+        return plain(replace_names(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
 
     def said(self) -> dict[str, list[str]]:
-        """The containers' output, by the names of their logs; without times, and without order among streams."""
+        """Return the containers' output by log name, ignoring timestamps and the order between streams."""
         files = self.logs.rglob("*.log")
         return {path.name: sorted(line.split(" ", 1)[1] for line in path.read_text().splitlines()) for path in files}
 
 
-def renamed(value: Any, names: dict[str, str]) -> Any:
+def replace_names(value: Any, names: dict[str, str]) -> Any:
     """``value`` with every string that is in ``names`` replaced."""
     if isinstance(value, dict):
-        return {key: renamed(item, names) for key, item in value.items()}
+        return {key: replace_names(item, names) for key, item in value.items()}
     if isinstance(value, list):
-        return [renamed(item, names) for item in value]
+        return [replace_names(item, names) for item in value]
     return names.get(value, value) if isinstance(value, str) else value
 
 
 def plain(value: Any) -> Any:
-    """Without what may differ; lists in an order of their own."""
+    """Remove the fields that may differ, and sort lists."""
     if isinstance(value, dict):
         return {key: key in PRESENT or plain(item) for key, item in value.items() if key not in LEFT_OUT}
     return sorted(map(plain, value), key=repr) if isinstance(value, list) else value
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_every_answer_is_containerds(knarr: Any, containerd: Any, tmp_path: Path, seed: int) -> None:
-    calls, ours, theirs = Calls(seed), Side(knarr, tmp_path / "ours"), Side(containerd, tmp_path / "theirs")
+def test_every_response_matches_containerd(knarr: Any, containerd: Any, tmp_path: Path, seed: int) -> None:
+    calls, actual_side, reference_side = (
+        Calls(seed),
+        Side(knarr, tmp_path / "ours"),
+        Side(containerd, tmp_path / "theirs"),
+    )
     try:
         for step in range(CALLS):
             rpc, fields = calls.next()
             new_id = calls.pods[-1] if rpc == "RunPodSandbox" else next(reversed(calls.containers), "")
-            expected, actual = (side.answer(rpc, fields, new_id) for side in (theirs, ours))
+            expected, actual = (side.answer(rpc, fields, new_id) for side in (reference_side, actual_side))
             if actual != expected and (rpc, str(actual), str(expected)) not in DIFFERS:
                 pytest.fail(f"seed {seed}, step {step}: {rpc} {fields}\nours:       {actual}\ncontainerd: {expected}")
-        assert ours.said() == theirs.said()
+        assert actual_side.said() == reference_side.said()
     finally:
-        for side in (ours, theirs):
+        for side in (actual_side, reference_side):
             side.runtime.remove_all()

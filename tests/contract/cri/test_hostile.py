@@ -1,4 +1,4 @@
-"""Containers that use up what they can: neighbours go on, and the daemon neither blocks nor grows without bound."""
+"""Containers that exhaust resources: other pods keep working, and the daemon neither blocks nor grows unboundedly."""
 
 import asyncio
 import re
@@ -43,7 +43,7 @@ def neighbour(runtime: Any) -> Iterator[str]:
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of a quarter of a mebibyte."""
+    """A 256 KiB file system."""
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256k", "small", tmp_path], check=True)
     yield tmp_path
     subprocess.run(["umount", "-l", tmp_path], check=True)
@@ -133,13 +133,13 @@ def test_the_output_of_a_process_that_writes_for_ever_is_bounded(runtime: Any, s
     assert result.exit_code == 0 and len(result.stdout) <= 16 * MIB
     for _ in range(4):
         runtime.exec(container, "sh", "-c", "head -c 40000000 /dev/zero; head -c 40000000 /dev/zero >&2")
-    assert rss(runtime.process.pid) - before < 96 * MIB  # an answer and its copies on the way; not 320 MiB
+    assert rss(runtime.process.pid) - before < 96 * MIB  # a response and its in-flight copies; not 320 MiB
 
 
 def test_the_end_of_a_container_whose_output_another_holds_is_noticed(
     runtime: Any, sandbox: Any, tmp_path: Path
 ) -> None:
-    """A container hands its output to a process that is not killed with it, and which writes for ever."""
+    """A container passes its stdout to a process that is not killed with it and that writes forever."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listener.bind(str(tmp_path / "s"))
     listener.listen()
@@ -155,7 +155,7 @@ def test_the_end_of_a_container_whose_output_another_holds_is_noticed(
     writer = threading.Thread(target=_write_until, args=(output, over))
     writer.start()
     try:
-        connection.close()  # the container ends
+        connection.close()  # the container exits
         assert runtime.exited(container).exit_code == 0
         runtime.remove(sandbox[0])
     finally:
@@ -193,7 +193,7 @@ def test_an_attached_client_that_does_not_read_holds_nobody_up(runtime: Any, san
             "Sec-WebSocket-Protocol: v4.channel.k8s.io\r\n\r\n".encode()
         )
         await writer.drain()
-        await asyncio.wait_for(reader.readuntil(b"tick"), 60)  # attached; and from here on not a byte is read
+        await asyncio.wait_for(reader.readuntil(b"tick"), 60)  # attached; nothing is read from here on
         await asyncio.to_thread(runtime.sh, container, "touch /dev/shm/go")
         status = await asyncio.to_thread(runtime.exited, container)
         assert status.exit_code == 5
@@ -224,7 +224,7 @@ def test_a_log_that_became_a_pipe_or_a_link_is_not_opened(runtime: Any, sandbox:
 
 
 def test_files_without_number_are_not_counted_to_the_end(runtime: Any, sandbox: Any) -> None:
-    """Metrics name them; a hundred processes with a thousand each would cost seconds, millions minutes."""
+    """Metrics count open files. A thousand in each of a hundred processes would take seconds; millions, minutes."""
     script = (
         "import os, time\nfor _ in range(1000): os.dup(0)\n"
         "for _ in range(100): os.fork() or time.sleep(1000)\nprint('open', flush=True); time.sleep(1000)"
@@ -237,12 +237,12 @@ def test_files_without_number_are_not_counted_to_the_end(runtime: Any, sandbox: 
 
 
 def test_the_runtime_watches_no_files(runtime: Any, sandbox: Any) -> None:
-    """So no container can use up the inotify instances and watches that it needs."""
+    """So no container can exhaust inotify instances or watches that the runtime needs."""
     container = runtime.run(sandbox)
     runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container))
     links = []
     for pid in runtime.pids():
-        with suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+        with suppress(FileNotFoundError, ProcessLookupError):  # it has exited
             for fd in Path(f"/proc/{pid}/fd").iterdir():
                 with suppress(OSError):  # it is closed
                     links.append(str(fd.readlink()))

@@ -1,4 +1,4 @@
-"""The image service, with a registry of ours as the source of both runtimes."""
+"""The image service, with both runtimes pulling from a knarr registry."""
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +16,7 @@ Push = Callable[..., str]
 
 
 class Images:
-    """Short forms of the image service; what is pulled here is removed in the end."""
+    """Helpers for the image service. Pulled images are removed afterwards."""
 
     def __init__(self, channel: Any) -> None:
         self.stub = runtime_pb2_grpc.ImageServiceStub(channel)
@@ -25,13 +25,13 @@ class Images:
     def pull(self, name: str) -> str:
         """PullImage."""
         self.pulled.add(name)
-        answer: str = self.stub.PullImage(cri.PullImageRequest(image=cri.ImageSpec(image=name))).image_ref
-        return answer
+        response: str = self.stub.PullImage(cri.PullImageRequest(image=cri.ImageSpec(image=name))).image_ref
+        return response
 
     def status(self, name: str) -> cri.Image | None:
-        """ImageStatus; None when it is not there."""
-        answer = self.stub.ImageStatus(cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
-        return answer.image if answer.HasField("image") else None
+        """ImageStatus; None if the image is absent."""
+        response = self.stub.ImageStatus(cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
+        return response.image if response.HasField("image") else None
 
     def ids(self) -> set[str]:
         """ListImages."""
@@ -64,13 +64,13 @@ def test_an_image_is_pulled_reported_and_removed(images: Images, push: Push, reg
         assert (image.id, list(image.repo_tags), list(image.repo_digests)) == (ref, [name], [by_digest])
         assert image.size > 0
     assert images.ids() == before | {ref}
-    assert images.pull(name) == ref  # again: no harm
+    assert images.pull(name) == ref  # idempotent
     with ThreadPoolExecutor(5) as threads:
         list(threads.map(images.remove, [name] * 5))
     assert images.status(name) is None and images.ids() == before
 
 
-def test_by_digest_an_image_has_no_tag(images: Images, push: Push, registry: str) -> None:
+def test_an_image_pulled_by_digest_has_no_tag(images: Images, push: Push, registry: str) -> None:
     digest = push("test/digest", "digest")
     name = f"{registry}/test/digest@{digest}"
     images.pull(name)
@@ -78,7 +78,9 @@ def test_by_digest_an_image_has_no_tag(images: Images, push: Push, registry: str
     assert image is not None and (list(image.repo_tags), list(image.repo_digests)) == ([], [name])
 
 
-def test_the_same_content_is_one_image_and_goes_with_all_its_names(images: Images, push: Push, registry: str) -> None:
+def test_identical_content_is_one_image_and_is_removed_with_all_its_names(
+    images: Images, push: Push, registry: str
+) -> None:
     for tag in ("a", "b", "c"):
         push("test/tags", "tags", tag=tag)
     names = [f"{registry}/test/tags:{tag}" for tag in ("a", "b", "c")]
@@ -133,7 +135,7 @@ def test_a_pulled_image_runs(
     assert status.image.image in (name, ref) and status.image_ref
 
 
-def test_the_directories_that_an_image_declares_are_there_in_a_read_only_root(
+def test_the_directories_that_an_image_declares_exist_in_a_read_only_root(
     images: Images, push: Push, registry: str, runtime: Any, sandbox: Any, programs_layer: Any
 ) -> None:
     push("test/declares", programs_layer(("sh",)), {"Volumes": {"/data": {}}, "WorkingDir": "/work/here"})
@@ -146,5 +148,5 @@ def test_the_directories_that_an_image_declares_are_there_in_a_read_only_root(
     script = "pwd; echo kept > /data/file; read word < /data/file; echo $word; echo lost > /file || echo read-only"
     container = runtime.run(sandbox, "/bin/sh", "-c", script, change=readonly)
     runtime.exited(container)
-    said = [line.split(" ", 3) for line in runtime.log_of(container).splitlines()]
-    assert [text for _, stream, _, text in said if stream == "stdout"] == ["/work/here", "kept", "read-only"]
+    log_entries = [line.split(" ", 3) for line in runtime.log_of(container).splitlines()]
+    assert [text for _, stream, _, text in log_entries if stream == "stdout"] == ["/work/here", "kept", "read-only"]

@@ -42,7 +42,7 @@ def install(program: Path, text: str) -> None:
 
 @pytest.fixture
 def with_cni(mortal: Any) -> Any:
-    """A daemon whose pods are attached by a plugin of the test's own, ``late``, which is not there yet."""
+    """A daemon whose pod network uses the test's own CNI plugin, ``late``, which is not installed yet."""
     mortal.stop()
     mortal.flags = ("--cni-conf-dir", str(mortal.base), "--cni-bin-dir", str(mortal.base))
     config = {"cniVersion": "1.0.0", "name": "test", "plugins": [{"type": "late"}]}
@@ -51,7 +51,7 @@ def with_cni(mortal: Any) -> Any:
     return mortal
 
 
-def test_a_pod_whose_network_fails_may_try_again(with_cni: Any) -> None:
+def test_a_pod_whose_network_setup_fails_can_be_retried(with_cni: Any) -> None:
     config = with_cni.sandbox_config()
     for _ in range(2):
         error = with_cni.refuses(grpc.StatusCode.UNKNOWN, lambda: with_cni.run_sandbox(config))
@@ -60,7 +60,7 @@ def test_a_pod_whose_network_fails_may_try_again(with_cni: Any) -> None:
     with_cni.run_sandbox(config)
 
 
-def test_a_network_that_keeps_a_dead_pod_ends_no_daemon(with_cni: Any) -> None:
+def test_a_failed_network_teardown_of_a_dead_pod_does_not_crash_the_daemon(with_cni: Any) -> None:
     plugin = with_cni.base / "late"
     install(plugin, PLUGIN)
     sandbox, neighbour = with_cni.run_sandbox(), with_cni.run(with_cni.run_sandbox())
@@ -76,7 +76,7 @@ def test_a_network_that_keeps_a_dead_pod_ends_no_daemon(with_cni: Any) -> None:
     with_cni.remove(sandbox[0])
 
 
-def test_on_a_full_disk_pods_end_and_names_stay_free(small: Any) -> None:
+def test_on_a_full_disk_pods_can_be_stopped_and_names_are_not_reserved(small: Any) -> None:
     greedy, other = small.run_sandbox(), small.run_sandbox()
     filling = "dd if=/dev/zero of=/fill bs=1M; dd if=/dev/zero of=/rest bs=4k; echo full; sleep 1000"
     filler = small.run(greedy, "sh", "-c", filling)
@@ -94,7 +94,7 @@ def test_on_a_full_disk_pods_end_and_names_stay_free(small: Any) -> None:
     assert small.sh(small.run(small.run_sandbox()), "echo fine") == "fine"
 
 
-def test_a_start_that_is_given_up_goes_on_alone(mortal: Any) -> None:
+def test_a_cancelled_start_continues_in_the_background(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.create(sandbox, mortal.container_config("sh", "-c", "echo begun; sleep 1000"))
     request = cri.StartContainerRequest(container_id=container)
@@ -127,16 +127,16 @@ def test_containers_that_cannot_start_get_a_stopped_event(mortal: Any) -> None:
     stream.cancel()
 
 
-def test_a_removal_that_is_given_up_goes_on_alone(mortal: Any) -> None:
+def test_a_cancelled_removal_continues_in_the_background(mortal: Any) -> None:
     for number in range(24):
         request = cri.RemovePodSandboxRequest(pod_sandbox_id=mortal.run_sandbox()[0])
         first = mortal.cri.RemovePodSandbox.future(request)
-        time.sleep(0.001 * (number % 12))  # another moment of it each time
+        time.sleep(0.001 * (number % 12))  # cancel at a different point each time
         first.cancel()
         mortal.cri.RemovePodSandbox(request)
 
 
-def test_a_range_that_is_no_network_is_refused_in_plain_words(mortal: Any) -> None:
+def test_an_invalid_pod_cidr_is_rejected_with_a_clear_message(mortal: Any) -> None:
     mortal.stop()
     own, mortal.pod_cidr = mortal.pod_cidr, ""
     mortal.start()

@@ -1,4 +1,4 @@
-"""NRI, with a plugin that knows nothing of our code: a socket, its two framings, and the messages."""
+"""NRI, tested with an independent plugin that implements the socket, its two framings, and the messages."""
 
 import os
 import socket
@@ -28,7 +28,7 @@ Answer = Callable[[Any], Any]
 
 
 class Refused(Exception):
-    """A plugin's no; ``code`` is gRPC's."""
+    """A plugin's error response; ``code`` is a gRPC status code."""
 
     def __init__(self, text: str, code: int = 2) -> None:
         super().__init__(text)
@@ -36,7 +36,7 @@ class Refused(Exception):
 
 
 class Plugin:
-    """A plugin. ``answers`` by method: from the request to a message, or raising Refused; else it agrees."""
+    """A plugin. ``answers`` maps methods to handlers that return a message or raise Refused. Other methods succeed."""
 
     def __init__(self, path: Path, name: str = "one", index: str = "10", events: int = ALL, **answers: Answer) -> None:
         self.events, self.answers = events, {"Configure": self._configure, "Synchronize": self._synchronize, **answers}
@@ -67,11 +67,11 @@ class Plugin:
         return response.payload
 
     def close(self) -> None:
-        """Leave."""
+        """Disconnect."""
         self.socket.close()
 
     def methods(self, **wanted: str) -> list[str]:
-        """The calls that it heard about a pod or container."""
+        """Return the calls that the plugin received about a pod or container."""
         kind, name = next(iter(wanted.items()))
         return [method for method, request in self.heard if getattr(request, kind).id == name]
 
@@ -141,14 +141,14 @@ class Plugin:
         data = body.SerializeToString()
         frame = struct.pack(">IIBB", len(data), stream, kind, 0) + data
         with self._writing:
-            # In two pieces: where one ends is nobody's business.
+            # Send in two chunks: the receiver must not depend on chunk boundaries.
             for piece in (frame[:7], frame[7:]):
                 self.socket.sendall(struct.pack(">II", connection, len(piece)) + piece)
 
 
 @pytest.fixture
 def runtime(with_nri: Any) -> Iterator[Any]:
-    """A daemon that takes plugins; each test must leave it without pods."""
+    """A daemon that accepts plugins. Each test must leave it without pods."""
     yield with_nri
     with_nri.remove_all()
     with_nri.assert_clean()
@@ -156,7 +156,7 @@ def runtime(with_nri: Any) -> Iterator[Any]:
 
 @pytest.fixture
 def plug(runtime: Any) -> Iterator[Callable[..., Plugin]]:
-    """``plug(name, index, events, Method=answer...)``: a plugin that is ready."""
+    """``plug(name, index, events, Method=handler...)`` returns a ready plugin."""
     plugins: list[Plugin] = []
 
     def call(*args: Any, wait: bool = True, **answers: Any) -> Plugin:
@@ -172,7 +172,7 @@ def plug(runtime: Any) -> Iterator[Callable[..., Plugin]]:
 
 
 def settle(runtime: Any, plugin: Plugin) -> None:
-    """Until the plugin is asked: that it answered Synchronize comes a moment before."""
+    """Wait until the plugin receives calls, which is shortly after it responds to Synchronize."""
     assert plugin.ready.wait(60)
 
     def asked() -> bool:
@@ -195,7 +195,7 @@ def refusing(text: str, code: int = 2) -> Answer:
     return answer
 
 
-def test_a_plugin_hears_the_life_of_a_pod_in_order(runtime: Any, plug: Any) -> None:
+def test_a_plugin_receives_pod_lifecycle_events_in_order(runtime: Any, plug: Any) -> None:
     plugin = plug()
     sandbox = runtime.run_sandbox(runtime.sandbox_config(labels={"l": "1"}, annotations={"a": "2"}))
     config = runtime.container_config("sh", "-c", "exit 3", labels={"c": "4"})
@@ -206,8 +206,8 @@ def test_a_plugin_hears_the_life_of_a_pod_in_order(runtime: Any, plug: Any) -> N
     runtime.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
     runtime.remove(sandbox[0])
     runtime.wait_for(lambda: "RemovePodSandbox" in plugin.methods(pod=sandbox[0]), "the end of the pod")
-    heard = [method for method in plugin.methods(pod=sandbox[0]) if not method.startswith("Post")]
-    assert heard == [
+    received = [method for method in plugin.methods(pod=sandbox[0]) if not method.startswith("Post")]
+    assert received == [
         "RunPodSandbox",
         *("CreateContainer", "StartContainer", "StopContainer", "RemoveContainer"),
         *("StopPodSandbox", "RemovePodSandbox"),
@@ -230,7 +230,7 @@ def test_a_plugin_gets_only_the_events_that_it_subscribed_to(runtime: Any, plug:
     assert other.methods(pod=sandbox) == ["StopPodSandbox"]
 
 
-def test_adjustments_are_made(runtime: Any, plug: Any, tmp_path: Path) -> None:
+def test_adjustments_are_applied(runtime: Any, plug: Any, tmp_path: Path) -> None:
     device = next(path for path in sorted(Path("/dev").iterdir()) if path.is_char_device() and path.name not in OF_ALL)
     number = device.stat().st_rdev
     adjust = nri.ContainerAdjustment(
@@ -293,7 +293,7 @@ def test_an_unsupported_adjustment_is_refused(runtime: Any, plug: Any, adjust: A
     runtime.create(sandbox, runtime.container_config("true"))
 
 
-def test_a_refusal_leaves_nothing_and_others_hear_of_it(runtime: Any, plug: Any) -> None:
+def test_a_plugin_error_leaks_nothing_and_other_plugins_are_notified(runtime: Any, plug: Any) -> None:
     agreeing = plug("agreeing", "00")
     plugin = plug("refusing", "90")
     plugin.answers["RunPodSandbox"] = refusing("no pods today")
@@ -305,12 +305,14 @@ def test_a_refusal_leaves_nothing_and_others_hear_of_it(runtime: Any, plug: Any)
     del plugin.answers["RunPodSandbox"]
     sandbox = runtime.run_sandbox(config)
     plugin.answers["CreateContainer"] = refusing("no containers")
-    wanted = runtime.container_config("sleep", "1000")
-    assert "no containers" in runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, wanted))
+    container_config = runtime.container_config("sleep", "1000")
+    assert "no containers" in runtime.refuses(
+        grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, container_config)
+    )
     assert not runtime.cri.ListContainers(cri.ListContainersRequest()).containers
     assert agreeing.heard[-1][0] == "RemoveContainer"
     del plugin.answers["CreateContainer"]
-    container = runtime.create(sandbox, wanted)
+    container = runtime.create(sandbox, container_config)
     plugin.answers["StartContainer"] = refusing("not yet")
     assert "not yet" in runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.start_container(container))
     del plugin.answers["StartContainer"]
@@ -318,7 +320,7 @@ def test_a_refusal_leaves_nothing_and_others_hear_of_it(runtime: Any, plug: Any)
     assert runtime.status(container).state == cri.CONTAINER_RUNNING
 
 
-def test_nothing_is_shown_before_plugins_have_agreed(runtime: Any, plug: Any) -> None:
+def test_nothing_is_listed_before_plugins_have_approved_it(runtime: Any, plug: Any) -> None:
     reached, go = threading.Event(), threading.Event()
 
     def slow(_: Any) -> Any:
@@ -338,7 +340,7 @@ def test_nothing_is_shown_before_plugins_have_agreed(runtime: Any, plug: Any) ->
     assert call.result(60).pod_sandbox_id == hidden
 
 
-def test_two_plugins_may_not_want_different_things_of_one(runtime: Any, plug: Any) -> None:
+def test_conflicting_adjustments_from_two_plugins_are_rejected(runtime: Any, plug: Any) -> None:
     for name, index in (("late", "20"), ("early", "10")):
         plug(name, index, CreateContainer=adjusting(nri.ContainerAdjustment(env=[nri.KeyValue(key="X", value=name)])))
     sandbox, config = runtime.run_sandbox(), runtime.container_config("true")
@@ -348,10 +350,10 @@ def test_two_plugins_may_not_want_different_things_of_one(runtime: Any, plug: An
 
 def test_limits_are_changed_by_plugins(runtime: Any, plug: Any) -> None:
     def halved(request: Any) -> Any:
-        answer = nri.UpdateContainerResponse()
-        update = answer.update.add(container_id=request.container.id)
+        response = nri.UpdateContainerResponse()
+        update = response.update.add(container_id=request.container.id)
         update.linux.resources.memory.limit.value = request.linux_resources.memory.limit.value // 2
-        return answer
+        return response
 
     plugin = plug(UpdateContainer=halved)
     container = runtime.run(runtime.run_sandbox())
@@ -368,7 +370,7 @@ def test_limits_are_changed_by_plugins(runtime: Any, plug: Any) -> None:
         plugin.call("UpdateContainers", nri.UpdateContainersRequest(evict=[b"\n\x01x"]))
 
 
-def test_a_late_plugin_learns_of_everything(runtime: Any, plug: Any) -> None:
+def test_a_late_plugin_is_synchronized_with_all_state(runtime: Any, plug: Any) -> None:
     sandbox = runtime.run_sandbox()
     before = runtime.create(sandbox, runtime.container_config("true", name="before"))
     reached, go = threading.Event(), threading.Event()
@@ -389,7 +391,7 @@ def test_a_late_plugin_learns_of_everything(runtime: Any, plug: Any) -> None:
     assert "CreateContainer" in plugin.methods(container=container)
 
 
-def test_older_plugins_hear_state_changes(runtime: Any, plug: Any) -> None:
+def test_older_plugins_receive_state_changes(runtime: Any, plug: Any) -> None:
     unimplemented = refusing("unknown", 12)
     plugin = plug("old", "10", 0b11, RunPodSandbox=unimplemented, StopPodSandbox=unimplemented, wait=False)
     assert plugin.ready.wait(60)
@@ -404,7 +406,7 @@ def test_older_plugins_hear_state_changes(runtime: Any, plug: Any) -> None:
     assert events[:2] == [nri.RUN_POD_SANDBOX, nri.STOP_POD_SANDBOX]
 
 
-def test_a_plugin_that_dies_holds_nobody_up(runtime: Any, plug: Any) -> None:
+def test_a_plugin_that_dies_blocks_nothing(runtime: Any, plug: Any) -> None:
     plugin = plug()
 
     def dying(_: Any) -> Any:
@@ -425,7 +427,7 @@ def test_a_plugin_that_dies_holds_nobody_up(runtime: Any, plug: Any) -> None:
         struct.pack(">II", 2, 10) + struct.pack(">IIBB", 0xFFFFFFFF, 1, 1, 0),
     ],
 )
-def test_garbage_ends_its_connection_only(runtime: Any, plug: Any, garbage: bytes) -> None:
+def test_malformed_data_closes_only_its_own_connection(runtime: Any, plug: Any, garbage: bytes) -> None:
     plugin = plug()
     with socket.socket(socket.AF_UNIX) as stranger:
         stranger.connect(str(runtime.base / "nri.sock"))

@@ -1,4 +1,4 @@
-"""That the table of what containerd does not run names what there is."""
+"""Checks that the list of tests skipped on containerd names only existing tests."""
 
 import importlib.util
 import re

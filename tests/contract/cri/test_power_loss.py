@@ -1,8 +1,8 @@
-"""Power loss between any two writes: a daemon starts on what the disk had then, and everything is true again.
+"""Power loss between any two writes: a daemon that starts from that disk state recovers a consistent state.
 
-A daemon is recorded while a pod lives its life: what is on disk before each of its changes. Then recovery runs on each
-of these images, with the kernel as it is after a boot: without processes, namespaces, mounts and cgroups of any pod.
-What was written but not synced may be torn: each such file is also tried cut in half, and all of them empty or missing.
+The disk is recorded before each change that a daemon makes during a pod's lifecycle. Recovery then runs on each of
+these images, with the kernel as after a boot: no pod has processes, namespaces, mounts or cgroups. Unsynced writes may
+be torn, so each such file is also tested truncated to half, and all of them empty or missing.
 """
 
 import pickle
@@ -33,7 +33,7 @@ Image = dict[str, bytes | Path | None]
 
 @dataclass
 class Recording:
-    """The images in order, and how many there were when something had been told, or was asked for."""
+    """The images in order, and the image count at each acknowledgment or request."""
 
     base: Path
     file: Path
@@ -43,24 +43,24 @@ class Recording:
     marks: dict[str, int] = field(default_factory=dict)
 
     def mark(self, name: str) -> None:
-        """Something has been told, or will be asked for now."""
+        """Mark that an operation was acknowledged or is about to be requested."""
         self.marks[name] = self.file.stat().st_size
 
     def images(self) -> Iterator[tuple[int, Image]]:
-        """Each with its place in the file."""
+        """Return each image with its offset in the file."""
         with self.file.open("rb") as file:
             while file.peek(1):
                 at = file.tell()
                 yield at, pickle.load(file)
 
     def between(self, at: int, first: str, last: str) -> bool:
-        """Whether the image was taken after ``first`` had been told, and before ``last`` was asked for."""
+        """Whether the image was taken after ``first`` was acknowledged and before ``last`` was requested."""
         return self.marks[first] <= at < self.marks[last]
 
 
 @pytest.fixture
 def recording(mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Recording:
-    """One pod's life: three containers of which one ends by itself, one is only created and one is stopped."""
+    """Run one pod's lifecycle with three containers: one exits by itself, one is only created, and one is stopped."""
     mortal.stop()
     shutil.copy(Path(__file__).with_name("recorder.py"), tmp_path / "sitecustomize.py")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
@@ -90,14 +90,14 @@ def recording(mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> R
 
 
 def is_synced(path: str, content: bytes) -> bool:
-    """Records are, and exits: before they get their names. Nothing else is."""
+    """Only records and exit files are synced, before they are renamed into place."""
     return path.endswith(".json") and (
         "/records/" in path or (path.endswith("/status.json") and b'"exited"' in content)
     )
 
 
 def variants(image: Image, before: Image) -> Iterator[tuple[str, Image]]:
-    """The image, and what else the disk may hold at that moment."""
+    """The image and the other states that the disk may have at that moment."""
     yield "as written", image
     unsynced = [path for path, content in image.items() if isinstance(content, bytes) and not is_synced(path, content)]
     if unsynced:
@@ -105,7 +105,7 @@ def variants(image: Image, before: Image) -> Iterator[tuple[str, Image]]:
         yield "all missing", {path: content for path, content in image.items() if path not in unsynced}
     for path in unsynced:
         content = image[path]
-        if content == before.get(path) or not content or "/pods/" in path:  # nobody reads those after a start
+        if content == before.get(path) or not content or "/pods/" in path:  # those are not read after a restart
             continue
         assert isinstance(content, bytes)
         yield f"half of {path}", {**image, path: content[: len(content) // 2]}
@@ -124,8 +124,8 @@ def develop(image: Image, base: Path, place: Path) -> None:
             path.write_bytes(content)
 
 
-async def recovered(place: Path, network: BridgeNetwork) -> tuple[RuntimeState, Sandboxes]:
-    """The state of a daemon that starts there, when it begins to serve."""
+async def recover_state(place: Path, network: BridgeNetwork) -> tuple[RuntimeState, Sandboxes]:
+    """Return the state of a daemon that starts from this directory, at the time it begins to serve."""
     await network.setup()
     world = RuntimeState(
         place / "root", place / "state", Records(place / "root"), detect(), NoImages(), network, Zygote()
@@ -137,7 +137,7 @@ async def recovered(place: Path, network: BridgeNetwork) -> tuple[RuntimeState, 
 
 
 def check_truth(world: RuntimeState, place: Path) -> None:
-    """Every record is of something that can be; everything on disk has a record; no address is held."""
+    """Assert that every record is valid, everything on disk has a record, and no address is allocated."""
     assert not any(sandbox.record.ready for sandbox in world.sandboxes.values())
     assert {container.record.status.state for container in world.containers.values()} <= {"created", "exited"}
     assert {container.record.sandbox_id for container in world.containers.values()} <= world.sandboxes.keys()
@@ -150,7 +150,7 @@ def check_truth(world: RuntimeState, place: Path) -> None:
 
 
 def check_answers(recording: Recording, world: RuntimeState, at: int, variant: str) -> None:
-    """Every answer given before the power loss still holds."""
+    """Assert that every response sent before the power loss still holds."""
     if recording.between(at, "sandbox told", "removals asked"):
         assert recording.sandbox in world.sandboxes
     if recording.between(at, "exit told", "removals asked"):
@@ -166,7 +166,7 @@ def listing(directory: Path) -> set[str]:
 
 
 async def try_image(place: Path, network: BridgeNetwork, recording: Recording, at: int, variant: str) -> None:
-    world, sandboxes = await recovered(place, network)
+    world, sandboxes = await recover_state(place, network)
     try:
         check_truth(world, place)
         check_answers(recording, world, at, variant)
@@ -201,14 +201,14 @@ async def try_all(recording: Recording, tag: str, pod_cidr: str, tmp_path: Path)
 
 @pytest.fixture
 def memory() -> Iterator[Path]:
-    """A place where syncing costs nothing: the images are what is tried, not the disk."""
+    """A directory where syncing is free: the images are under test, not the disk."""
     place = Path("/dev/shm") if Path("/dev/shm").is_dir() else None
     with tempfile.TemporaryDirectory(prefix="kc-", dir=place) as path:
         yield Path(path)
 
 
 @pytest.mark.timeout(300)  # hundreds of recoveries
-async def test_recovery_from_every_moment_of_a_pods_life(mortal: Any, recording: Recording, memory: Path) -> None:
+async def test_recovery_from_every_point_in_a_pods_lifecycle(mortal: Any, recording: Recording, memory: Path) -> None:
     tag, pod_cidr = mortal.tag[:-1] + "p", f"10.249.{mortal.number.value}.0/24"
     network = BridgeNetwork(bridge=tag, pod_cidr=pod_cidr, state_dir=memory / "last")
     try:
@@ -223,7 +223,7 @@ async def test_recovery_from_every_moment_of_a_pods_life(mortal: Any, recording:
 
 
 def _a_daemon_starts(mortal: Any, recording: Recording) -> None:
-    """A whole one, on one of the images: of the middle of the pod's life, and torn."""
+    """Start a real daemon on a torn image from the middle of the pod's lifecycle."""
     middle = [image for at, image in recording.images() if recording.between(at, "creation told", "removals asked")]
     mortal.stop()
     develop(dict(variants(middle[-1], {}))["all torn"], recording.base, mortal.base)

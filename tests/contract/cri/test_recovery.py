@@ -1,4 +1,4 @@
-"""Crash-only: whatever is killed, the next start finds the truth and leaves nothing too much."""
+"""Crash-only design: whichever process is killed, the next start recovers the actual state and leaks nothing."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from protos.cri import runtime_pb2 as cri
 pytestmark = pytest.mark.root
 
 
-def test_pods_outlive_the_daemon_and_exits_meanwhile_are_known(mortal: Any) -> None:
+def test_pods_outlive_the_daemon_and_exits_during_its_downtime_are_reported(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     ticking = mortal.run(sandbox, "sh", "-c", "i=0; while :; do i=$((i+1)); echo $i; sleep 0.02; done", name="ticking")
     ending = mortal.run(sandbox, "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.02; done; exit 9", name="ending")
@@ -49,7 +49,7 @@ def test_pods_outlive_the_daemon_and_exits_meanwhile_are_known(mortal: Any) -> N
     )
 
 
-def test_a_dead_supervisor_takes_its_pod_along(mortal: Any) -> None:
+def test_a_pod_is_terminated_when_its_supervisor_dies(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.run(sandbox)
     os.kill(mortal.supervisor_of(sandbox[0]), signal.SIGKILL)
@@ -89,7 +89,7 @@ def test_a_dead_zygote_is_replaced(mortal: Any) -> None:
     for child in children:
         os.kill(int(child), signal.SIGKILL)
     last = None
-    for _ in range(2):  # the first may still meet the dying one
+    for _ in range(2):  # the first attempt may still reach the dying zygote
         try:
             last = mortal.run_sandbox()
         except Exception:
@@ -97,7 +97,7 @@ def test_a_dead_zygote_is_replaced(mortal: Any) -> None:
     assert last is not None
 
 
-def test_a_supervisor_without_a_pod_may_die_and_goes_with_its_daemon(mortal: Any) -> None:
+def test_an_idle_supervisor_may_die_and_exits_with_its_daemon(mortal: Any) -> None:
     mortal.run(mortal.run_sandbox())
     os.kill(mortal.wait_for(mortal.spares, "a spare supervisor")[0], signal.SIGKILL)
     mortal.wait_for(lambda: not mortal.spares(), "its end")
@@ -108,7 +108,7 @@ def test_a_supervisor_without_a_pod_may_die_and_goes_with_its_daemon(mortal: Any
     mortal.start()
 
 
-def test_the_state_may_be_reached_by_a_link(mortal: Any) -> None:
+def test_the_state_directory_may_be_behind_a_symlink(mortal: Any) -> None:
     mortal.stop()
     (mortal.base / "state").rename(mortal.base / "elsewhere")
     (mortal.base / "state").symlink_to("elsewhere")
@@ -117,7 +117,7 @@ def test_the_state_may_be_reached_by_a_link(mortal: Any) -> None:
     assert mortal.sh(mortal.run(sandbox), "cat /etc/hostname") == sandbox[0][:12]
 
 
-def test_half_made_things_are_discarded(mortal: Any) -> None:
+def test_partially_created_objects_are_discarded(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.create(sandbox, mortal.container_config("true"))
     unannounced = mortal.run_sandbox()
@@ -154,7 +154,7 @@ def test_the_socket_is_private(mortal: Any) -> None:
     assert (mortal.base / "run" / "cri.sock").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_dead_pause_process_ends_its_pod(mortal: Any) -> None:
+def test_a_dead_pause_process_stops_its_pod(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.run(sandbox)
     supervisor = mortal.supervisor_of(sandbox[0])
@@ -171,14 +171,15 @@ def test_a_dead_pause_process_ends_its_pod(mortal: Any) -> None:
 
 
 def waiting_in(runtime: Any, sandbox_id: str) -> int:
-    """The process that is to become the container of the sandbox, once it is among the pod's processes: until then
-    another stands in for it."""
+    """Return the process that will become the sandbox's container, once it is in the pod's PID namespace. Until then an
+    intermediate process stands in for it.
+    """
     supervisor = runtime.supervisor_of(sandbox_id)
 
     def waiting() -> list[int]:
         pids = []
         for pid in Path(f"/proc/{supervisor}/task/{supervisor}/children").read_text().split():
-            with suppress(FileNotFoundError, ProcessLookupError):  # the other one goes
+            with suppress(FileNotFoundError, ProcessLookupError):  # the intermediate process exits
                 is_pause = Path(f"/proc/{pid}/cmdline").read_text().startswith("pause")
                 if not is_pause and not Path(f"/proc/{pid}/ns/pid").samefile("/proc/self/ns/pid"):
                     pids.append(int(pid))
@@ -188,8 +189,8 @@ def waiting_in(runtime: Any, sandbox_id: str) -> int:
     return int(pid)
 
 
-def test_a_container_that_waits_for_its_start_has_no_copy_of_its_supervisors_end(mortal: Any) -> None:
-    """Or it would not notice that a supervisor is gone which died before it could be asked for a signal."""
+def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel(mortal: Any) -> None:
+    """Otherwise it would miss the death of a supervisor that died before the parent-death signal was set."""
     sandbox = mortal.run_sandbox()
     mortal.create(sandbox, mortal.container_config("true"))
     pid = waiting_in(mortal, sandbox[0])
@@ -197,7 +198,7 @@ def test_a_container_that_waits_for_its_start_has_no_copy_of_its_supervisors_end
     def pairs() -> list[str]:
         links = set()
         for link in Path(f"/proc/{pid}/fd").iterdir():
-            with suppress(FileNotFoundError):  # it is still at work
+            with suppress(FileNotFoundError):  # it is still setting up
                 links.add(link.readlink().name)
         command = ["nsenter", f"--net=/proc/{pid}/ns/net", "ss", "-xH"]
         rows = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
@@ -219,7 +220,7 @@ def test_a_container_starts_although_its_waiting_process_was_killed(mortal: Any)
     mortal.assert_clean()
 
 
-def test_users_read_the_pods_files_whoever_started_the_daemon(mortal: Any) -> None:
+def test_pod_files_are_readable_regardless_of_who_started_the_daemon(mortal: Any) -> None:
     mortal.stop()
     before = os.umask(0o077)
     try:
@@ -232,8 +233,8 @@ def test_users_read_the_pods_files_whoever_started_the_daemon(mortal: Any) -> No
     assert "192.0.2.1" in mortal.sh(container, "cat /etc/hosts /etc/hostname /etc/resolv.conf")
 
 
-def test_containers_ignore_no_signal_whoever_started_the_daemon(mortal: Any) -> None:
-    """A shell has what it runs in the background ignore SIGQUIT; some leave 32, the C library's own, ignored."""
+def test_containers_do_not_inherit_ignored_signals_from_the_daemon(mortal: Any) -> None:
+    """Shells make background jobs ignore SIGQUIT; some leave signal 32, which the C library reserves, ignored."""
     mortal.stop()
     before = signal.signal(signal.SIGQUIT, signal.SIG_IGN)
     syscall("rt_sigaction", 32, (1).to_bytes(32, "little"), None, 8)  # SIG_IGN
@@ -247,8 +248,8 @@ def test_containers_ignore_no_signal_whoever_started_the_daemon(mortal: Any) -> 
     assert mortal.log_of(container).split()[-1] == "0" * 16
 
 
-def test_a_full_disk_costs_the_container_that_filled_it(small: Any) -> None:
-    """How it ended is still known, and its pod goes on."""
+def test_a_full_disk_affects_only_the_container_that_filled_it(small: Any) -> None:
+    """Its exit status is still known, and its pod keeps running."""
     sandbox = small.run_sandbox()
     neighbour = small.run(sandbox, name="neighbour")
     greedy = small.run(sandbox, "sh", "-c", "dd if=/dev/zero of=/fill bs=1M; echo x >/fill2; exit 7")
@@ -258,6 +259,6 @@ def test_a_full_disk_costs_the_container_that_filled_it(small: Any) -> None:
     assert small.status(greedy).exit_code == 7
     assert small.exec(neighbour, "true").exit_code == 0
     small.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=greedy))
-    # Directories go while others go on.
+    # Directories are removed while other calls proceed.
     small.wait_for(lambda: shutil.disk_usage(small.base / "root").free > 8 << 20, "room on the disk")
     assert small.exited(small.run(sandbox, "true", name="later")).exit_code == 0

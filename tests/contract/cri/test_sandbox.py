@@ -1,4 +1,4 @@
-"""Pod sandboxes, as CRI has them."""
+"""The CRI pod sandbox lifecycle."""
 
 import time
 from pathlib import Path
@@ -13,27 +13,27 @@ pytestmark = pytest.mark.root
 
 
 def test_version_has_all_four_fields(runtime: Any) -> None:
-    answer = runtime.cri.Version(cri.VersionRequest())
-    assert answer.version == "0.1.0" and answer.runtime_api_version == "v1"
-    assert answer.runtime_name == runtime.name and answer.runtime_version
+    response = runtime.cri.Version(cri.VersionRequest())
+    assert response.version == "0.1.0" and response.runtime_api_version == "v1"
+    assert response.runtime_name == runtime.name and response.runtime_version
 
 
 def test_status_has_both_conditions_true(runtime: Any) -> None:
-    answer = runtime.cri.Status(cri.StatusRequest(verbose=True))
-    assert {c.type: c.status for c in answer.status.conditions} == {"RuntimeReady": True, "NetworkReady": True}
-    assert "config" in answer.info
+    response = runtime.cri.Status(cri.StatusRequest(verbose=True))
+    assert {c.type: c.status for c in response.status.conditions} == {"RuntimeReady": True, "NetworkReady": True}
+    assert "config" in response.info
 
 
 def test_the_default_handler_is_reported(runtime: Any) -> None:
-    answer = runtime.cri.Status(cri.StatusRequest())
-    assert "" in [handler.name for handler in answer.runtime_handlers]
+    response = runtime.cri.Status(cri.StatusRequest())
+    assert "" in [handler.name for handler in response.runtime_handlers]
 
 
 def test_cgroup_driver_is_cgroupfs(runtime: Any) -> None:
     assert runtime.cri.RuntimeConfig(cri.RuntimeConfigRequest()).linux.cgroup_driver == cri.CGROUPFS
 
 
-def test_rpcs_that_are_not_built_say_so(runtime: Any) -> None:
+def test_unimplemented_rpcs_return_unimplemented(runtime: Any) -> None:
     call = lambda: runtime.cri.CheckpointContainer(cri.CheckpointContainerRequest())  # noqa: E731
     runtime.refuses(grpc.StatusCode.UNIMPLEMENTED, call)
 
@@ -56,14 +56,14 @@ def test_a_sandbox_runs_stops_and_is_removed(runtime: Any) -> None:
     assert not runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items
 
 
-def test_stop_and_remove_succeed_again(runtime: Any, sandbox: Any) -> None:
+def test_stop_and_remove_are_idempotent(runtime: Any, sandbox: Any) -> None:
     for _ in range(2):
         runtime.cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=sandbox[0]))
     for name in (sandbox[0], sandbox[0], "0" * 64):
         runtime.cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=name))
 
 
-def test_stop_of_a_pod_that_is_not_there_succeeds(runtime: Any) -> None:
+def test_stopping_a_missing_pod_succeeds(runtime: Any) -> None:
     runtime.cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id="0" * 64))
 
 
@@ -96,7 +96,7 @@ def test_an_unknown_runtime_handler_is_refused(runtime: Any) -> None:
     runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.cri.RunPodSandbox(request))
 
 
-def test_a_sandbox_that_fails_leaves_nothing(runtime: Any) -> None:
+def test_a_failed_sandbox_leaks_nothing(runtime: Any) -> None:
     config = runtime.sandbox_config()
     config.linux.sysctls["net.ipv4.no_such_thing"] = "1"
     with pytest.raises(grpc.RpcError) as caught:
@@ -135,7 +135,7 @@ def test_users_may_open_low_ports_and_ping(runtime: Any, sandbox: Any) -> None:
     ("name", "value"), [("net.ipv4.ip_local_port_range", "nonsense"), ("net.core.no_such_thing", "1")]
 )
 def test_a_sysctl_that_the_kernel_refuses_is_named(runtime: Any, name: str, value: str) -> None:
-    """This holds for a sandbox that was made ahead, too."""
+    """This also applies to a pooled sandbox."""
     config = runtime.sandbox_config()
     config.linux.sysctls[name] = value
     for _ in range(2):
@@ -153,7 +153,7 @@ def test_hostname_and_dns(runtime: Any) -> None:
     assert runtime.sh(container, "cat /etc/resolv.conf") == expected
 
 
-def test_hosts_names_the_pod(runtime: Any) -> None:
+def test_the_hosts_file_names_the_pod(runtime: Any) -> None:
     sandbox = runtime.run_sandbox(runtime.sandbox_config(hostname="web-0"))
     container = runtime.run(sandbox)
     ip = runtime.cri.PodSandboxStatus(cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox[0])).status.network.ip
@@ -186,7 +186,7 @@ def test_pid_namespaces(runtime: Any, mode: int, first: str | None) -> None:
     expected = ("sleep 1001",) if mode == cri.CONTAINER else ("sleep 1001", "sleep 1002")
 
     def look() -> str:
-        """The process that runs, once it does: containerd answers a moment before."""
+        """Wait for the process to run: containerd responds slightly earlier."""
         text: str = runtime.sh(container, "cat /proc/1/cmdline; ps ax -o args")
         return text if all(command in text for command in expected) else ""
 
@@ -197,8 +197,8 @@ def test_pid_namespaces(runtime: Any, mode: int, first: str | None) -> None:
     assert runtime.status(container).state == cri.CONTAINER_RUNNING
 
 
-def test_the_processes_of_a_pod_on_the_node_are_the_nodes(runtime: Any) -> None:
-    """Though the container says nothing of it, as crictl's configs do."""
+def test_a_host_pid_pod_uses_the_nodes_pid_namespace(runtime: Any) -> None:
+    """This holds even if the container config omits the option, as crictl's configs do."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.NODE
     sandbox = runtime.run_sandbox(config)
@@ -208,8 +208,8 @@ def test_the_processes_of_a_pod_on_the_node_are_the_nodes(runtime: Any) -> None:
     debugger_config.linux.security_context.namespace_options.target_id = container
     debugger = runtime.create(sandbox, debugger_config)
     runtime.start_container(debugger)
-    for each in (container, debugger):
-        assert runtime.sh(each, "readlink /proc/self/ns/pid") == str(Path("/proc/self/ns/pid").readlink())
+    for container_id in (container, debugger):
+        assert runtime.sh(container_id, "readlink /proc/self/ns/pid") == str(Path("/proc/self/ns/pid").readlink())
 
 
 def test_target_pid_namespace(runtime: Any) -> None:
@@ -234,7 +234,7 @@ def test_target_pid_namespace(runtime: Any) -> None:
     assert "sleep 1001" in runtime.sh(debugger, "ps ax -o args")
 
 
-def test_shared_memory_is_the_pods(runtime: Any, sandbox: Any) -> None:
+def test_shared_memory_is_shared_within_the_pod(runtime: Any, sandbox: Any) -> None:
     writer, reader = runtime.run(sandbox), runtime.run(sandbox, name="reader")
     runtime.sh(writer, "echo shared > /dev/shm/note")
     assert runtime.sh(reader, "cat /dev/shm/note") == "shared"
@@ -251,11 +251,11 @@ def test_stop_kills_the_containers(runtime: Any, sandbox: Any) -> None:
     runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.create(sandbox, late))
 
 
-def test_events_tell_the_life_of_a_pod(runtime: Any) -> None:
+def test_events_report_the_pod_lifecycle(runtime: Any) -> None:
     stream = runtime.cri.GetContainerEvents(cri.GetEventsRequest())
     runtime.channel.subscribe(lambda _: None)
     seen: list[tuple[str, int]] = []
-    # The stream is live once the server has sent something: make sandboxes until it does.
+    # The stream is live once the server has sent something: create sandboxes until it does.
     import threading
 
     sandboxes: list[Any] = []
@@ -287,7 +287,7 @@ def test_events_tell_the_life_of_a_pod(runtime: Any) -> None:
     assert [kind for name, kind in seen if name == sandbox[0]] == [0, 1, 2, 3]
 
 
-def test_a_call_that_is_cancelled_at_any_time_leaves_nothing(runtime: Any) -> None:
+def test_a_call_cancelled_at_any_time_leaks_nothing(runtime: Any) -> None:
     for delay_ms in range(12):
         config = runtime.sandbox_config()
         call = runtime.cri.RunPodSandbox.future(cri.RunPodSandboxRequest(config=config))
@@ -296,7 +296,7 @@ def test_a_call_that_is_cancelled_at_any_time_leaves_nothing(runtime: Any) -> No
     runtime.run_sandbox()  # after which the others have at least begun
 
     def is_clean() -> bool:
-        """A call that had nearly succeeded may have gone on; its pod is there to be removed then."""
+        """A call that had nearly succeeded may have completed; its pod then has to be removed."""
         runtime.remove_all()
         return not any(runtime.traces().values())
 

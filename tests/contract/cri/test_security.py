@@ -29,7 +29,7 @@ def start(runtime: Any, sandbox: Any, *command: str, name: str = "c", **security
     return container
 
 
-def status_of(runtime: Any, container: str, field: str) -> str:
+def proc_status(runtime: Any, container: str, field: str) -> str:
     return str(runtime.sh(container, f"grep ^{field}: /proc/self/status")).split(":")[1].strip()
 
 
@@ -41,7 +41,7 @@ def test_users_and_groups(runtime: Any, sandbox: Any) -> None:
     assert runtime.sh(by_number, "id -u; id -g; id -G").split("\n") == ["1234", "0", "0 7 8"]
     grouped = start(runtime, sandbox, name="b", run_as_user={"value": 1234}, run_as_group={"value": 99})
     assert runtime.sh(grouped, "id -u; id -g") == "1234\n99"
-    assert status_of(runtime, grouped, "CapEff") == "0" * 16
+    assert proc_status(runtime, grouped, "CapEff") == "0" * 16
     root = start(runtime, sandbox, name="c", run_as_username="root")
     assert runtime.sh(root, "id -u") == "0"
     for name, bad in (("e", {"run_as_username": "nobody-of-that-name"}), ("f", {"run_as_group": {"value": 99}})):
@@ -51,8 +51,8 @@ def test_users_and_groups(runtime: Any, sandbox: Any) -> None:
 
 def test_the_user_is_reported_and_its_groups_are_strict(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox, name="a", run_as_user={"value": 1234}, supplemental_groups=[7, 8])
-    shown = runtime.status(container).user.linux
-    assert (shown.uid, shown.gid, list(shown.supplemental_groups)) == (1234, 0, [0, 7, 8])
+    reported = runtime.status(container).user.linux
+    assert (reported.uid, reported.gid, list(reported.supplemental_groups)) == (1234, 0, [0, 7, 8])
     strict = start(runtime, sandbox, name="b", run_as_username="root", supplemental_groups_policy=cri.Strict)
     assert runtime.sh(strict, "id -G") == "0"
 
@@ -63,29 +63,29 @@ def test_the_user_is_reported_and_its_groups_are_strict(runtime: Any, sandbox: A
 def test_default_capabilities(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox)
     for name in ("CapEff", "CapPrm", "CapBnd"):
-        assert int(status_of(runtime, container, name), 16) == DEFAULT_CAPABILITIES
-    assert int(status_of(runtime, container, "CapInh"), 16) == 0
+        assert int(proc_status(runtime, container, name), 16) == DEFAULT_CAPABILITIES
+    assert int(proc_status(runtime, container, "CapInh"), 16) == 0
 
 
 def test_capabilities_are_added_and_dropped(runtime: Any, sandbox: Any) -> None:
     more = start(runtime, sandbox, name="a", capabilities={"add_capabilities": ["NET_ADMIN"]})
-    assert int(status_of(runtime, more, "CapEff"), 16) == DEFAULT_CAPABILITIES | 1 << 12
+    assert int(proc_status(runtime, more, "CapEff"), 16) == DEFAULT_CAPABILITIES | 1 << 12
     none = start(runtime, sandbox, name="b", capabilities={"drop_capabilities": ["ALL"]})
-    assert int(status_of(runtime, none, "CapBnd"), 16) == 0
+    assert int(proc_status(runtime, none, "CapBnd"), 16) == 0
     one = start(
         runtime,
         sandbox,
         name="c",
         capabilities={"drop_capabilities": ["ALL"], "add_capabilities": ["CHOWN"]},
     )
-    assert int(status_of(runtime, one, "CapEff"), 16) == 1
+    assert int(proc_status(runtime, one, "CapEff"), 16) == 1
     every = start(runtime, sandbox, name="d", capabilities={"add_capabilities": ["ALL"]})
-    assert int(status_of(runtime, every, "CapEff"), 16) > 1 << 36
+    assert int(proc_status(runtime, every, "CapEff"), 16) > 1 << 36
 
 
 def test_ambient_unknown_and_full_names_of_capabilities(runtime: Any, sandbox: Any) -> None:
     one = {"drop_capabilities": ["ALL"], "add_capabilities": ["CAP_CHOWN"]}
-    assert int(status_of(runtime, start(runtime, sandbox, name="c", capabilities=one), "CapEff"), 16) == 1
+    assert int(proc_status(runtime, start(runtime, sandbox, name="c", capabilities=one), "CapEff"), 16) == 1
     ambient = start(
         runtime,
         sandbox,
@@ -93,22 +93,24 @@ def test_ambient_unknown_and_full_names_of_capabilities(runtime: Any, sandbox: A
         run_as_user={"value": 1000},
         capabilities={"add_ambient_capabilities": ["NET_BIND_SERVICE"]},
     )
-    assert int(status_of(runtime, ambient, "CapEff"), 16) == int(status_of(runtime, ambient, "CapAmb"), 16) == 1 << 10
+    assert (
+        int(proc_status(runtime, ambient, "CapEff"), 16) == int(proc_status(runtime, ambient, "CapAmb"), 16) == 1 << 10
+    )
     bad = {"add_capabilities": ["NO_SUCH"]}
     call = lambda: start(runtime, sandbox, name="f", capabilities=bad)  # noqa: E731
     runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
 def test_no_new_privileges(runtime: Any, sandbox: Any) -> None:
-    assert status_of(runtime, start(runtime, sandbox, name="a"), "NoNewPrivs") == "0"
+    assert proc_status(runtime, start(runtime, sandbox, name="a"), "NoNewPrivs") == "0"
     sealed = start(runtime, sandbox, name="b", no_new_privs=True, seccomp={"profile_type": 0})
-    assert status_of(runtime, sealed, "NoNewPrivs") == "1" and status_of(runtime, sealed, "Seccomp") == "2"
+    assert proc_status(runtime, sealed, "NoNewPrivs") == "1" and proc_status(runtime, sealed, "Seccomp") == "2"
 
 
 @pytest.mark.parametrize("user", [0, 1000])
 def test_the_default_filter(runtime: Any, sandbox: Any, user: int) -> None:
     container = start(runtime, sandbox, run_as_user={"value": user}, seccomp={"profile_type": 0})
-    assert status_of(runtime, container, "Seccomp") == "2"
+    assert proc_status(runtime, container, "Seccomp") == "2"
     assert b"not permitted" in runtime.exec(container, "unshare", "--user", "true").stderr
     threads = "import _thread; l=_thread.allocate_lock(); l.acquire(); _thread.start_new_thread(l.release,())"
     assert runtime.exec(container, "python3", "-c", f"{threads}; l.acquire(); print('ran')").stdout == b"ran\n"
@@ -126,7 +128,7 @@ def test_localhost_filters(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
-def test_a_filter_need_not_allow_the_runtimes_own_calls(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
+def test_a_filter_need_not_allow_the_runtimes_own_syscalls(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     """It is in force before the program runs, as new privileges stay possible."""
     profile = tmp_path / "p.json"
     rule = {"names": ["setsid", "sendto"], "action": "SCMP_ACT_ERRNO"}
@@ -141,7 +143,7 @@ def test_masked_and_readonly_paths(runtime: Any, sandbox: Any) -> None:
     assert runtime.exec(own, "touch", "/usr/x").exit_code != 0
 
 
-def test_paths_of_the_kernel_are_masked_unasked(runtime: Any, sandbox: Any) -> None:
+def test_kernel_paths_are_masked_by_default(runtime: Any, sandbox: Any) -> None:
     container = start(runtime, sandbox, name="a")
     assert runtime.sh(container, "cat /proc/timer_list /proc/keys 2>/dev/null | head -c 1; ls /sys/firmware") == ""
     assert runtime.exec(container, "sh", "-c", "echo 1 > /proc/sys/vm/swappiness").exit_code != 0
@@ -164,14 +166,14 @@ def privileged_sandbox(runtime: Any) -> Any:
 
 def test_privileged(runtime: Any, privileged_sandbox: Any) -> None:
     container = start(runtime, privileged_sandbox, privileged=True)
-    assert int(status_of(runtime, container, "CapEff"), 16) > 1 << 36
+    assert int(proc_status(runtime, container, "CapEff"), 16) > 1 << 36
     runtime.sh(container, "mount -t tmpfs x /etc")
     nodes = runtime.sh(container, "ls /dev").split()
-    ours = {path.name for path in Path("/dev").iterdir() if path.is_char_device()}
-    assert ours - {"console"} <= set(nodes)
+    host_devices = {path.name for path in Path("/dev").iterdir() if path.is_char_device()}
+    assert host_devices - {"console"} <= set(nodes)
 
 
-def test_privileged_may_change_the_kernels_objects(runtime: Any, privileged_sandbox: Any) -> None:
+def test_privileged_may_modify_kernel_objects(runtime: Any, privileged_sandbox: Any) -> None:
     container = start(runtime, privileged_sandbox, privileged=True)
     options = runtime.sh(container, "grep ' /sys sysfs ' /proc/mounts").split()[3]
     assert "rw" in options.split(",")
@@ -189,7 +191,7 @@ def test_unprivileged_cannot_mount_or_make_devices_work(runtime: Any, sandbox: A
     assert runtime.exec(container, "head", "-c", "1", "/dev/zero").stdout == b"\0"
 
 
-def test_devices_are_given(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
+def test_requested_devices_are_available(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     fuse = tmp_path / "fuse"
     os.mknod(fuse, 0o666 | stat.S_IFCHR, os.makedev(10, 229))
 
@@ -198,12 +200,12 @@ def test_devices_are_given(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
 
     container = runtime.run(sandbox, change=change)
     assert runtime.sh(container, "stat -c %t:%T /dev/mine") == "a:e5"
-    # Whether this machine has the driver or not: it is not the container's permission that is missing.
+    # Whether or not the host has the driver, the error must not be a permission error.
     assert b"not permitted" not in runtime.exec(container, "sh", "-c", ": < /dev/mine").stderr
     assert b"not permitted" in runtime.exec(container, "sh", "-c", ": > /dev/mine").stderr
 
 
-# --- ways out
+# --- escapes
 
 
 def test_nothing_of_the_runtime_leaks_in(runtime: Any, sandbox: Any) -> None:
@@ -223,7 +225,7 @@ def test_nothing_of_the_runtime_leaks_in(runtime: Any, sandbox: Any) -> None:
 
 
 def test_the_runtimes_program_cannot_be_written(runtime: Any, sandbox: Any) -> None:
-    """The way of CVE-2019-5736: a program that is the runtime itself, kept open and written to after it has ended."""
+    """CVE-2019-5736: execute the runtime's own binary, keep it open, and write to it after the process has exited."""
     container = runtime.run(sandbox)
     # As the interpreter of a script: the kernel itself opens /proc/self/exe while that is still the runtime.
     runtime.sh(container, "printf '#!/proc/self/exe\\n' > /trap; chmod 755 /trap 2>/dev/null || true")
@@ -255,26 +257,26 @@ def test_the_runtimes_program_cannot_be_written(runtime: Any, sandbox: Any) -> N
 RIGHTS = ("Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb", "NoNewPrivs", "Seccomp")
 
 
-def rights_of(container: str) -> set[str]:
-    """The rights of each process in the container's cgroup, as the node sees them."""
-    rights = set()
+def process_privileges(container: str) -> set[str]:
+    """Return the privileges of each process in the container's cgroup, as seen from the node."""
+    privileges = set()
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if container in (process / "cgroup").read_text():
                 rows = (process / "status").read_text().splitlines()
-                rights.add("\n".join(row for row in rows if row.startswith(RIGHTS)))
-    return rights
+                privileges.add("\n".join(row for row in rows if row.startswith(RIGHTS)))
+    return privileges
 
 
 @pytest.mark.parametrize("sealed", [False, True])
-def test_a_process_that_waits_for_the_start_has_the_rights_of_the_program(knarr: Any, sealed: bool) -> None:
+def test_a_process_waiting_for_the_start_has_only_the_programs_privileges(knarr: Any, sealed: bool) -> None:
     sandbox = knarr.run_sandbox()
     security = {"no_new_privs": sealed, "seccomp": {"profile_type": 0}}
     running = start(knarr, sandbox, **security)
     config = knarr.container_config("sleep", "1000", name="waiting")
     config.linux.security_context.CopyFrom(cri.LinuxContainerSecurityContext(**security))
     waiting = knarr.create(sandbox, config)
-    knarr.wait_for(lambda: rights_of(waiting) == rights_of(running), "the same rights")
+    knarr.wait_for(lambda: process_privileges(waiting) == process_privileges(running), "the same rights")
     knarr.remove(sandbox[0])
 
 
@@ -290,7 +292,7 @@ while not os.path.exists('/volume/over'):
 """
 
 
-def test_a_container_that_stops_the_first_processes_of_others_holds_up_nobody_else(mortal: Any, tmp_path: Path) -> None:
+def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_pod(mortal: Any, tmp_path: Path) -> None:
     config = mortal.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
     sandbox = mortal.run_sandbox(config)
@@ -299,7 +301,7 @@ def test_a_container_that_stops_the_first_processes_of_others_holds_up_nobody_el
     mortal.wait_for(lambda: "set" in mortal.log_of(hostile), "the hostile container")
     for number in range(20):
         container = mortal.create(sandbox, mortal.container_config("sleep", "1000", name=f"c{number}"))
-        with contextlib.suppress(grpc.RpcError):  # or its program is stopped, and that is between the two
+        with contextlib.suppress(grpc.RpcError):  # or its program is stopped, which concerns only the two containers
             mortal.start_container(container)
         mortal.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
     (tmp_path / "over").touch()
@@ -308,9 +310,9 @@ def test_a_container_that_stops_the_first_processes_of_others_holds_up_nobody_el
 
 
 def test_a_pod_does_not_see_another(runtime: Any, sandbox: Any) -> None:
-    mine, other = runtime.run(sandbox), runtime.run(runtime.run_sandbox(), "sleep", "98765")
-    assert "98765" not in runtime.sh(mine, "ps ax -o args | grep -v grep")
-    assert other not in runtime.sh(mine, "cat /proc/self/cgroup /proc/self/mountinfo | grep -v overlay || true")
+    attacker, other = runtime.run(sandbox), runtime.run(runtime.run_sandbox(), "sleep", "98765")
+    assert "98765" not in runtime.sh(attacker, "ps ax -o args | grep -v grep")
+    assert other not in runtime.sh(attacker, "cat /proc/self/cgroup /proc/self/mountinfo | grep -v overlay || true")
 
 
 def test_working_directories_outside_are_refused(runtime: Any, sandbox: Any) -> None:
@@ -337,7 +339,7 @@ def volume(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.parametrize("mode", [cri.PROPAGATION_PRIVATE, cri.PROPAGATION_HOST_TO_CONTAINER])
-def test_mounts_of_the_host_arrive_or_not(runtime: Any, sandbox: Any, volume: Path, mode: int) -> None:
+def test_host_to_container_mount_propagation(runtime: Any, sandbox: Any, volume: Path, mode: int) -> None:
     mount = cri.Mount(container_path="/v", host_path=str(volume), propagation=mode)
     container = runtime.run(sandbox, mounts=[mount])
     subprocess.run(["mount", "-t", "tmpfs", "late", volume / "sub"], check=True)
@@ -345,7 +347,7 @@ def test_mounts_of_the_host_arrive_or_not(runtime: Any, sandbox: Any, volume: Pa
     assert runtime.sh(container, "ls /v/sub") == ("late" if mode == cri.PROPAGATION_HOST_TO_CONTAINER else "")
 
 
-def test_mounts_of_the_container_arrive_at_the_host(runtime: Any, privileged_sandbox: Any, volume: Path) -> None:
+def test_container_to_host_mount_propagation(runtime: Any, privileged_sandbox: Any, volume: Path) -> None:
     def change(config: cri.ContainerConfig) -> None:
         config.linux.security_context.privileged = True
         config.mounts.add(container_path="/v", host_path=str(volume), propagation=cri.PROPAGATION_BIDIRECTIONAL)
@@ -355,7 +357,7 @@ def test_mounts_of_the_container_arrive_at_the_host(runtime: Any, privileged_san
     assert (volume / "sub" / "inner").exists()
 
 
-def test_mounts_that_could_not_arrive_are_refused(runtime: Any, privileged_sandbox: Any, volume: Path) -> None:
+def test_mounts_that_cannot_propagate_are_rejected(runtime: Any, privileged_sandbox: Any, volume: Path) -> None:
     subprocess.run(["mount", "--make-private", volume], check=True)
 
     def change(config: cri.ContainerConfig) -> None:

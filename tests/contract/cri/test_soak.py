@@ -1,6 +1,6 @@
-"""The daemon does not grow: pods that come and go, and commands in one that stays.
+"""The daemon does not grow under pod churn, or under repeated execs in a long-lived pod.
 
-``KNARR_SOAK_CYCLES`` and ``KNARR_SOAK_EXECS`` say how many (``make soak``: ten thousand, and a hundred thousand).
+``KNARR_SOAK_CYCLES`` and ``KNARR_SOAK_EXECS`` set the counts (10,000 and 100,000 in ``make soak``).
 """
 
 import gc
@@ -24,21 +24,23 @@ SECONDS_PER_CYCLE, SECONDS_PER_EXEC = 1.0, 0.2
 
 
 def anonymous_kib(pid: int) -> int:
-    """A process's anonymous memory, KiB. Not its PSS: that grows when others who share its libraries end."""
+    """Return a process's anonymous memory in KiB. PSS is unsuitable: it grows when processes sharing its libraries
+    exit.
+    """
     rollup = Path(f"/proc/{pid}/smaps_rollup").read_text()
     return next(int(line.split()[1]) for line in rollup.splitlines() if line.startswith("Anonymous:"))
 
 
-def kept(runtime: Any) -> dict[str, int]:
+def resource_counts(runtime: Any) -> dict[str, int]:
     """The counts that must be equal before and after: descriptors and threads of the daemon and of its zygote."""
     counts = {}
-    for name, pid in (("daemon", runtime.process.pid), ("zygote", zygote_of(runtime))):
+    for name, pid in (("daemon", runtime.process.pid), ("zygote", zygote_pid(runtime))):
         counts[f"{name} descriptors"] = len(list(Path(f"/proc/{pid}/fd").iterdir()))
         counts[f"{name} threads"] = len(list(Path(f"/proc/{pid}/task").iterdir()))
     return counts
 
 
-def zygote_of(runtime: Any) -> int:
+def zygote_pid(runtime: Any) -> int:
     daemon = runtime.process.pid  # a zygote's fork has its name for a moment, but is not the daemon's child
     children = Path(f"/proc/{daemon}/task/{daemon}/children").read_text().split()
     (pid,) = (pid for pid in children if runtime.name_and_parent(int(pid))[0] == "knarr-zygote")
@@ -46,7 +48,7 @@ def zygote_of(runtime: Any) -> int:
 
 
 def cycle(runtime: Any) -> None:
-    """A pod's whole life."""
+    """Run a pod's whole lifecycle."""
     sandbox = runtime.run_sandbox()
     container = runtime.run(sandbox)
     runtime.exec(container, "true")
@@ -54,8 +56,8 @@ def cycle(runtime: Any) -> None:
 
 
 def grown(runtime: Any, work: Any, count: int) -> tuple[dict[str, int], list[int]]:
-    """Do ``work`` so often, three at a time; how much each process grew after the first quarter, and the samples."""
-    pids = {"daemon": runtime.process.pid, "zygote": zygote_of(runtime)}
+    """Repeat ``work``, three at a time. Return each process's growth after the first quarter, and the samples."""
+    pids = {"daemon": runtime.process.pid, "zygote": zygote_pid(runtime)}
     samples = []
     with ThreadPoolExecutor(3) as pool:
         for share in range(SAMPLES):
@@ -70,11 +72,11 @@ def grown(runtime: Any, work: Any, count: int) -> tuple[dict[str, int], list[int
 
 @pytest.mark.skipif("KNARR_TEST_PATIENCE" in os.environ, reason="an emulated machine: nothing is measured there")
 @pytest.mark.timeout(120 + SECONDS_PER_CYCLE * CYCLES + SECONDS_PER_EXEC * EXECS)
-def test_the_daemon_stays_as_large_as_it_is(mortal: Any) -> None:
+def test_the_daemon_does_not_grow(mortal: Any) -> None:
     staying = mortal.run(mortal.run_sandbox())
     for _ in range(6):
         cycle(mortal)
-    before = kept(mortal)
+    before = resource_counts(mortal)
     for what, work, count in (
         ("cycles", lambda: cycle(mortal), CYCLES),
         ("execs", lambda: mortal.exec(staying, "true"), EXECS),
@@ -82,10 +84,10 @@ def test_the_daemon_stays_as_large_as_it_is(mortal: Any) -> None:
         grew, samples = grown(mortal, work, count)
         print(f"{count} {what}: grew by {grew} KiB; the daemon's memory, KiB: {samples}")
         assert max(grew.values()) < GROWTH_MAX_KIB, (what, samples)
-    mortal.wait_for(lambda: _no_more(kept(mortal), before), f"as few as {before}")
+    mortal.wait_for(lambda: _no_more(resource_counts(mortal), before), f"as few as {before}")
     assert mortal.status(staying).state == cri.CONTAINER_RUNNING
 
 
 def _no_more(now: dict[str, int], before: dict[str, int]) -> bool:
-    """gRPC's threads come and go by twos; what leaks would be one per pod."""
+    """gRPC's thread count varies by two; a leak would add one per pod."""
     return all(now[name] <= before[name] + 8 for name in before)

@@ -37,18 +37,18 @@ class Client:
         await self.socket.send_bytes(bytes([255, 0]))
 
     async def until(self, channel: int, text: bytes) -> None:
-        """Read until the channel has had ``text``."""
+        """Read until ``text`` arrives on the channel."""
         while text not in self.received[channel]:
             message = await self.socket.receive(timeout=60)
             assert message.type is aiohttp.WSMsgType.BINARY, (message, self.received)
             self._take(message.data)
 
     async def outcome(self) -> dict[str, Any]:
-        """Read to the end; what the error channel said."""
+        """Read until the connection closes, and return the status from the error channel."""
         async for message in self.socket:
             self._take(message.data)
-        answer: dict[str, Any] = json.loads(self.received[3])
-        return answer
+        exec_status: dict[str, Any] = json.loads(self.received[3])
+        return exec_status
 
     def _take(self, data: bytes) -> None:
         if data[0] in self.received:
@@ -81,16 +81,16 @@ def test_exec_with_streams_and_exit_code(runtime: Any, sandbox: Any) -> None:
     async def script(client: Client) -> dict[str, Any]:
         await client.send(0, b"to and fro")
         await client.until(1, b"to and fro")
-        answer = await client.outcome()
+        exec_status = await client.outcome()
         assert client.received[2] == b"err\n"
-        return answer
+        return exec_status
 
-    answer = talk(runtime.cri.Exec(request).url, script)
-    assert answer["reason"] == "NonZeroExitCode" and answer["details"]["causes"][0]["message"] == "4"
+    exec_status = talk(runtime.cri.Exec(request).url, script)
+    assert exec_status["reason"] == "NonZeroExitCode" and exec_status["details"]["causes"][0]["message"] == "4"
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_a_command_ends_with_the_daemon_that_ran_it(mortal: Any, end: str) -> None:
+def test_an_exec_is_terminated_with_the_daemon_that_ran_it(mortal: Any, end: str) -> None:
     container = mortal.run(mortal.run_sandbox())
 
     def runs() -> bool:
@@ -106,16 +106,16 @@ def test_a_command_ends_with_the_daemon_that_ran_it(mortal: Any, end: str) -> No
     mortal.wait_for(lambda: not runs(), "the end of the command")
 
 
-def test_the_end_of_the_input_reaches_the_container(runtime: Any, sandbox: Any) -> None:
+def test_stdin_eof_reaches_the_container(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     request = cri.ExecRequest(container_id=container, cmd=["cat"], stdin=True, stdout=True)
 
     async def script(client: Client) -> dict[str, Any]:
         await client.send(0, b"all")
         await client.end_input()
-        answer = await client.outcome()
+        exec_status = await client.outcome()
         assert client.received[1] == b"all"
-        return answer
+        return exec_status
 
     assert talk(runtime.cri.Exec(request).url, script)["status"] == "Success"
 
@@ -132,12 +132,12 @@ def test_exec_with_a_terminal(runtime: Any, sandbox: Any) -> None:
         await client.send(0, b"python3 -c 'import os; print(os.get_terminal_size(), os.ttyname(0))'\n")
         await client.until(1, b"/dev/pts/0\r\n")
         await client.send(0, b"exit 6\n")
-        answer = await client.outcome()
+        exec_status = await client.outcome()
         assert b"xterm\r\n" in client.received[1] and b"columns=93, lines=31" in client.received[1]
-        return answer
+        return exec_status
 
-    answer = talk(runtime.cri.Exec(request).url, script)
-    assert answer["details"]["causes"][0]["message"] == "6"
+    exec_status = talk(runtime.cri.Exec(request).url, script)
+    assert exec_status["details"]["causes"][0]["message"] == "6"
 
 
 @pytest.mark.parametrize("tty", [False, True])
@@ -154,7 +154,7 @@ def test_a_command_outlives_its_client(runtime: Any, sandbox: Any, tty: bool) ->
     runtime.wait_for(lambda: runtime.sh(container, "ls /").count("finished"), "the command's end")
 
 
-def test_attach_sees_what_comes_and_feeds_stdin_once(runtime: Any, sandbox: Any) -> None:
+def test_attach_streams_new_output_and_supports_stdin_once(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(
         sandbox, "sh", "-c", "while read line; do echo got $line; done", stdin=True, stdin_once=True
     )
@@ -164,13 +164,13 @@ def test_attach_sees_what_comes_and_feeds_stdin_once(runtime: Any, sandbox: Any)
         await client.send(0, b"one\n")
         await client.until(1, b"got one\n")
 
-    talk(runtime.cri.Attach(request).url, script)  # the only client has left, which ends the input
+    talk(runtime.cri.Attach(request).url, script)  # the only client has disconnected, which closes stdin
     assert runtime.exited(container).exit_code == 0
     assert "got one" in runtime.log_of(container)
 
 
-def test_the_client_with_the_only_input_gets_the_earlier_output(runtime: Any, sandbox: Any) -> None:
-    """``run -i`` attaches when the program runs already."""
+def test_the_stdin_once_client_gets_the_earlier_output(runtime: Any, sandbox: Any) -> None:
+    """``run -i`` attaches after the program has started."""
     container = runtime.run(sandbox, "sh", "-c", "echo early; read line; echo $line", stdin=True, stdin_once=True)
     runtime.wait_for(lambda: "early" in runtime.log_of(container), "the first word")
 
@@ -208,7 +208,9 @@ def test_a_client_that_attaches_before_the_start_gets_every_byte(runtime: Any, s
     assert received[2] == b"oops"
 
 
-def test_a_client_that_attaches_before_the_start_of_a_terminal_sees_its_first_words(runtime: Any, sandbox: Any) -> None:
+def test_a_client_that_attaches_to_a_terminal_before_the_start_sees_its_first_output(
+    runtime: Any, sandbox: Any
+) -> None:
     config = runtime.container_config("sh", "-c", "printf 'name? '; read name", tty=True, stdin=True)
     container = runtime.create(sandbox, config)
     url = runtime.cri.Attach(cri.AttachRequest(container_id=container, stdout=True, tty=True)).url
@@ -220,7 +222,7 @@ def test_a_client_that_attaches_before_the_start_of_a_terminal_sees_its_first_wo
     talk(url, script)
 
 
-def test_a_client_that_waited_for_the_start_and_left_stops_nothing(runtime: Any, sandbox: Any) -> None:
+def test_a_client_that_disconnects_before_the_start_blocks_nothing(runtime: Any, sandbox: Any) -> None:
     container = runtime.create(sandbox, runtime.container_config("sh", "-c", "seq 500000; echo done"))
     url = runtime.cri.Attach(cri.AttachRequest(container_id=container, stdout=True)).url
 
@@ -233,12 +235,12 @@ def test_a_client_that_waited_for_the_start_and_left_stops_nothing(runtime: Any,
     assert runtime.log_of(container).endswith("F done\n")
 
 
-def test_a_client_that_left_before_the_start_makes_room_for_another(runtime: Any, sandbox: Any) -> None:
+def test_a_client_that_disconnects_before_the_start_frees_its_slot(runtime: Any, sandbox: Any) -> None:
     container = runtime.create(sandbox, runtime.container_config("echo", "hello"))
     request = cri.AttachRequest(container_id=container, stdout=True)
 
     async def leave(client: Client) -> None:
-        """At once."""
+        """The slot is freed immediately."""
 
     async def stay(client: Client) -> None:
         await asyncio.to_thread(runtime.start_container, container)
@@ -273,7 +275,7 @@ def test_attach_to_a_terminal(runtime: Any, sandbox: Any) -> None:
         await client.until(1, b"/dev/console\r\n")
 
     talk(runtime.cri.Attach(request).url, script)
-    assert re.search(r"stdout F (# )?42$", runtime.log_of(container), re.M)  # the prompt may come before the answer
+    assert re.search(r"stdout F (# )?42$", runtime.log_of(container), re.M)  # the prompt may come before the output
     assert runtime.status(container).state == cri.CONTAINER_RUNNING
 
 

@@ -1,4 +1,4 @@
-"""``--teardown`` leaves the node as if there had never been a daemon, also after one that was killed with its pods."""
+"""``--teardown`` removes every trace of the daemon from the node, even if it was killed while it had pods."""
 
 import json
 import subprocess
@@ -37,7 +37,7 @@ def _world(runtime: Any, parent: str) -> dict[str, Any]:
 NOTHING = {"processes": [], "mounts": [], "cgroups": [], "bridge": False, "table": False}
 
 
-def test_teardown_after_a_kill_ends_pods_and_leaves_nothing(mortal: Any) -> None:
+def test_teardown_after_a_kill_stops_pods_and_leaks_nothing(mortal: Any) -> None:
     chosen = mortal.run_sandbox()
     mortal.run(chosen, "sh", "-c", "sleep 1000 & sleep 1000")
     default_parent = mortal.sandbox_config()
@@ -60,7 +60,7 @@ def test_teardown_after_a_kill_ends_pods_and_leaves_nothing(mortal: Any) -> None
     mortal.start()  # the fixture's own check of its daemon
 
 
-def test_teardown_twice_and_of_nothing(mortal: Any) -> None:
+def test_teardown_is_idempotent_and_works_without_state(mortal: Any) -> None:
     mortal.stop()
     for _ in range(2):
         _teardown(mortal)
@@ -68,7 +68,7 @@ def test_teardown_twice_and_of_nothing(mortal: Any) -> None:
     mortal.start()
 
 
-def test_the_daemons_cgroup_parent_goes_with_its_last_pod(runtime: Any) -> None:
+def test_the_daemons_parent_cgroup_is_removed_with_its_last_pod(runtime: Any) -> None:
     config = runtime.sandbox_config()
     config.linux.cgroup_parent = ""
     sandbox = runtime.cri.RunPodSandbox(_request(config)).pod_sandbox_id
@@ -85,5 +85,5 @@ def _request(config: Any) -> Any:
 
 
 def _pid(runtime: Any, container: str) -> int:
-    answer = runtime.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True))
-    return int(json.loads(answer.info["info"])["pid"])
+    response = runtime.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True))
+    return int(json.loads(response.info["info"])["pid"])

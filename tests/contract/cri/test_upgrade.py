@@ -16,7 +16,7 @@ IDS = [{"host_id": 1 << 20, "length": 65536}]
 USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}
 
 
-def test_the_pods_of_a_released_version_take_commands_and_containers(
+def test_the_pods_of_a_released_version_accept_execs_and_containers(
     mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive = ["git", "-C", str(ROOT), "archive", RELEASED, "cri_runtime", "knarr"]

@@ -1,4 +1,4 @@
-"""User namespaces: a pod's root is nobody on the node, and sees its files as its own."""
+"""User namespaces: a pod's root is unprivileged on the node, and appears to own the pod's files."""
 
 import json
 from pathlib import Path
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.root
 FIRST, COUNT = 200_000, 65_536
 
 
-def refused(call: Any) -> grpc.StatusCode:
+def assert_rejected(call: Any) -> grpc.StatusCode:
     with pytest.raises(grpc.RpcError) as caught:
         call()
     return caught.value.code()
@@ -49,7 +49,7 @@ def test_the_runtime_reports_that_it_supports_user_namespaces(runtime: Any) -> N
 
 
 def test_an_unmasked_proc_lets_containers_nest(runtime: Any, pod: Any) -> None:
-    """Where there is AppArmor, without the default profile: under that nobody mounts anything."""
+    """On hosts with AppArmor, this runs without the default profile, which denies all mounts."""
 
     def unconfine(config: cri.ContainerConfig) -> None:
         config.linux.security_context.apparmor.profile_type = cri.SecurityProfile.Unconfined
@@ -59,10 +59,10 @@ def test_an_unmasked_proc_lets_containers_nest(runtime: Any, pod: Any) -> None:
     assert runtime.exec(container, "sh", "-c", "echo 1 > /proc/sys/vm/swappiness").exit_code != 0
 
 
-def test_a_volume_that_the_image_declares_is_the_pods_roots(
+def test_a_volume_that_the_image_declares_is_owned_by_the_pods_root(
     runtime: Any, pod: Any, push: Any, registry: str, programs_layer: Any
 ) -> None:
-    volumes: dict[str, Any] = {"/data": {}, "/sys": {}, "/": {}}  # the latter are not for an image to change
+    volumes: dict[str, Any] = {"/data": {}, "/sys": {}, "/": {}}  # an image must not change the latter
     push("test/volume", programs_layer(("sh", "stat")), {"Volumes": volumes, "Env": ["PATH=/bin"]})
     image = cri.ImageSpec(image=f"{registry}/test/volume:v1")
     runtime_pb2_grpc.ImageServiceStub(runtime.channel).PullImage(cri.PullImageRequest(image=image))
@@ -70,15 +70,17 @@ def test_a_volume_that_the_image_declares_is_the_pods_roots(
     assert runtime.sh(container, "echo > /data/file; stat -c %u /data") == "0"
 
 
-def test_root_inside_is_nobody_outside(runtime: Any, pod: Any) -> None:
+def test_root_in_the_pod_is_unprivileged_on_the_node(runtime: Any, pod: Any) -> None:
     container = runtime.run(pod, "sleep", "1000")
     assert runtime.sh(container, "cat /proc/self/uid_map").split() == ["0", str(FIRST), str(COUNT)]
     assert runtime.sh(container, "id -u; id -g").split() == ["0", "0"]
-    answer = runtime.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True))
-    process = Path(f"/proc/{json.loads(answer.info['info'])['pid']}")
+    response = runtime.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True))
+    process = Path(f"/proc/{json.loads(response.info['info'])['pid']}")
     assert process.stat().st_uid == FIRST
-    ours = {kind: (Path("/proc/self/ns") / kind).readlink() for kind in ("user", "net", "uts", "ipc", "mnt", "pid")}
-    assert all((process / "ns" / kind).readlink() != own for kind, own in ours.items())
+    host_namespaces = {
+        kind: (Path("/proc/self/ns") / kind).readlink() for kind in ("user", "net", "uts", "ipc", "mnt", "pid")
+    }
+    assert all((process / "ns" / kind).readlink() != own for kind, own in host_namespaces.items())
 
 
 def test_files_of_the_image_belong_to_root_and_new_ones_too(runtime: Any, pod: Any) -> None:
@@ -135,7 +137,7 @@ def test_a_user_and_a_terminal(runtime: Any, pod: Any) -> None:
     assert runtime.sh(container, "id -u") == "1000"
 
 
-def test_root_inside_cannot_touch_the_node(runtime: Any, pod: Any) -> None:
+def test_root_in_the_pod_cannot_modify_the_node(runtime: Any, pod: Any) -> None:
     def mighty(config: cri.ContainerConfig) -> None:
         config.linux.security_context.capabilities.add_capabilities.append("ALL")
 
@@ -179,14 +181,14 @@ def _pid_mode(config: cri.ContainerConfig, mode: int) -> None:
         {"pid": cri.NODE},
     ],
 )
-def test_user_namespaces_that_are_refused(runtime: Any, fields: Any) -> None:
-    assert refused(lambda: runtime.run_sandbox(_config(runtime, **fields))) is grpc.StatusCode.INVALID_ARGUMENT
+def test_invalid_user_namespaces_are_rejected(runtime: Any, fields: Any) -> None:
+    assert assert_rejected(lambda: runtime.run_sandbox(_config(runtime, **fields))) is grpc.StatusCode.INVALID_ARGUMENT
 
 
-def test_mounts_whose_ids_are_not_the_pods_are_refused(runtime: Any, pod: Any, tmp_path: Path) -> None:
+def test_mounts_whose_id_mappings_differ_from_the_pods_are_rejected(runtime: Any, pod: Any, tmp_path: Path) -> None:
     other = [_mapping(300_000)]
     mount = cri.Mount(container_path="/x", host_path=str(tmp_path), uidMappings=other, gidMappings=other)
     config = runtime.container_config("true", mounts=[mount])
-    assert refused(lambda: runtime.create(pod, config)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert assert_rejected(lambda: runtime.create(pod, config)) is grpc.StatusCode.INVALID_ARGUMENT
     plain = runtime.run_sandbox()
-    assert refused(lambda: runtime.create(plain, config)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert assert_rejected(lambda: runtime.create(plain, config)) is grpc.StatusCode.INVALID_ARGUMENT

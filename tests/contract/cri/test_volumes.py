@@ -20,8 +20,8 @@ def refused(call: Any) -> grpc.StatusCode:
 
 
 def _volume(**fields: Any) -> cri.Mount:
-    given = {"container_path": "/mnt/image", "readonly": True, "image": cri.ImageSpec(image=IMAGE), **fields}
-    return cri.Mount(**given)
+    mount_fields = {"container_path": "/mnt/image", "readonly": True, "image": cri.ImageSpec(image=IMAGE), **fields}
+    return cri.Mount(**mount_fields)
 
 
 def _with(mount: cri.Mount) -> Any:
@@ -38,7 +38,7 @@ def test_an_image_is_a_read_only_volume(runtime: Any, sandbox: Any) -> None:
     assert "/volume" not in runtime.sh(container, "cat /proc/self/mountinfo | grep -v upperdir || true")
 
 
-def test_a_part_of_an_image(runtime: Any, sandbox: Any) -> None:
+def test_an_image_volume_with_a_sub_path(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox, change=_with(_volume(image_sub_path="bin")))
     assert runtime.sh(container, "/mnt/image/echo part") == "part"
     other = runtime.run(

@@ -1,4 +1,4 @@
-"""``ctl config`` says and does what ``kubectl config`` does, on the same file."""
+"""``ctl config`` has the same output and effect as ``kubectl config`` on the same file."""
 
 import json
 import os
@@ -55,30 +55,30 @@ LINES = """
 
 
 def in_any_order(text: str) -> list[str]:
-    """The lines, without what depends on their order."""
+    """Return the lines, normalized so that their order does not matter."""
     return sorted(line.rstrip(",") for line in text.splitlines())
 
 
 @pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
 def test_ctl_config_does_the_same_as_kubectl_config(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    ours, theirs = tmp_path / "ours", tmp_path / "theirs"
-    for path in (ours, theirs):
+    ctl_config, kubectl_config = tmp_path / "ours", tmp_path / "theirs"
+    for path in (ctl_config, kubectl_config):
         path.write_text(json.dumps(RENDERED))
     for line in LINES.strip().splitlines():
-        run([f"--config={ours}", "config", *line.split()])
+        run([f"--config={ctl_config}", "config", *line.split()])
         done = subprocess.run(
-            [str(KUBECTL), f"--kubeconfig={theirs}", "config", *line.split()], capture_output=True, text=True
+            [str(KUBECTL), f"--kubeconfig={kubectl_config}", "config", *line.split()], capture_output=True, text=True
         )
-        printed = capfd.readouterr().out, done.stdout.replace(str(theirs), str(ours))
+        printed = capfd.readouterr().out, done.stdout.replace(str(kubectl_config), str(ctl_config))
         if "\n" in printed[0]:  # kubectl sorts the entries, which keep their order here
             assert in_any_order(printed[0]) == in_any_order(printed[1]), line
         else:
             assert printed[0] == printed[1], line
     with pytest.raises(CtlError, match='no context exists with the name: "nope"'):
-        run([f"--config={ours}", "config", "use-context", "nope"])
+        run([f"--config={ctl_config}", "config", "use-context", "nope"])
 
 
-def test_entries_that_users_added_stay_when_the_cluster_comes_up_again() -> None:
+def test_user_added_entries_are_kept_when_the_cluster_restarts() -> None:
     ann = {"name": "ann", "context": {"cluster": "knarr", "user": "ann"}}
     team = {"name": "knarr", "context": {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "team"}}
     old = {

@@ -1,4 +1,4 @@
-"""``ctl create`` makes of its flags what kubectl makes of them. Neither needs a cluster for that."""
+"""``ctl create`` builds the same objects from its flags as kubectl. Neither needs a cluster for that."""
 
 import json
 import os
@@ -46,18 +46,18 @@ LINES = """
 """
 
 
-def pruned(value: Any) -> Any:
-    """Without what is empty, which kubectl writes out in places."""
+def drop_empty(value: Any) -> Any:
+    """Remove empty values, which kubectl sometimes includes."""
     if isinstance(value, list):
-        return [pruned(each) for each in value]
+        return [drop_empty(item) for item in value]
     if not isinstance(value, dict):
         return value
-    inside = {key: pruned(each) for key, each in value.items()}
-    return {key: each for key, each in inside.items() if each not in ({}, [], None, "", 0)}
+    inside = {key: drop_empty(item) for key, item in value.items()}
+    return {key: item for key, item in inside.items() if item not in ({}, [], None, "", 0)}
 
 
 @pytest.mark.parametrize("line", [line.strip() for line in LINES.strip().splitlines()])
-def test_ctl_create_makes_the_same_objects_as_kubectl(
+def test_ctl_create_builds_the_same_objects_as_kubectl(
     line: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "app.conf").write_text("a = b\n")
@@ -65,12 +65,12 @@ def test_ctl_create_makes_the_same_objects_as_kubectl(
     (tmp_path / "raw").write_bytes(b"\xff\x00")
     monkeypatch.chdir(tmp_path)
     flags, *command = line.split(" -- ")
-    words = [*flags.split(), "--dry-run=client", "-o=json", *(["--", *command[0].split()] if command else [])]
+    args = [*flags.split(), "--dry-run=client", "-o=json", *(["--", *command[0].split()] if command else [])]
     environment = {**os.environ, "KUBECONFIG": "/dev/null"}
-    theirs = subprocess.run([str(KUBECTL), "create", *words], env=environment, capture_output=True, text=True)
-    assert theirs.returncode == 0, theirs.stderr
-    run([f"--state-dir={tmp_path}/none", "create", *words])
-    assert pruned(json.loads(capfd.readouterr().out)) == pruned(json.loads(theirs.stdout))
+    reference = subprocess.run([str(KUBECTL), "create", *args], env=environment, capture_output=True, text=True)
+    assert reference.returncode == 0, reference.stderr
+    run([f"--state-dir={tmp_path}/none", "create", *args])
+    assert drop_empty(json.loads(capfd.readouterr().out)) == drop_empty(json.loads(reference.stdout))
 
 
 TEMPLATES = r"""
@@ -85,16 +85,14 @@ TEMPLATES = r"""
 
 
 @pytest.mark.parametrize("template", [line.strip() for line in TEMPLATES.strip().splitlines()])
-def test_a_go_template_gives_what_it_gives_in_kubectl(
-    template: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_a_go_template_renders_as_in_kubectl(template: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "template").write_text(template)
-    words = ["create", "deployment", "web", "--image=a/b", "--image=c", "--replicas=2", "--dry-run=client"]
-    theirs = subprocess.run([str(KUBECTL), *words, f"-o=go-template={template}"], capture_output=True, text=True)
-    assert theirs.returncode == 0, theirs.stderr
+    args = ["create", "deployment", "web", "--image=a/b", "--image=c", "--replicas=2", "--dry-run=client"]
+    reference = subprocess.run([str(KUBECTL), *args, f"-o=go-template={template}"], capture_output=True, text=True)
+    assert reference.returncode == 0, reference.stderr
     for form in (f"go-template={template}", f"go-template-file={tmp_path}/template"):
-        run([f"--state-dir={tmp_path}/none", *words, f"-o={form}"])
-        assert capfd.readouterr().out == theirs.stdout
+        run([f"--state-dir={tmp_path}/none", *args, f"-o={form}"])
+        assert capfd.readouterr().out == reference.stdout
 
 
 FORMS = (
@@ -113,16 +111,16 @@ def test_each_output_format_is_the_same_as_in_kubectl(
     form: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     texts = ["a.b=yes", "1=tab\tx", "n=no", 'true=a\n b\\n"q"é\n', "last=a\n\nb"]
-    words = ["create", "configmap", "app", *(f"--from-literal={text}" for text in texts), "--dry-run=client"]
-    theirs = subprocess.run([str(KUBECTL), *words, *form.split()], capture_output=True, text=True)
-    assert theirs.returncode == 0, theirs.stderr
-    run([f"--state-dir={tmp_path}/none", *words, *form.split()])
-    ours = capfd.readouterr().out
-    assert sorted(ours.splitlines()) == sorted(theirs.stdout.splitlines())  # kubectl puts the kind first in places
+    args = ["create", "configmap", "app", *(f"--from-literal={text}" for text in texts), "--dry-run=client"]
+    reference = subprocess.run([str(KUBECTL), *args, *form.split()], capture_output=True, text=True)
+    assert reference.returncode == 0, reference.stderr
+    run([f"--state-dir={tmp_path}/none", *args, *form.split()])
+    output = capfd.readouterr().out
+    assert sorted(output.splitlines()) == sorted(reference.stdout.splitlines())  # kubectl sometimes puts the kind first
 
 
-def test_an_object_remembers_its_manifest_if_asked_to(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    words = ["create", "configmap", "app", "--from-literal=a=b", "--dry-run=client", "--save-config", "-o=json"]
-    run([f"--state-dir={tmp_path}/none", *words])
+def test_save_config_stores_the_manifest_in_the_object(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    args = ["create", "configmap", "app", "--from-literal=a=b", "--dry-run=client", "--save-config", "-o=json"]
+    run([f"--state-dir={tmp_path}/none", *args])
     [text] = json.loads(capfd.readouterr().out)["metadata"]["annotations"].values()
     assert json.loads(text)["data"] == {"a": "b"}

@@ -1,4 +1,4 @@
-"""``ctl doctor`` in the places where no container starts, or where a user lacks something."""
+"""``ctl doctor`` in environments where containers cannot start or a user lacks a prerequisite."""
 
 import json
 import os
@@ -28,23 +28,26 @@ def computer() -> Iterator[Computer]:
 
 
 def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
-    """The findings of each check as text, after root has run ``setup`` in a further mount namespace."""
+    """Return each check's findings as text, after root has run ``setup`` in a new mount namespace."""
     doctor = shlex.join(
         [sys.executable, "-P", "-m", "ctl", "--state-dir", str(computer.home / "x"), "doctor", "-ojson"]
     )
-    there = ["nsenter", "-t", str(computer.pid), "-n", "-m", "unshare", "--mount", "sh", "-ec"]
+    enter_namespaces = ["nsenter", "-t", str(computer.pid), "-n", "-m", "unshare", "--mount", "sh", "-ec"]
     done = subprocess.run(
-        [*there, f"{setup}\nHOME={computer.home} exec {prefix} {doctor}"], capture_output=True, text=True, check=False
+        [*enter_namespaces, f"{setup}\nHOME={computer.home} exec {prefix} {doctor}"],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.stdout, done.stderr
     report = json.loads(done.stdout)
     texts = {"ready": str(report["ready"])}
-    for each in report["findings"]:
-        texts[each["check"]] = texts.get(each["check"], "") + "{level}: {text}; {remedy}\n".format(**each)
+    for finding in report["findings"]:
+        texts[finding["check"]] = texts.get(finding["check"], "") + "{level}: {text}; {remedy}\n".format(**finding)
     return texts
 
 
-def test_an_ordinary_user_is_ready_and_every_check_is_made(computer: Computer) -> None:
+def test_an_ordinary_user_is_ready_and_every_check_runs(computer: Computer) -> None:
     texts = findings(computer, "", AS_USER)
     assert texts["ready"] == "True" and not [text for text in texts.values() if "not checked" in text or "sudo" in text]
     assert texts["place-ids"].startswith("ok") and "CPU is not limited" in texts["cgroup-version"]
@@ -72,7 +75,7 @@ def test_an_ordinary_user_is_ready_and_every_check_is_made(computer: Computer) -
         "no network",
     ],
 )
-def test_a_place_gets_its_remedy(
+def test_each_broken_environment_gets_its_remedy(
     computer: Computer, setup: str, prefix: str, check: str, is_ready: bool, remedy: str
 ) -> None:
     texts = findings(computer, setup, prefix)

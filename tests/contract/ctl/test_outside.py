@@ -1,4 +1,4 @@
-"""The forwarder of a cluster without root, as an ordinary user's process between real network namespaces."""
+"""The port forwarder of a rootless cluster, run as an ordinary user between real network namespaces."""
 
 import json
 import os
@@ -33,7 +33,7 @@ BOTH = pytest.mark.parametrize("protocol", [TCP, UDP], ids=["tcp", "udp"])
 
 
 class Network:
-    """A computer whose user has a network namespace with a forwarder."""
+    """A host whose user has a network namespace with a port forwarder."""
 
     def __init__(self, computer: Computer, stack: ExitStack) -> None:
         self.computer, self.stack = computer, stack
@@ -56,7 +56,7 @@ class Network:
 
     def forwarders(self) -> list[int]:
         mark = f"ctl.outside\0{self.holder}\0".encode()
-        return [int(each.name) for each in Path("/proc").glob("[0-9]*") if mark in read(each / "cmdline")]
+        return [int(proc_dir.name) for proc_dir in Path("/proc").glob("[0-9]*") if mark in read(proc_dir / "cmdline")]
 
     def listen(self, side: NetworkNamespace, protocol: int, address: str, port: int) -> socket.socket:
         server = self.stack.enter_context(side.open(protocol))
@@ -89,7 +89,7 @@ def read(path: Path) -> bytes:
 
 
 def talk(client: socket.socket, server: socket.socket) -> str:
-    """Send a question and an answer, and return the client's address as the server sees it."""
+    """Exchange a request and a response, and return the client's address as the server sees it."""
     client.send(b"question")
     if server.proto == UDP:
         question, peer = server.recvfrom(99)
@@ -107,7 +107,7 @@ def network_with(*programs: str) -> Iterator[Network]:
     with Computer(programs) as computer, ExitStack() as stack:
         network = Network(computer, stack)
         yield network
-    wait_for(lambda: not network.forwarders())  # it ends with the holder
+    wait_for(lambda: not network.forwarders())  # it exits with the namespace keeper
 
 
 @pytest.fixture(scope="module")
@@ -125,19 +125,19 @@ def each(request: pytest.FixtureRequest) -> Iterator[Network]:
 
 
 @BOTH
-def test_the_cluster_reaches_the_world_with_the_machines_address(each: Network, protocol: int) -> None:
+def test_outbound_traffic_uses_the_hosts_address(each: Network, protocol: int) -> None:
     server = each.listen(each.world, protocol, FAR, 443)
     assert talk(each.connect(each.cluster, protocol, FAR, 443), server) == ADDRESS
 
 
 @BOTH
-def test_another_machine_reaches_a_node_port_with_its_own_address(each: Network, protocol: int) -> None:
+def test_another_host_reaches_a_node_port_with_its_source_address_preserved(each: Network, protocol: int) -> None:
     server = each.listen(each.cluster, protocol, "0.0.0.0", 30080)
     assert talk(each.connect(each.world, protocol, ADDRESS, 30080), server) == ROUTER
     assert talk(each.connect(each.machine, protocol, "127.0.0.1", 30080), server) == "127.0.0.1"
 
 
-def test_one_udp_socket_gets_each_answer_from_the_server_that_it_has_asked(each: Network) -> None:
+def test_one_udp_socket_gets_each_response_from_the_server_it_queried(each: Network) -> None:
     servers = [each.listen(each.world, UDP, address, 123) for address in (FAR, ROUTER)]
     with each.cluster.open(UDP) as client:
         client.settimeout(30)
@@ -164,7 +164,7 @@ def test_the_program_is_restarted_when_it_dies() -> None:
     ("bound", "asked", "port"),
     [("127.0.0.1", "127.0.0.1", 5001), ("0.0.0.0", ADDRESS, 5432), ("127.0.0.53", "127.0.0.53", 53)],
 )
-def test_the_cluster_reaches_the_machines_servers(
+def test_the_cluster_reaches_servers_on_the_host(
     plain: Network, protocol: int, bound: str, asked: str, port: int
 ) -> None:
     server = plain.listen(plain.machine, protocol, bound, port)
@@ -178,7 +178,7 @@ def test_a_server_for_ipv6_and_ipv4_is_forwarded(plain: Network) -> None:
         assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8001), server) == "::ffff:127.0.0.1"
 
 
-def test_a_server_on_loopback_tells_its_user_from_others_and_stays_closed_to_the_world(plain: Network) -> None:
+def test_a_loopback_server_can_identify_its_user_and_is_not_exposed_externally(plain: Network) -> None:
     server = plain.listen(plain.cluster, TCP, "127.0.0.1", 5000)
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000), server) == "127.0.0.1"
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == OTHER_USER_ADDRESS
@@ -186,7 +186,7 @@ def test_a_server_on_loopback_tells_its_user_from_others_and_stays_closed_to_the
         plain.connect(plain.world, TCP, ADDRESS, 5000)
 
 
-def test_a_load_balancer_answers_on_localhost_and_a_low_port_moves(plain: Network) -> None:
+def test_a_load_balancer_responds_on_localhost_and_privileged_ports_are_shifted(plain: Network) -> None:
     plain.inside("ip route add local 10.98.0.0/24 dev lo")
     server = plain.listen(plain.cluster, TCP, "10.98.0.7", 80)
     for address in ("127.0.0.1", "127.98.0.7"):
@@ -206,7 +206,7 @@ def test_a_published_port_opens_and_closes_with_its_entry(plain: Network) -> Non
     plain.listen(plain.machine, TCP, "0.0.0.0", 8002)
 
 
-def test_a_port_that_the_machine_uses_is_reported_and_opens_when_it_is_free(plain: Network) -> None:
+def test_a_host_port_in_use_is_reported_and_opens_when_it_is_free(plain: Network) -> None:
     with plain.machine.open(TCP) as other:
         other.bind(("127.0.0.1", 8004))
         server = plain.listen(plain.cluster, TCP, "127.0.0.1", 8004)
@@ -215,7 +215,7 @@ def test_a_port_that_the_machine_uses_is_reported_and_opens_when_it_is_free(plai
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8004), server)
 
 
-def test_much_data_arrives_whole_and_the_answer_follows_a_half_close(plain: Network) -> None:
+def test_a_large_transfer_arrives_intact_and_the_response_follows_a_half_close(plain: Network) -> None:
     data, server = random.randbytes(8 << 20), plain.listen(plain.world, TCP, FAR, 8005)
     client = plain.connect(plain.cluster, TCP, FAR, 8005)
     sender = threading.Thread(target=lambda: (client.sendall(data), client.shutdown(socket.SHUT_WR)))
@@ -227,7 +227,7 @@ def test_much_data_arrives_whole_and_the_answer_follows_a_half_close(plain: Netw
     assert (client.recv(99), client.recv(99)) == (b"thanks", b"")
 
 
-def test_a_refusal_of_the_world_becomes_a_reset(plain: Network) -> None:
+def test_a_refused_outbound_connection_becomes_a_reset(plain: Network) -> None:
     with pytest.raises(ConnectionResetError):
         plain.connect(plain.cluster, TCP, FAR, 8006).recv(1)
 

@@ -33,7 +33,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
-    """The result of ``condition`` once it is true."""
+    """Poll ``condition`` until its result is truthy, and return the result."""
     deadline = time.monotonic() + seconds * PATIENCE
     while not (value := condition()):
         assert time.monotonic() < deadline, "it did not happen"

@@ -1,4 +1,4 @@
-"""POST /build and its neighbours, with docker-py."""
+"""POST /build and related endpoints, with docker-py."""
 
 import base64
 import http.server
@@ -45,7 +45,7 @@ def post(client: docker.DockerClient, body: bytes, **query: str) -> Iterator[dic
     return map(json.loads, response.iter_lines(None))
 
 
-def test_the_output_is_that_of_the_classic_builder(client: docker.DockerClient) -> None:
+def test_the_output_matches_the_classic_builder(client: docker.DockerClient) -> None:
     dockerfile = "FROM busybox\nARG A\nRUN echo $A; echo; echo\nRUN echo bad >&2\n"
     options = {"tag": "classic", "buildargs": {"A": "given", "B": None}, "labels": {"a": "b"}}
     first = lines(client, dockerfile, nocache=True, **options)
@@ -63,10 +63,10 @@ def test_the_output_is_that_of_the_classic_builder(client: docker.DockerClient) 
 
 @pytest.mark.parametrize("quiet", [False, True])
 def test_a_failed_command_has_its_output_and_exit_code(client: docker.DockerClient, quiet: bool) -> None:
-    answer = lines(client, "FROM busybox\nRUN echo why; exit 3", quiet=quiet)
+    messages = lines(client, "FROM busybox\nRUN echo why; exit 3", quiet=quiet)
     message = "The command '/bin/sh -c echo why; exit 3' returned a non-zero code: 3"
-    assert text(answer).endswith("\nwhy\n")
-    assert answer[-1] == {"errorDetail": {"code": 3, "message": message}, "error": message}
+    assert text(messages).endswith("\nwhy\n")
+    assert messages[-1] == {"errorDetail": {"code": 3, "message": message}, "error": message}
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,7 @@ def test_a_failed_command_has_its_output_and_exit_code(client: docker.DockerClie
         ("FROM busybox", {"target": "nosuch"}, 'no stage "nosuch"'),
     ],
 )
-def test_a_bad_request_is_refused_by_its_status(
+def test_a_bad_request_is_rejected_with_an_error_status(
     client: docker.DockerClient, dockerfile: str, options: dict[str, Any], said: str
 ) -> None:
     with pytest.raises(docker.errors.APIError, match=said) as refusal:
@@ -89,10 +89,10 @@ def test_a_bad_request_is_refused_by_its_status(
 
 def test_commands_get_hosts_shared_memory_and_no_network(client: docker.DockerClient) -> None:
     options = {"extra_hosts": {"db": "10.1.2.3", "six": "fd00::1"}, "shmsize": 3 << 20, "network_mode": "none"}
-    said = text(lines(client, "FROM busybox\nRUN cat /etc/hosts /proc/mounts /proc/net/dev", nocache=True, **options))
-    assert "10.1.2.3\tdb\nfd00::1\tsix\n" in said
-    assert "size=3072k" in said
-    assert "eth0" not in said
+    output = text(lines(client, "FROM busybox\nRUN cat /etc/hosts /proc/mounts /proc/net/dev", nocache=True, **options))
+    assert "10.1.2.3\tdb\nfd00::1\tsix\n" in output
+    assert "size=3072k" in output
+    assert "eth0" not in output
 
 
 def test_the_context_lacks_an_ignored_dockerfile(client: docker.DockerClient, tmp_path: Path) -> None:
@@ -111,10 +111,10 @@ def test_a_url_is_a_context_or_a_dockerfile(
     handler = partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
     with http.server.HTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.handle_request, daemon=True).start()
-        answer = list(
+        messages = list(
             post(client, b"", remote=f"http://127.0.0.1:{server.server_port}/{name}", t="url", version=version)
         )
-    assert "error" not in answer[-1]
+    assert "error" not in messages[-1]
     assert client.images.get("url").labels == {"from": name}
 
 
@@ -131,10 +131,10 @@ def test_the_classic_builder_and_buildkit_build_the_same_image(client: docker.Do
 
 
 def test_a_build_is_cancelled_by_its_id(client: docker.DockerClient) -> None:
-    answer = post(client, archive(Dockerfile="FROM busybox\nRUN echo begun; sleep 600"), buildid="mine")
-    assert {"stream": "begun\n"} in answer
+    response = post(client, archive(Dockerfile="FROM busybox\nRUN echo begun; sleep 600"), buildid="mine")
+    assert {"stream": "begun\n"} in response
     assert client.api.post(f"{client.api.base_url}/build/cancel?id=mine").status_code == 200
-    assert [line["error"] for line in answer] == ["context canceled"]
+    assert [line["error"] for line in response] == ["context canceled"]
 
 
 def test_pruning_the_cache_frees_its_layers_and_leaves_images(client: docker.DockerClient) -> None:

@@ -36,7 +36,7 @@ def folder(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def buildx(node: Any, client: docker.DockerClient, folder: Path) -> Buildx:
-    """Runs buildx in the folder, after it has written a Dockerfile there. Returns all that it prints."""
+    """Write a Dockerfile to the directory, run buildx there, and return all its output."""
     assert client.api.post(f"{client.api.base_url}/grpc").status_code == 400  # without it, buildx would pull a builder
 
     def run(*words: str, dockerfile: str = "", code: int = 0, stdin: bytes = b"") -> str:
@@ -46,9 +46,9 @@ def buildx(node: Any, client: docker.DockerClient, folder: Path) -> Buildx:
         done = subprocess.run(
             [BUILDX, *words], cwd=folder, env=environment, input=stdin, capture_output=True, timeout=120
         )
-        said = (done.stdout + done.stderr).decode(errors="replace")
-        assert done.returncode == code, said
-        return said
+        output = (done.stdout + done.stderr).decode(errors="replace")
+        assert done.returncode == code, output
+        return output
 
     return run
 
@@ -69,33 +69,33 @@ def test_buildx_and_the_classic_builder_build_the_same_image(
     (folder / "second").hardlink_to(folder / "big")
     (folder / ".dockerignore").write_text("# logs\n/*.log\n" + "".join(f"nosuch/{n:040}\n" for n in range(400)))
     dockerfile = "# syntax=docker/dockerfile:1\nFROM busybox\nCOPY . /c\nENV A=1\nRUN echo in $(ls /c) | tee /list"
-    said = buildx("build", "-t", "kit", "--build-arg=SOURCE_DATE_EPOCH=5", "--no-cache", ".", dockerfile=dockerfile)
-    assert "[3/3] RUN echo in" in said
-    assert " in Dockerfile big link second sub\n" in said
-    assert "naming to docker.io/library/kit:latest" in said
-    assert "no effect" not in said
+    output = buildx("build", "-t", "kit", "--build-arg=SOURCE_DATE_EPOCH=5", "--no-cache", ".", dockerfile=dockerfile)
+    assert "[3/3] RUN echo in" in output
+    assert " in Dockerfile big link second sub\n" in output
+    assert "naming to docker.io/library/kit:latest" in output
+    assert "no effect" not in output
     classic, _ = client.images.build(path=str(folder), buildargs={"SOURCE_DATE_EPOCH": "5"}, nocache=True)
     assert classic.id == client.images.get("kit").id
 
 
-def test_only_the_named_stages_are_built_anew(buildx: Buildx, folder: Path) -> None:
+def test_only_the_named_stages_are_rebuilt(buildx: Buildx, folder: Path) -> None:
     dockerfile = "FROM busybox AS a\nRUN echo ran $((1+1))\nFROM a AS b\nRUN echo ran $((1+2))"
     buildx("build", ".", dockerfile=dockerfile)
-    said = buildx("build", "--no-cache-filter=b", "--iidfile=id", ".")
-    assert ("CACHED" in said, "ran 2" in said, "ran 3" in said) == (True, False, True)
-    assert f"writing image {(folder / 'id').read_text()}" in said
+    output = buildx("build", "--no-cache-filter=b", "--iidfile=id", ".")
+    assert ("CACHED" in output, "ran 2" in output, "ran 3" in output) == (True, False, True)
+    assert f"writing image {(folder / 'id').read_text()}" in output
 
 
-def test_the_gateway_is_the_machines_address(buildx: Buildx) -> None:
+def test_the_gateway_is_the_hosts_address(buildx: Buildx) -> None:
     check = "grep $(ip route | awk '/default/ {print $3}').machine /etc/hosts"
     buildx("build", "--no-cache", "--add-host=machine:host-gateway", ".", dockerfile=f"FROM busybox\nRUN {check}")
 
 
 def test_a_failure_shows_its_step_and_its_line(buildx: Buildx) -> None:
-    said = buildx("build", ".", dockerfile="FROM busybox\nRUN echo why; exit 3", code=1)
-    assert " > [2/2] RUN echo why; exit 3:\n" in said
-    assert "2 | >>> RUN echo why; exit 3" in said
-    assert 'process "/bin/sh -c echo why; exit 3" did not complete successfully: exit code: 3' in said
+    output = buildx("build", ".", dockerfile="FROM busybox\nRUN echo why; exit 3", code=1)
+    assert " > [2/2] RUN echo why; exit 3:\n" in output
+    assert "2 | >>> RUN echo why; exit 3" in output
+    assert 'process "/bin/sh -c echo why; exit 3" did not complete successfully: exit code: 3' in output
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_a_failure_shows_its_step_and_its_line(buildx: Buildx) -> None:
         (["--build-arg=BUILDKIT_SYNTAX=other/frontend"], 'cannot run the frontend "other/frontend"'),
     ],
 )
-def test_what_cannot_be_built_is_refused_in_a_sentence(buildx: Buildx, words: list[str], said: str) -> None:
+def test_unsupported_builds_are_rejected_with_a_clear_message(buildx: Buildx, words: list[str], said: str) -> None:
     assert said in buildx("build", *words, ".", dockerfile="FROM busybox", code=1)
 
 
@@ -123,8 +123,8 @@ def test_commands_reach_the_clients_ssh_agent(buildx: Buildx, folder: Path, node
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     node.ctl("image", "from-host", "ssh-add", "--tag", "ssh")
     dockerfile = "FROM ssh\nRUN --mount=type=ssh,id=mine,required --mount=type=ssh ssh-add -L && ssh-add -l"
-    said = buildx("build", "--no-cache", f"--ssh=mine={key}", ".", dockerfile=dockerfile)
-    assert key.with_suffix(".pub").read_text().split()[1] in said
+    output = buildx("build", "--no-cache", f"--ssh=mine={key}", ".", dockerfile=dockerfile)
+    assert key.with_suffix(".pub").read_text().split()[1] in output
 
 
 def test_a_directory_an_archive_and_an_image_are_written(
@@ -167,9 +167,9 @@ def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, fold
 
 def test_options_without_an_effect_are_shown_as_warnings(buildx: Buildx) -> None:
     flags = ("--ulimit=nofile=99", "--cache-from=a/b", "--cache-to=type=s3,bucket=a", "-otype=image,compression=zstd")
-    said = buildx("build", *flags, ".", dockerfile="# check=error=true\nFROM busybox")
+    output = buildx("build", *flags, ".", dockerfile="# check=error=true\nFROM busybox")
     for name in ("--ulimit", "--cache-from", "--cache-to", "the attribute compression", "the check directive"):
-        assert f"WARN: {name}" in said
+        assert f"WARN: {name}" in output
     assert "regular" not in buildx("du", "--verbose", "--filter=type=exec.cachemount")
 
 
@@ -212,8 +212,8 @@ def test_pushes_and_pulls_use_the_clients_login(
     client.api.remove_image(name, force=True)
     assert " pushed\n" in buildx("build", ".", dockerfile=f"FROM {name}\nRUN cat /a")
     buildx("build", "--pull", ".")
-    answer = client.api.build(str(folder), pull=True, decode=True)
-    assert "error" in list(answer)[-1]
+    messages = client.api.build(str(folder), pull=True, decode=True)
+    assert "error" in list(messages)[-1]
     client.api.login("me", "pass:word", registry=registry)
     client.images.build(path=str(folder), pull=True)
 
@@ -222,5 +222,5 @@ def test_the_cache_is_listed_and_pruned(buildx: Buildx) -> None:
     buildx("build", "--no-cache", ".", dockerfile="FROM busybox\nRUN --mount=type=cache,target=/c touch /c/a")
     assert "exec.cachemount" in buildx("du", "--verbose")
     buildx("prune", "--force", "--filter=type=exec.cachemount")
-    said = buildx("du", "--verbose")
-    assert ("exec.cachemount" in said, "regular" in said) == (False, True)
+    output = buildx("du", "--verbose")
+    assert ("exec.cachemount" in output, "regular" in output) == (False, True)

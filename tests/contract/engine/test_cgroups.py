@@ -46,8 +46,8 @@ def check(*command):
     return {"test": ["CMD", *command], "interval": SECOND // 5, "timeout": 1800 * SECOND, "retries": 10**6}
 
 
-def cgroup_of(container):
-    """The path of a container's cgroup, from that of its first process."""
+def cgroup_path(container):
+    """Return a container's cgroup path, derived from that of its first process."""
     container.reload()
     lines = Path(f"/proc/{container.attrs['State']['Pid']}/cgroup").read_text().splitlines()
     return "/".join(
@@ -68,12 +68,12 @@ def test_cgroup_namespace_modes(client, mode, privileged):
     assert (namespaces[0] == str(Path("/proc/self/ns/cgroup").readlink())) == (expected == "host")
     directory = "/sys/fs/cgroup" if IS_V2 else "/sys/fs/cgroup/pids"
     if IS_V2 and expected == "host":
-        assert cgroup_of(container).split("/")[1] in output(container, "ls", directory).split()
+        assert cgroup_path(container).split("/")[1] in output(container, "ls", directory).split()
         return
     assert output(container, "find", "/sys/fs/cgroup", "-path", f"{directory}/*", "-type", "d") == ""
     assert "1" in output(container, "cat", f"{directory}/cgroup.procs").split()
     assert (container.exec_run(["mkdir", f"{directory}/inner"]).exit_code == 0) == privileged
-    assert detect().children(cgroup_of(container)) == ["inner"] * privileged
+    assert detect().children(cgroup_path(container)) == ["inner"] * privileged
 
 
 @pytest.mark.parametrize("pid_mode", [None, "host"])
@@ -81,7 +81,7 @@ def test_the_lifecycle_covers_nested_cgroups(client, eventually, pid_mode):
     options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "pid_mode": pid_mode, "detach": True}
     container = client.containers.run("busybox", ["sh", "-c", NESTING], **options)
     eventually(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()))
-    cgroups, path = detect(), cgroup_of(container)
+    cgroups, path = detect(), cgroup_path(container)
     assert cgroups.children(path) == ["first", "other"]
     assert not [*TOP.glob("first"), *TOP.glob("*/first")]
     assert output(container, "cat", "/proc/self/cgroup").endswith("0::/first" if IS_V2 else ":/")
@@ -138,7 +138,7 @@ def test_systemd_in_a_container(client, host_programs, eventually):
     is_active = check("systemctl", "is-active", "idle.service")
     container = client.containers.run(command=["sh", "-c", script], healthcheck=is_active, **host_programs)
     eventually(lambda: health(container) == "healthy")
-    path = cgroup_of(container)
+    path = cgroup_path(container)
     assert Path(f"{TOP}{path}/system.slice/idle.service/memory.max").read_text() == f"{64 << 20}\n"
     assert output(container, "cat", "/proc/self/cgroup") == "0::/init.scope"
     container.kill()
@@ -165,7 +165,7 @@ def test_dockerd_in_a_container(client, host_programs, eventually):
         "--security-opt=apparmor=unconfined",
     ]
     inner = output(container, "docker", "run", *flags, "inner", *SLEEP).split()[-1]
-    path = cgroup_of(container)
+    path = cgroup_path(container)
     assert Path(f"{TOP}{path}/docker/{inner}/memory.max").read_text() == f"{64 << 20}\n"
     assert output(container, "cat", "/proc/self/cgroup") == "0::/init"
     assert output(container, "docker", "exec", inner, "echo", "inside") == "inside"

@@ -1,9 +1,9 @@
-"""Compose projects of usual shapes go up and down on the engine, with ``ctl compose`` and with ``docker compose``.
+"""Typical Compose projects go up and down on the engine, with both ``ctl compose`` and ``docker compose``.
 
-Each file of ``projects/`` has one project: a description, then its files, each after a line ``-- NAME``. The file
-``steps`` has shell commands with their output. A command after ``~`` is repeated until it prints that output.
+Each file in ``projects/`` holds one project: a description, then its files, each after a line ``-- NAME``. The file
+``steps`` has shell commands with their expected output. A command after ``~`` is retried until it prints that output.
 
-``make test`` runs a few projects, and ``make test-compose`` all of them.
+``make test`` runs a few projects, and ``make test-compose`` runs all of them.
 """
 
 import json
@@ -47,7 +47,7 @@ IMAGES = {
 
 
 class Shell:
-    """Runs commands in a project's directory. Its command ``compose`` is ``program``."""
+    """Runs commands in a project's directory, with ``compose`` standing for ``program``."""
 
     def __init__(self, base: Path, name: str, program: list[str], host: str) -> None:
         self.directory = base / f"sample-{name}"
@@ -93,8 +93,8 @@ def without_sample_tags_afterwards(shared_node):
     client.close()
 
 
-def shell_of(node, client, base: Path, program: str, name: str) -> Shell:
-    """Write a project's files and make its images. Skips the test if a program is missing."""
+def set_up_project(node, client, base: Path, program: str, name: str) -> Shell:
+    """Write a project's files and build its images. Skip the test if a program is missing."""
     ctl = [sys.executable, "-m", "ctl", f"--runtime-endpoint={node.endpoint}", f"--state-dir={node.state_dir}"]
     shell = Shell(base, name, [*(ctl if program == "ctl" else ["docker"]), "compose"], node.host)
     if program == "docker" and shell.run("compose version").returncode:
@@ -107,36 +107,36 @@ def shell_of(node, client, base: Path, program: str, name: str) -> Shell:
     return shell
 
 
-def remains_of(client) -> list[str]:
+def leftover_resources(client) -> list[str]:
     filters = {"label": "com.docker.compose.project"}
     kinds = (
         client.containers.list(all=True),
         client.networks.list(filters=filters),
         client.volumes.list(filters=filters),
     )
-    return [each.name for kind in kinds for each in kind]
+    return [resource.name for kind in kinds for resource in kind]
 
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("program", "name"), CASES)
 def test_a_project_goes_up_works_and_goes_down(node, client, tmp_path, program, name):
-    shell = shell_of(node, client, tmp_path, program, name)
+    shell = set_up_project(node, client, tmp_path, program, name)
     shell.follow_steps()
     shell.expect("compose down --volumes --remove-orphans --rmi local")
-    assert remains_of(client) == []
+    assert leftover_resources(client) == []
 
 
 @pytest.mark.parametrize(("first", "second"), [("ctl", "docker"), ("docker", "ctl")])
 def test_each_program_sees_and_removes_the_project_of_the_other(node, client, tmp_path, first, second):
-    one, other = (shell_of(node, client, tmp_path, program, "volumes") for program in (first, second))
+    one, other = (set_up_project(node, client, tmp_path, program, "volumes") for program in (first, second))
     one.expect("compose up -d")
     other.expect("compose ps --format '{{.Name}}'", "sample-volumes-reader-1\nsample-volumes-writer-1\n")
     other.expect("cd / && compose -p sample-volumes down --volumes")
-    assert remains_of(client) == []
+    assert leftover_resources(client) == []
 
 
 def test_ctrl_c_stops_the_containers_of_an_attached_up(node, client, tmp_path):
-    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
     with subprocess.Popen([*shell.program, "up"], cwd=shell.directory, stdout=subprocess.PIPE, text=True) as up:
         assert up.stdout.readline().split() == ["db-1", "|", "begun"]
         up.send_signal(signal.SIGINT)
@@ -145,8 +145,10 @@ def test_ctrl_c_stops_the_containers_of_an_attached_up(node, client, tmp_path):
 
 
 def interrupt(node, request: bytes, command: list[str], number: int = signal.SIGINT, **options) -> int:
-    """Run ``ctl command`` through a relay that delays the first request with the text ``request``, and signal the
-    process while that request is on its way. Returns the exit code."""
+    """Run ``ctl command`` and signal it while a request is in flight. Return the exit code.
+
+    A relay delays the first request that contains the text ``request``.
+    """
     arrived, path = threading.Event(), node.base / "relay/run/docker.sock"
 
     class Relay(socketserver.BaseRequestHandler):
@@ -179,7 +181,7 @@ def interrupt(node, request: bytes, command: list[str], number: int = signal.SIG
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_up_stops_a_container_that_was_just_starting(node, client, tmp_path, number):
-    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
     assert interrupt(node, b"/start", ["compose", "up", "--pull=never"], number, cwd=shell.directory) == 130
     assert client.containers.list() == []
     assert "exited" in [container.status for container in client.containers.list(all=True)]
@@ -190,7 +192,7 @@ def test_an_interrupted_up_stops_a_container_that_was_just_starting(node, client
     "command", ["compose run --pull=never --rm db", "container run --pull=never --rm busybox sleep 600"]
 )
 def test_an_interrupted_run_removes_its_temporary_container(node, client, tmp_path, command, request_text):
-    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
     shell.expect("compose create && compose rm -f")  # the network exists
     assert interrupt(node, request_text, command.split(), cwd=shell.directory) == 130
     assert client.containers.list(all=True) == []
@@ -203,7 +205,7 @@ def test_a_signal_during_the_start_reaches_the_container(node, client):
 
 @pytest.mark.parametrize("old_exists", [True, False])
 def test_up_repairs_a_replacement_that_was_killed_half_way(node, client, tmp_path, old_exists):
-    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
     shell.expect("compose create db")
     old = client.containers.get("sample-changes-db-1")
     new = client.containers.create("sample/busybox", "true", name=f"{old.id[:12]}_{old.name}", labels=old.labels)
@@ -213,8 +215,8 @@ def test_up_repairs_a_replacement_that_was_killed_half_way(node, client, tmp_pat
     assert [(c.name, c.id) for c in client.containers.list(all=True)] == [(old.name, (old if old_exists else new).id)]
 
 
-def test_a_container_goes_on_if_the_engine_refuses_its_replacement(node, client, tmp_path):
-    shell = shell_of(node, client, tmp_path, "ctl", "changes")
+def test_a_container_keeps_running_if_the_engine_rejects_its_replacement(node, client, tmp_path):
+    shell = set_up_project(node, client, tmp_path, "ctl", "changes")
     shell.expect("compose up -d db")
     before = client.containers.list()
     done = shell.run("echo 'services: {db: {mem_limit: 1k}}' | compose -f compose.yaml -f - up -d db")

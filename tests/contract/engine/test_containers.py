@@ -1,4 +1,4 @@
-"""The life of containers, by Docker's Python client."""
+"""The container lifecycle, with Docker's Python client."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from docker.types import DeviceRequest, Mount
 SLEEP = ["sleep", "600"]
 
 
-def refused(status, words, call, *arguments, **options):
+def assert_rejected(status, words, call, *arguments, **options):
     with pytest.raises(APIError) as caught:
         call(*arguments, **options)
     assert caught.value.status_code == status and words in caught.value.explanation, caught.value
@@ -29,7 +29,7 @@ def actions(client, container):
     return [event["Action"] for event in past if event["Type"] == "container"]
 
 
-def test_a_container_keeps_its_files_from_start_to_start(client):
+def test_a_container_keeps_its_files_across_restarts(client):
     container = client.containers.create("busybox", ["sh", "-c", "echo x >>/count; exit $(wc -l </count)"], name="c1")
     assert state(container)["Status"] == "created"
     for count in (1, 2, 3):
@@ -39,29 +39,31 @@ def test_a_container_keeps_its_files_from_start_to_start(client):
     assert actions(client, container) == ["create", *["start", "die"] * 3, "destroy"]
 
 
-def test_errors_have_dockers_status_and_words(client):
+def test_errors_have_dockers_status_and_message(client):
     container = client.containers.run("busybox", SLEEP, name="taken", detach=True)
     with pytest.raises(ImageNotFound, match="No such image: none:latest"):
         client.containers.create("none")
-    refused(404, "No such container: none", client.containers.get, "none")
-    refused(409, '"/taken" is already in use', client.containers.create, "busybox", "sh", name="taken")
-    refused(409, "container is running", container.remove)
-    refused(400, "invalid signal: NONE", container.kill, "NONE")
+    assert_rejected(404, "No such container: none", client.containers.get, "none")
+    assert_rejected(409, '"/taken" is already in use', client.containers.create, "busybox", "sh", name="taken")
+    assert_rejected(409, "container is running", container.remove)
+    assert_rejected(400, "invalid signal: NONE", container.kill, "NONE")
     assert client.api.post(f"{client.api.base_url}/containers/taken/start").status_code == 304
     container.kill()
     assert state(container)["ExitCode"] == 137
-    refused(409, "is not running", container.kill)
+    assert_rejected(409, "is not running", container.kill)
     assert client.api.post(f"{client.api.base_url}/containers/taken/stop").status_code == 304
 
 
 def test_a_program_that_cannot_start_leaves_a_created_container(client):
     container = client.containers.create("busybox", "nosuch", restart_policy={"Name": "always"})
-    refused(400, "executable file not found", container.start)
+    assert_rejected(400, "executable file not found", container.start)
     assert (state(container)["Status"], state(container)["ExitCode"]) == ("created", 127)
 
 
-def test_a_create_that_fails_leaves_nothing(client):
-    refused(400, "nobody2", client.containers.create, "busybox", "sh", user="nobody2", volumes=["/data"], name="n1")
+def test_a_failed_create_leaks_nothing(client):
+    assert_rejected(
+        400, "nobody2", client.containers.create, "busybox", "sh", user="nobody2", volumes=["/data"], name="n1"
+    )
     assert client.containers.list(all=True) == [] and client.volumes.list() == []
 
 
@@ -77,7 +79,7 @@ def test_stop_sends_the_stop_signal_and_then_kills(client, eventually):
     assert (state(polite)["ExitCode"], state(deaf)["ExitCode"]) == (7, 137)
 
 
-def test_a_restart_keeps_a_container_that_removes_itself(client, eventually):
+def test_a_restart_keeps_an_auto_remove_container(client, eventually):
     container = client.containers.run("busybox", SLEEP, auto_remove=True, volumes=["/data"], detach=True)
     first = state(container)["Pid"]
     container.restart(timeout=0)
@@ -86,7 +88,7 @@ def test_a_restart_keeps_a_container_that_removes_itself(client, eventually):
     eventually(lambda: not client.api.containers(all=True) and not client.volumes.list())
 
 
-def test_a_policy_restarts_as_often_as_it_may_and_not_after_a_stop(client, eventually):
+def test_a_restart_policy_honors_its_retry_limit_and_a_manual_stop(client, eventually):
     failing = client.containers.run(
         "busybox", "false", restart_policy={"Name": "on-failure", "MaximumRetryCount": 2}, detach=True
     )
@@ -126,7 +128,7 @@ def test_lists_are_filtered(client):
     assert client.containers.prune()["ContainersDeleted"] == [job.id]
 
 
-def test_the_host_name_can_be_the_nodes_in_a_network_of_its_own(client):
+def test_the_hostname_can_be_the_nodes_in_a_private_network(client):
     script = ["sh", "-c", "readlink /proc/self/ns/uts; readlink /proc/self/ns/net"]
     uts, net = client.containers.run("busybox", script, uts_mode="host", remove=True).decode().split()
     assert uts == os.readlink("/proc/self/ns/uts") and net != os.readlink("/proc/self/ns/net")  # noqa: PTH115
@@ -140,7 +142,7 @@ def test_gpus_are_the_devices_of_a_cdi_spec(client, node):
     (node.base / "cdi/gpu.json").write_text(json.dumps(spec))
     every, script = [DeviceRequest(count=-1, capabilities=[["gpu"]])], ["sh", "-c", "echo $GPU; ls /dev/gpu0"]
     assert client.containers.run("busybox", script, device_requests=every) == b"yes\n/dev/gpu0\n"
-    refused(
+    assert_rejected(
         400,
         "nvidia.com/gpu=7",
         client.containers.create,
@@ -150,17 +152,17 @@ def test_gpus_are_the_devices_of_a_cdi_spec(client, node):
     )
 
 
-def test_programs_can_detect_their_container_by_a_file_that_is_no_change(client):
+def test_programs_can_detect_their_container_by_a_file_that_diff_omits(client):
     container = client.containers.run("busybox", "test -f /.dockerenv", read_only=True, detach=True)
     assert container.wait()["StatusCode"] == 0 and not container.diff()
 
 
 def test_groups_are_found_by_name_in_the_image(client):
     assert b"65534" in client.containers.run("busybox", "id -G", group_add=["nogroup"]).split()
-    refused(400, "Unable to find group none", client.containers.run, "busybox", "id", group_add=["none"])
+    assert_rejected(400, "Unable to find group none", client.containers.run, "busybox", "id", group_add=["none"])
 
 
-def test_a_part_of_a_volume_is_mounted_but_no_link_that_leads_out(client):
+def test_a_volume_subpath_is_mounted_but_an_escaping_symlink_is_not(client):
     client.containers.run(
         "busybox", ["sh", "-c", "mkdir /v/in; echo hi >/v/in/f; ln -s /etc /v/out"], volumes=["vol:/v"]
     )
@@ -169,10 +171,10 @@ def test_a_part_of_a_volume_is_mounted_but_no_link_that_leads_out(client):
         return [{**Mount("/m", "vol"), "VolumeOptions": {"Subpath": subpath}}]
 
     assert client.containers.run("busybox", "cat /m/f", mounts=part("in")) == b"hi\n"
-    refused(400, "escapes", client.containers.run, "busybox", "ls /m", mounts=part("out"))
+    assert_rejected(400, "escapes", client.containers.run, "busybox", "ls /m", mounts=part("out"))
 
 
-def test_clients_that_race_leave_one_container_or_none(client, node):
+def test_racing_clients_leave_at_most_one_container(client, node):
     def attempt(call):
         try:
             return call(node.client().api)
@@ -180,8 +182,8 @@ def test_clients_that_race_leave_one_container_or_none(client, node):
             assert err.status_code in (404, 409), err
 
     with ThreadPoolExecutor(6) as pool:
-        made = list(pool.map(attempt, [lambda api: api.create_container("busybox", SLEEP, name="raced")] * 6))
-        assert len([each for each in made if each]) == 1
+        results = list(pool.map(attempt, [lambda api: api.create_container("busybox", SLEEP, name="raced")] * 6))
+        assert len([result for result in results if result]) == 1
         calls = [lambda api: api.start("raced"), lambda api: api.restart("raced", 0), lambda api: api.stop("raced", 0)]
         list(pool.map(attempt, [*calls * 3, lambda api: api.remove_container("raced", force=True), *calls]))
     assert client.containers.list(all=True) == []

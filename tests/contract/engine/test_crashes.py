@@ -1,4 +1,4 @@
-"""Power cuts and kills under load: what was acknowledged survives, and what was not leaves nothing behind.
+"""Power cuts and kills under load: acknowledged requests survive, and the others leak nothing.
 
 ``KNARR_CHAOS_CUTS`` and ``KNARR_CHAOS_KILLS`` set the number of random crashes, ``KNARR_CHAOS_SEED`` their seed.
 """
@@ -140,7 +140,9 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
 
 
 @pytest.mark.timeout(120 + 30 * KILLS)
-def test_after_kills_of_engine_and_runtime_a_container_exists_or_nothing_of_it(host: Host, dice: random.Random) -> None:
+def test_after_kills_of_engine_and_runtime_a_container_exists_fully_or_not_at_all(
+    host: Host, dice: random.Random
+) -> None:
     for _ in range(0, KILLS, KILLS_PER_ROUND):
         workloads, is_over = [Workload(host) for _ in range(3)], threading.Event()
         with ThreadPoolExecutor(len(workloads)) as threads:

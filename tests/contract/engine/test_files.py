@@ -12,7 +12,7 @@ from docker.errors import APIError, NotFound
 
 
 def archive(*names: str) -> bytes:
-    """Each file holds its name, and is of user 7."""
+    """Each file contains its own name and is owned by user 7."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name in names:
@@ -22,7 +22,7 @@ def archive(*names: str) -> bytes:
     return buffer.getvalue()
 
 
-def opened(chunks: Iterable[bytes]) -> tarfile.TarFile:
+def read_archive(chunks: Iterable[bytes]) -> tarfile.TarFile:
     return tarfile.open(fileobj=io.BytesIO(b"".join(chunks)))
 
 
@@ -30,14 +30,16 @@ def create(client: docker.DockerClient, script: str, **options: Any) -> Any:
     return client.containers.create("busybox", ["sh", "-c", script], network_mode="none", **options)
 
 
-def test_files_go_into_and_out_of_a_container_and_its_volumes_in_each_state(client: docker.DockerClient) -> None:
+def test_files_are_copied_into_and_out_of_a_container_and_its_volumes_in_every_state(
+    client: docker.DockerClient,
+) -> None:
     container = create(client, "cat /a /data/a; exec sleep 600", volumes=["kept:/data"])
     for name, change in (("a", container.start), ("b", container.kill), ("c", container.start)):
         assert container.put_archive("/", archive(name, f"data/{name}"))
         for path, content in ((f"/{name}", name), (f"/data/{name}", f"data/{name}")):
             chunks, stat = container.get_archive(path)
             assert (stat["name"], stat["size"], stat["mode"]) == (name, len(content), 0o644)
-            assert opened(chunks).extractfile(name).read() == content.encode()
+            assert read_archive(chunks).extractfile(name).read() == content.encode()
         change()
     assert container.exec_run("stat -c %u /a /b /c").output == b"7\n7\n7\n"
     volume = Path(client.volumes.get("kept").attrs["Mountpoint"])
@@ -45,7 +47,7 @@ def test_files_go_into_and_out_of_a_container_and_its_volumes_in_each_state(clie
 
 
 @pytest.mark.parametrize("running", [True, False])
-def test_no_path_leaves_the_container(client: docker.DockerClient, tmp_path: Path, running: bool) -> None:
+def test_no_path_escapes_the_container(client: docker.DockerClient, tmp_path: Path, running: bool) -> None:
     (tmp_path / "secret").write_text("the host's")
     container = create(client, "exec sleep 600")
     container.start()
@@ -62,7 +64,7 @@ def test_no_path_leaves_the_container(client: docker.DockerClient, tmp_path: Pat
     assert (tmp_path / "secret").read_text() == "the host's"
 
 
-def test_read_only_places_are_refused(client: docker.DockerClient, tmp_path: Path) -> None:
+def test_copies_to_read_only_paths_are_rejected(client: docker.DockerClient, tmp_path: Path) -> None:
     container = create(client, "exec sleep 600", read_only=True, volumes=[f"{tmp_path}:/ro:ro", f"{tmp_path}:/rw"])
     for change in (container.start, container.kill):
         for path, text in (("/bin", "container rootfs is marked"), ("/ro", "mounted volume is marked")):
@@ -73,7 +75,7 @@ def test_read_only_places_are_refused(client: docker.DockerClient, tmp_path: Pat
     assert [path.name for path in tmp_path.iterdir()] == ["yes"]
 
 
-def test_copies_become_the_users_on_request(client: docker.DockerClient) -> None:
+def test_copied_files_are_owned_by_the_container_user_on_request(client: docker.DockerClient) -> None:
     container, api = create(client, "stat -c %u:%g /a", user="5:6"), client.api
     api.put(f"{api.base_url}/containers/{container.id}/archive?path=/&copyUIDGID=1", data=archive("a"))
     container.start()
@@ -91,6 +93,6 @@ def test_changes_and_export_show_the_layers_without_mounts(client: docker.Docker
     ]
     for change in (container.kill, container.remove):
         assert container.diff() == changes
-        names = set(opened(container.export()).getnames())
+        names = set(read_archive(container.export()).getnames())
         assert {"new", "usr/bin/sh"} <= names and not {"usr/bin/wc", "data/hidden", "proc/1"} & names
         change()

@@ -1,4 +1,4 @@
-"""Health checks of flags and of images."""
+"""Health checks defined by flags and by images."""
 
 import time
 from collections.abc import Callable
@@ -23,7 +23,7 @@ def run(client: docker.DockerClient, image: str = "busybox", **check: Any) -> An
     return container
 
 
-def test_the_verdict_follows_the_test_also_with_a_new_engine(
+def test_the_health_status_follows_the_check_across_engine_restarts(
     node: Any, client: docker.DockerClient, eventually: Callable[..., Any]
 ) -> None:
     container = run(
@@ -45,14 +45,14 @@ def test_the_verdict_follows_the_test_also_with_a_new_engine(
     assert health(container)["Status"] == "starting"
 
 
-def test_a_slow_test_is_killed(client: docker.DockerClient, eventually: Callable[..., Any]) -> None:
+def test_a_slow_check_is_killed(client: docker.DockerClient, eventually: Callable[..., Any]) -> None:
     container = run(client, Test=["CMD", "sleep", "500"], Timeout=50 * MS, StartPeriod=HOUR, StartInterval=300 * MS)
     result = eventually(lambda: health(container)["Log"])[0]
     assert (result["ExitCode"], result["Output"]) == (-1, "Health check exceeded timeout (50ms)")
     eventually(lambda: len(container.top()["Processes"]) == 1)
 
 
-def test_an_images_check_is_completed_or_turned_off_by_flags(
+def test_flags_extend_or_disable_an_images_check(
     node: Any, client: docker.DockerClient, tmp_path: Path, eventually: Callable[..., Any]
 ) -> None:
     (tmp_path / "Dockerfile").write_text("FROM busybox\nHEALTHCHECK --interval=1h --retries=1 CMD exit 7\n")

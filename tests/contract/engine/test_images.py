@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("only_busybox_stays")
 LOGIN = {"username": "me", "password": "pass:word"}
 
 
-def archive_of(**files: bytes) -> bytes:
+def build_archive(**files: bytes) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, data in files.items():
@@ -31,7 +31,7 @@ def archive_of(**files: bytes) -> bytes:
 
 def imported(client: DockerClient, name: str, *changes: str) -> str:
     """The id of a new image with one file."""
-    client.api.import_image_from_data(archive_of(file=name.encode()), name, changes=changes)
+    client.api.import_image_from_data(build_archive(file=name.encode()), name, changes=changes)
     return client.api.inspect_image(name)["Id"]
 
 
@@ -59,7 +59,7 @@ def test_lists_are_filtered(client: DockerClient) -> None:
     assert refusal(client.api.inspect_image, "Upper")[1].startswith("invalid reference format")
 
 
-def test_shapes_follow_the_version(node: Any, client: DockerClient) -> None:
+def test_response_formats_follow_the_api_version(node: Any, client: DockerClient) -> None:
     imported(client, "one"), imported(client, "one")
     client.api.create_container("busybox", "true")
     with node.client("1.24").api as old:
@@ -73,7 +73,7 @@ def test_shapes_follow_the_version(node: Any, client: DockerClient) -> None:
     assert "ContainerConfig" not in inspected and "Hostname" not in inspected["Config"]
 
 
-def test_removal_has_dockers_conflicts(client: DockerClient) -> None:
+def test_removal_reports_dockers_conflicts(client: DockerClient) -> None:
     api = client.api
     image = api.commit(api.create_container("busybox", ["sleep", "600"]), "one")["Id"]
     short = image[7:19]
@@ -134,7 +134,7 @@ def test_a_commit_has_the_files_and_the_config_of_its_container(client: DockerCl
 
 
 def test_an_import_keeps_its_archive_as_the_layer(client: DockerClient, tmp_path: Path) -> None:
-    data = archive_of(file=b"content")
+    data = build_archive(file=b"content")
     (tmp_path / "root.tgz").write_bytes(gzip.compress(data))
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
     with http.server.HTTPServer(("127.0.0.1", 0), handler) as server:
@@ -144,7 +144,7 @@ def test_an_import_keeps_its_archive_as_the_layer(client: DockerClient, tmp_path
     image = client.api.inspect_image("flat:1")
     assert image["RootFS"]["Layers"] == [f"sha256:{hashlib.sha256(data).hexdigest()}"]
     assert (image["Comment"], image["Config"]["User"]) == (f"Imported from {url}", "me")
-    client.api.import_image_from_data(archive_of(), "empty")
+    client.api.import_image_from_data(build_archive(), "empty")
     assert client.api.inspect_image("empty")["Size"] == 0
     for wrong in (b"text", gzip.compress(data)[:-20], b"BZh9 damaged", data[:515]):
         assert refusal(client.api.import_image_from_data, wrong, "flat", "1")[0] == 400
@@ -168,7 +168,7 @@ def test_saved_images_load_again_with_their_tags(client: DockerClient) -> None:
     assert [event["Action"] for event in events] == ["tag", "import", "save", "untag", "delete", "load"]
 
 
-def test_push_and_pull_use_the_login_of_the_request(client: DockerClient, registry: str) -> None:
+def test_push_and_pull_use_the_credentials_of_the_request(client: DockerClient, registry: str) -> None:
     api, name = client.api, f"{registry}/team/app"
     first, second = imported(client, f"{name}:1"), imported(client, f"{name}:2")
     assert [*api.push(name, "1", stream=True, decode=True)][-1]["error"].startswith("denied: ")
@@ -188,9 +188,9 @@ def test_push_and_pull_use_the_login_of_the_request(client: DockerClient, regist
         api.pull(name, "1")
     with pytest.raises(NotFound, match=f"manifest for {name}:3 not found"):
         api.pull(name, "3", auth_config=LOGIN)
-    said = [line["status"] for line in api.pull(name, "1", stream=True, decode=True, auth_config=LOGIN)]
-    assert said[:2] == ["Pulling from team/app", "Pulling fs layer"]
-    assert said[-3:] == ["Pull complete", f"Digest: {digest}", f"Status: Downloaded newer image for {name}:1"]
+    statuses = [line["status"] for line in api.pull(name, "1", stream=True, decode=True, auth_config=LOGIN)]
+    assert statuses[:2] == ["Pulling from team/app", "Pulling fs layer"]
+    assert statuses[-3:] == ["Pull complete", f"Digest: {digest}", f"Status: Downloaded newer image for {name}:1"]
     assert "Image is up to date" in api.pull(name, digest, auth_config=LOGIN)
     assert {image.id for image in client.images.pull(name, all_tags=True, auth_config=LOGIN)} == {first, second}
 
@@ -211,8 +211,8 @@ def test_new_images_reach_the_other_nodes(node: Any, client: DockerClient) -> No
         data = b"".join(client.api.get_image("imported"))
         other.ctl("image", "rm", "imported")
         client.images.load(data)
-        there = other.ctl("image", "ls", "--format", "{{.Repository}}").split()
-        assert sorted(there) == ["busybox", "committed", "imported", "tagged"]
+        remote_images = other.ctl("image", "ls", "--format", "{{.Repository}}").split()
+        assert sorted(remote_images) == ["busybox", "committed", "imported", "tagged"]
     finally:
         link.unlink()
         other.close()

@@ -1,4 +1,4 @@
-"""What a container cannot do: write below a read-only mount, or make system calls that its profile refuses."""
+"""Container isolation: writes below a read-only mount, and system calls that the seccomp profile denies."""
 
 import json
 import platform

@@ -34,7 +34,7 @@ def test_runtime_engine_and_containers_may_open_many_files(node: Any, client: do
 
 
 @pytest.mark.parametrize(("options", "files"), [({}, 2), ({"max-file": "3"}, 3), ({"max-size": "-1"}, 1)])
-def test_logs_are_rotated_as_the_node_says_unless_the_container_has_options(
+def test_logs_are_rotated_by_the_nodes_settings_unless_the_container_has_options(
     options: dict[str, str], files: int, client: docker.DockerClient
 ) -> None:
     container = client.containers.run("busybox", ["seq", "20000"], detach=True, log_config={"Config": options})

@@ -38,7 +38,7 @@ def test_a_private_ipc_namespace_cannot_be_joined(client):
         client.containers.create("busybox", "true", pid_mode="container:absent")
 
 
-def test_names_and_files_are_those_of_docker(client, only_busybox_stays):
+def test_names_and_files_match_docker(client, only_busybox_stays):
     names = {"hostname": "db.eu", "domainname": "corp.test", "dns_search": [""]}
     container = client.containers.run("busybox", SLEEP, detach=True, environment=["GONE=1", "KEPT=1"], **names)
     files = container.exec_run("cat /proc/self/mountinfo /etc/hosts /proc/sys/kernel/domainname").output.decode()
@@ -73,8 +73,8 @@ def test_inspect_omits_empty_options_and_creation_reports_unsupported_ones(clien
         body | {"HostConfig": {"Mounts": mounts, "KernelMemory": 1, "New": 0}}
     )
     assert [warning.split()[0] for warning in created["Warnings"]] == ["HostConfig.KernelMemory"]
-    shown = client.api.inspect_container(created)
-    assert (shown["HostConfig"]["Mounts"], shown["Config"]["Healthcheck"]) == (mounts, body["Healthcheck"])
-    assert not {"Init", "Tmpfs", "Sysctls"} & shown["HostConfig"].keys()
+    inspected = client.api.inspect_container(created)
+    assert (inspected["HostConfig"]["Mounts"], inspected["Config"]["Healthcheck"]) == (mounts, body["Healthcheck"])
+    assert not {"Init", "Tmpfs", "Sysctls"} & inspected["HostConfig"].keys()
     with pytest.raises(APIError, match='plugin "other" not found'):
         client.containers.create("busybox", "true", volumes=["/v"], volume_driver="other")

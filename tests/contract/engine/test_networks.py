@@ -1,4 +1,4 @@
-"""Networks, names and published ports, on a machine that is a network namespace with a cable to a second one."""
+"""Networks, DNS and published ports. The host is a network namespace that is linked to a second, external one."""
 
 import json
 import os
@@ -37,7 +37,7 @@ SILENCE_S = 0.25
 
 
 class Place:
-    """A network namespace: the machine, the world, or a container."""
+    """A network namespace: the host, the external network, or a container."""
 
     def __init__(self, netns: Path) -> None:
         self.netns = netns
@@ -52,7 +52,7 @@ class Place:
             return subprocess.run(["sh", "-ec", script], check=True, capture_output=True, text=True).stdout
 
     def get(self, address: str, port: int = 80, seconds: float = 30) -> str:
-        """The host name of the container that answers there; empty if none does."""
+        """Return the hostname of the container that responds at the address, or an empty string."""
         with suppress(OSError), self.entered(), socket.create_connection((address, port), seconds) as connection:
             connection.settimeout(30)
             connection.sendall(b"GET /hostname HTTP/1.0\r\n\r\n")
@@ -63,7 +63,7 @@ class Place:
         return not self.get(address, port, SILENCE_S)
 
     def seen_by(self, other: "Place", address: str) -> str:
-        """The source of a connection to ``address``, which is one of ``other``."""
+        """Return the source address of a connection to ``address``, which belongs to ``other``."""
         with other.entered():
             server = socket.create_server((address, 0), family=socket.AF_INET6 if ":" in address else socket.AF_INET)
         with server, self.entered(), socket.create_connection(server.getsockname()[:2], 30):
@@ -80,7 +80,7 @@ class Place:
 
     @contextmanager
     def serving_names(self, address: str, known: dict[str, str]) -> Iterator[None]:
-        """Be a DNS server."""
+        """Run a DNS server."""
         with self.entered():
             server = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM)
         server.bind((address, 53))
@@ -105,13 +105,15 @@ class Place:
 
 
 class Web(Place):
-    """A container whose web server answers with its name."""
+    """A container whose web server responds with its name."""
 
     def __init__(self, client: docker.DockerClient, name: str, *networks: str, **options: Any) -> None:
         wishes = options.pop("endpoint", {})
         if networks:
             options["network"] = networks[0]
-            options["networking_config"] = {each: client.api.create_endpoint_config(**wishes) for each in networks}
+            options["networking_config"] = {
+                network: client.api.create_endpoint_config(**wishes) for network in networks
+            }
         self.it = client.containers.create("busybox", "httpd -f -h /etc", name=name, hostname=name, **options)
         self.start()
 
@@ -160,7 +162,7 @@ def world(make_node: Any) -> Iterator[Place]:
 
 @pytest.fixture(scope="module")
 def machine(world: Place) -> Iterator[Place]:
-    """It has a route of a VPN, and the rules of a Docker. The world sends it everything, also for containers."""
+    """The host has a VPN route and Docker's firewall rules. The external side routes everything to it."""
     with namespace() as place:
         place.sh(f"echo 0 > /proc/sys/net/ipv4/ip_forward; ip link add eth0 type veth peer eth0 netns {world.netns}")
         for end, own, other in ((place, MACHINE, WORLD), (world, WORLD, MACHINE)):
@@ -201,7 +203,7 @@ def refusal(call: Callable[[], object]) -> tuple[int, str]:
 
 def test_networks_are_listed_filtered_and_removed_with_their_bridges(client: Any, machine: Place) -> None:
     def names(**filters: Any) -> list[str]:
-        return [each.name for each in client.networks.list(filters=filters)]
+        return [network.name for network in client.networks.list(filters=filters)]
 
     front = client.networks.create("front", labels={"app": "shop"})
     options = {"com.docker.network.bridge.name": "back0", "com.docker.network.driver.mtu": "1400"}
@@ -235,12 +237,12 @@ def test_networks_are_listed_filtered_and_removed_with_their_bridges(client: Any
     assert not any(name in machine.sh("ip link; nft list tables") for name in ("back0", "br-"))
     assert refusal(web.start) == (404, "network front not found")
     events = client.events(since=1, until="0s", filters={"network": front.id}, decode=True)
-    assert [(each["Action"], each["Actor"]["Attributes"].get("container")) for each in events] == [
+    assert [(event["Action"], event["Actor"]["Attributes"].get("container")) for event in events] == [
         *(("create", None), ("connect", web.it.id), ("disconnect", web.it.id), ("destroy", None))
     ]
 
 
-def test_containers_find_those_of_their_networks_by_name(client: Any) -> None:
+def test_containers_resolve_others_on_their_networks_by_name(client: Any) -> None:
     for name in ("front", "back"):
         client.networks.create(name)
     web = Web(client, "web", "front", endpoint={"links": [("API", "upstream")]})
@@ -260,7 +262,7 @@ def test_containers_find_those_of_their_networks_by_name(client: Any) -> None:
         assert Web(client, "asker", "front", dns=[web.ip("front")]).resolve("db") == ["192.0.2.7"]
 
 
-def test_other_names_go_to_the_machines_servers_unless_the_network_is_internal(client: Any, machine: Place) -> None:
+def test_other_names_go_to_the_hosts_resolvers_unless_the_network_is_internal(client: Any, machine: Place) -> None:
     servers = resolver.servers(resolver.read())
     if not servers or ":" in servers[0]:
         pytest.skip("needs a name server with an IPv4 address in /etc/resolv.conf")
@@ -273,7 +275,7 @@ def test_other_names_go_to_the_machines_servers_unless_the_network_is_internal(c
     assert web.run("cat /etc/resolv.conf") == "search corp.test\nnameserver 127.0.0.11\noptions attempts:1 ndots:0\n"
 
 
-def test_the_network_knarr_has_the_clusters_names_after_those_of_containers(client: Any, machine: Place) -> None:
+def test_the_knarr_network_resolves_cluster_names_after_container_names(client: Any, machine: Place) -> None:
     machine.sh(f"ip address replace {CLUSTER_DNS}/32 dev lo")
     client.networks.create("app")
     services = {"db.default": "10.96.0.21", "queue.default": "10.96.0.22", "cache.shop": "10.96.0.23"}
@@ -288,7 +290,7 @@ def test_the_network_knarr_has_the_clusters_names_after_those_of_containers(clie
     assert web.seen_by(machine, CLUSTER_DNS) == web.ip("knarr")
 
 
-def test_only_published_ports_lead_into_a_network(client: Any, machine: Place, world: Place) -> None:
+def test_a_network_is_reachable_only_through_published_ports(client: Any, machine: Place, world: Place) -> None:
     client.networks.create("one"), client.networks.create("two"), client.networks.create("closed", internal=True)
     client.networks.create("apart", options={"com.docker.network.bridge.enable_icc": "false"})
     one, two = Web(client, "one", "one", ports={80: 8001}), Web(client, "two", "two", ports={80: ("127.0.0.1", 8002)})
@@ -299,7 +301,7 @@ def test_only_published_ports_lead_into_a_network(client: Any, machine: Place, w
     closed.sh(f"ip route add default via {ip_address(closed.ip('closed')) - 1}")
     forbidden += [(world, MACHINE, 8002), (machine, "127.0.0.1", 8004), (closed, MACHINE, 8001)]
     with ThreadPoolExecutor(len(forbidden)) as threads:
-        assert [*threads.map(lambda each: Place.is_cut_off(*each), forbidden)] == [True] * len(forbidden)
+        assert [*threads.map(lambda attempt: Place.is_cut_off(*attempt), forbidden)] == [True] * len(forbidden)
     for source in (machine, world, one, two, plain):
         assert (source.get(MACHINE, 8001), source.get(MACHINE, 8003)) == ("one", "plain")
     assert plain.get(plain.ip("bridge", "Gateway"), 8001) == machine.get("127.0.0.1", 8001) == "one"
@@ -325,7 +327,7 @@ def test_a_neighbor_reaches_no_unpublished_port_of_the_default_network(node: Any
     assert world.get(MACHINE, 8001) == machine.get(addresses[0]) == joined.get(addresses[0]) == "plain"
 
 
-def test_a_running_container_takes_its_route_and_ports_from_network_to_network(
+def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_networks(
     client: Any, machine: Place, world: Place
 ) -> None:
     front, bridge = client.networks.create("front"), client.networks.get("bridge")
@@ -358,16 +360,16 @@ def test_a_running_container_takes_its_route_and_ports_from_network_to_network(
     assert [*web.settings["Networks"]] == ["front"] and machine.get("127.0.0.1", web.host_port()) == "web"
 
 
-def test_addresses_are_those_that_were_asked_for(client: Any) -> None:
+def test_requested_addresses_are_assigned(client: Any) -> None:
     pool = subnet("10.9.0.0/24", iprange="10.9.0.8/30", gateway="10.9.0.254", aux_addresses={"printer": "10.9.0.8"})
     network = client.networks.create("fixed", **pool)
     options = {"com.docker.network.endpoint.ifname": "lan0"}
     options["com.docker.network.endpoint.sysctls"] = "net.ipv4.conf.IFNAME.log_martians=1"
     wishes = {"ipv4_address": "10.9.0.77", "mac_address": "02:00:00:00:00:77", "link_local_ips": ["169.254.8.8"]}
     web = Web(client, "web", "fixed", endpoint={**wishes, "driver_opt": options}, extra_hosts={"h": "host-gateway"})
-    shown = web.sh("ip address show lan0; ip route; grep -H . /proc/sys/net/ipv4/conf/lan0/log_martians")
+    output = web.sh("ip address show lan0; ip route; grep -H . /proc/sys/net/ipv4/conf/lan0/log_martians")
     for part in ("10.9.0.77/24", "169.254.8.8/16", "02:00:00:00:00:77", "default via 10.9.0.254", "martians:1"):
-        assert part in shown
+        assert part in output
     assert f"{client.networks.get('bridge').attrs['IPAM']['Config'][0]['Gateway']}\th\n" in web.run("cat /etc/hosts")
     other = Web(client, "other", mac_address="02:00:00:00:00:78")
     assert "02:00:00:00:00:78" in other.sh("ip link show eth0")
@@ -377,7 +379,7 @@ def test_addresses_are_those_that_were_asked_for(client: Any) -> None:
     assert (other.ip("fixed"), other.get("10.9.0.77")) == ("10.9.0.9", "web")
 
 
-def test_a_network_with_ipv6_has_names_and_a_way_out(client: Any, machine: Place, world: Place) -> None:
+def test_an_ipv6_network_has_dns_and_outbound_access(client: Any, machine: Place, world: Place) -> None:
     if not Path("/proc/sys/net/ipv6").exists():
         pytest.skip("needs a kernel with IPv6")
     machine.sh(f"ip address add {MACHINE6}/64 dev eth0 nodad")
@@ -427,7 +429,7 @@ def test_a_port_belongs_to_one_container_pod_or_program(client: Any, node: Any, 
     assert [machine.get("127.0.0.1", port) for port in (8000, 8001, 8002)] == ["next"] * 3
 
 
-def test_a_link_gives_a_name_and_variables_and_a_joined_container_shares_all(client: Any) -> None:
+def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_everything(client: Any) -> None:
     client.networks.create("app")
     db, api = Web(client, "db", ports={80: None}, environment=["USER=shop"]), Web(client, "api", "app")
     web = Web(client, "web", links={"db": "my-db"})
@@ -445,7 +447,9 @@ def test_a_link_gives_a_name_and_variables_and_a_joined_container_shares_all(cli
     )
 
 
-def test_a_new_engine_serves_names_again_and_frees_what_has_ended(node: Any, machine: Place, eventually: Any) -> None:
+def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(
+    node: Any, machine: Place, eventually: Any
+) -> None:
     client = node.client()
     client.networks.create("app")
     web, db = Web(client, "web", "app", ports={80: 8000}), Web(client, "db", "app", "bridge", ports={80: 8001})
@@ -479,9 +483,9 @@ def test_after_a_teardown_a_network_comes_back_beside_those_of_another_state_dir
     assert machine.sh("ip link show type bridge; nft list tables | grep knarr || true") == ""
     second = make_node(netns=machine.netns)
     try:
-        theirs = second.client()
-        theirs.networks.create("app"), theirs.networks.create("fixed", **subnet("10.9.0.0/24"))
-        assert Web(theirs, "other", "app", ports={80: 8001}).ip("app") == old
+        second_client = second.client()
+        second_client.networks.create("app"), second_client.networks.create("fixed", **subnet("10.9.0.0/24"))
+        assert Web(second_client, "other", "app", ports={80: 8001}).ip("app") == old
         node.start()
         client = node.client()
         client.api.start("web")
@@ -499,7 +503,7 @@ def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place, 
         return sum(int(row[1]) == NETLINK_NETFILTER and int(row[3], 16) == NFNLGRP_NFTABLES for row in rows)
 
     tables = [f"knarr_br-{client.networks.create(f'net{number}').id[:12]}" for number in range(4)]
-    assert watchers() == 2  # that of the runtime, and that of the engine
+    assert watchers() == 2  # the runtime's and the engine's
     machine.sh("; ".join(f"nft delete table inet {table}" for table in tables))
     eventually(lambda: set(tables) <= set(machine.sh("nft list tables").split()))
 

@@ -1,4 +1,4 @@
-"""What the engine and the runtime do with records that are old, new or damaged, and with the debris of a kill."""
+"""How the engine and the runtime handle old, newer or damaged records, and files left behind by a kill."""
 
 import json
 import subprocess
@@ -11,7 +11,7 @@ COUNT = ["sh", "-c", "echo run >>/runs; wc -l </runs"]
 
 
 def run_again(api, container) -> int:
-    """Start a container of ``COUNT``, and return how many runs its writable layer remembers."""
+    """Start a ``COUNT`` container, and return how many runs its writable layer has recorded."""
     api.start(container)
     api.wait(container)
     return int(api.logs(container).split()[-1])
@@ -117,7 +117,7 @@ def test_a_prune_keeps_a_volume_whose_record_is_damaged(node, client):
     assert name in client.api.info()["Warnings"][0]
 
 
-def test_the_next_engine_removes_the_debris_of_a_killed_one(node, client):
+def test_the_next_engine_cleans_up_after_a_killed_one(node, client):
     host = client.api.create_host_config(tmpfs={"/tmp": ""})
     container = client.api.create_container("busybox", "true", host_config=host)["Id"]
     [tmpfs] = (node.state_dir / "containers" / container).glob("tmpfs-*")

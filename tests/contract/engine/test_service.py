@@ -1,4 +1,4 @@
-"""When the engine runs, who may connect, and what outlives it."""
+"""When the engine runs, which clients may connect, and what outlives it."""
 
 import os
 import random
@@ -36,7 +36,7 @@ def test_the_first_connection_starts_the_engine(node):
     assert node.client().ping() and len(node.engine_pids()) == 1
 
 
-def test_an_engine_ends_when_nobody_needs_it(node, tmp_path, eventually):
+def test_an_idle_engine_exits(node, tmp_path, eventually):
     path = node.base / "own.sock"
     command = [sys.executable, *arguments(node.endpoint, node.state_dir), f"--socket={path}", "--idle=1"]
     node.stop()
@@ -50,7 +50,7 @@ def test_an_engine_ends_when_nobody_needs_it(node, tmp_path, eventually):
                 api.start(container := api.create_container("busybox", SLEEP, host_config=always))
                 api.close()
             with pytest.raises(subprocess.TimeoutExpired):
-                engine.wait(3)  # it has a policy to watch
+                engine.wait(3)  # it has a restart policy to enforce
             api.update_container(container, restart_policy={"Name": "no"})
             api.close()
             assert engine.wait(60) == 0
@@ -61,8 +61,8 @@ def test_an_engine_ends_when_nobody_needs_it(node, tmp_path, eventually):
 
 @pytest.mark.parametrize("version", ["1.24", "1.51", ""])
 def test_all_versions_are_served_with_and_without_a_prefix(client, version):
-    answer = client.api.get(f"{client.api.base_url}{version and f'/v{version}'}/containers/json")
-    assert (answer.status_code, answer.json(), answer.headers["Api-Version"]) == (200, [], "1.51")
+    response = client.api.get(f"{client.api.base_url}{version and f'/v{version}'}/containers/json")
+    assert (response.status_code, response.json(), response.headers["Api-Version"]) == (200, [], "1.51")
 
 
 @pytest.mark.parametrize(
@@ -79,16 +79,16 @@ def test_all_versions_are_served_with_and_without_a_prefix(client, version):
     ids=lambda value: str(value)[:24],
 )
 def test_a_bad_request_gets_a_message(client, method, path, body, status, words):
-    answer = client.api.request(method, client.api.base_url + path, data=body)
-    assert answer.status_code == status and words in answer.json()["message"]
+    response = client.api.request(method, client.api.base_url + path, data=body)
+    assert response.status_code == status and words in response.json()["message"]
 
 
-def test_the_end_of_a_container_starts_an_engine_that_does_what_is_due(node, eventually):
+def test_a_container_exit_starts_the_engine_to_do_pending_work(node, eventually):
     containers = node.client().containers
     once = containers.run("busybox", UNTIL_TOLD, auto_remove=True, detach=True)
     again = containers.run("busybox", UNTIL_TOLD, restart_policy={"Name": "on-failure"}, detach=True)
     eventually(lambda: once.logs() and again.logs())
-    pids = [containers.get(each.id).attrs["State"]["Pid"] for each in (once, again)]
+    pids = [containers.get(container.id).attrs["State"]["Pid"] for container in (once, again)]
     [engine] = node.engine_pids()
     os.kill(engine, signal.SIGTERM)
     eventually(lambda: not node.engine_pids())
@@ -103,18 +103,18 @@ def test_the_end_of_a_container_starts_an_engine_that_does_what_is_due(node, eve
     past.close()
 
 
-def test_containers_go_on_while_engine_and_runtime_are_killed(node):
+def test_containers_keep_running_while_engine_and_runtime_are_killed(node):
     api = node.client().api
     api.start(running := api.create_container("busybox", SLEEP))
     api.start(paused := api.create_container("busybox", SLEEP))
     api.pause(paused)
     created = api.create_container("busybox", "true")
-    before = [api.inspect_container(each)["State"] for each in (running, paused, created)]
+    before = [api.inspect_container(container)["State"] for container in (running, paused, created)]
     node.kill_engine()
     node.stop(signal.SIGKILL)
     node.start()
     api = node.client().api
-    assert [api.inspect_container(each)["State"] for each in (running, paused, created)] == before
+    assert [api.inspect_container(container)["State"] for container in (running, paused, created)] == before
     api.start(created)
     assert api.wait(created)["StatusCode"] == 0
 
@@ -137,7 +137,7 @@ def test_no_kill_of_the_engine_during_a_start_loses_a_containers_files(node):
     assert len(node.ctl("cri", "pods", "-q").split()) == 1
 
 
-def test_a_new_runtime_starts_containers_as_their_policies_say(node, eventually):
+def test_a_restarted_runtime_starts_containers_according_to_their_policies(node, eventually):
     api = node.client().api
     for name, policy in {"no": "no", "up": "unless-stopped", "down": "unless-stopped", "always": "always"}.items():
         host = api.create_host_config(restart_policy={"Name": policy})
@@ -155,30 +155,30 @@ def test_a_new_runtime_starts_containers_as_their_policies_say(node, eventually)
 
 def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, tmp_path):
     settings = Settings("node", "127.0.0.1", docker_tcp=f"127.0.0.1:{claims.free_port()}")
-    ensure_docker_pki(folder := Layout(node.state_dir).docker_pki, settings)
+    ensure_docker_pki(directory := Layout(node.state_dir).docker_pki, settings)
     ensure_pki(tmp_path, settings)
     node.stop()
     node.command.append(f"--engine-tcp={settings.docker_tcp}")
     node.start()
     node.command.pop()
     variables = {"DOCKER_HOST": f"tcp://{settings.docker_tcp}", "DOCKER_TLS_VERIFY": "1"}
-    client = docker.from_env(environment={**variables, "DOCKER_CERT_PATH": str(folder / "client")})
+    client = docker.from_env(environment={**variables, "DOCKER_CERT_PATH": str(directory / "client")})
     assert client.containers.run("busybox", SLEEP, detach=True).exec_run("echo hello").output == b"hello\n"
-    if shutil.which("docker"):  # it ends its input by closing its half of TLS
-        env = {**os.environ, **variables, "DOCKER_CERT_PATH": str(folder / "client")}
+    if shutil.which("docker"):  # it signals the end of its input with a TLS half-close
+        env = {**os.environ, **variables, "DOCKER_CERT_PATH": str(directory / "client")}
         command = ["docker", "run", "--rm", "-i", "busybox", "wc", "-c"]
         done = subprocess.run(command, env=env, input=bytes(1 << 20), capture_output=True, timeout=60)
         assert (done.returncode, done.stdout) == (0, b"1048576\n"), done.stderr
     admin = (str(tmp_path / "admin.crt"), str(tmp_path / "admin.key"))
     for scheme, certificate in (("http", None), ("https", None), ("https", admin)):
         with pytest.raises((requests.ConnectionError, ssl.SSLError)):
-            requests.get(f"{scheme}://{settings.docker_tcp}/_ping", verify=folder / "ca.crt", cert=certificate)
+            requests.get(f"{scheme}://{settings.docker_tcp}/_ping", verify=directory / "ca.crt", cert=certificate)
     node.stop()  # with a client connected; the fixture checks that the log has no traceback
     node.start()
 
 
 @pytest.mark.skipif(not shutil.which("systemd-socket-activate"), reason="needs systemd's programs")
-def test_the_service_of_systemds_socket_carries_half_closed_streams(node, tmp_path, eventually):
+def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path, eventually):
     for suffix, text in (units := dockers.units(Layout(node.state_dir))).items():
         (tmp_path / f"knarr-docker.{suffix}").write_text(text)
     subprocess.run(["systemd-analyze", "verify", "--man=no", tmp_path / "knarr-docker.socket"], check=True)
@@ -197,7 +197,7 @@ def test_the_service_of_systemds_socket_carries_half_closed_streams(node, tmp_pa
             service.kill()
 
 
-def test_dockers_path_is_linked_only_where_it_is_free(tmp_path, monkeypatch):
+def test_dockers_socket_path_is_linked_only_if_it_is_free(tmp_path, monkeypatch):
     layout, settings = Layout(Path("/var/lib/knarr")), Settings("node", "127.0.0.1")
     monkeypatch.setattr(dockers, "DEFAULT_SOCKET", usual := tmp_path / "docker.sock")
     monkeypatch.setenv("PATH", str(tmp_path))

@@ -72,7 +72,7 @@ def test_a_running_container_waits_for_a_slow_client(client: docker.DockerClient
     assert len(outputs(connection)[0]) == 30_000_000
 
 
-def test_output_follows_the_end_of_the_input(client: docker.DockerClient) -> None:
+def test_output_continues_after_stdin_is_closed(client: docker.DockerClient) -> None:
     container = create(client, "wc -c", stdin_open=True)
     connection = attach(container, stdin=1)
     container.start()
@@ -81,7 +81,7 @@ def test_output_follows_the_end_of_the_input(client: docker.DockerClient) -> Non
     assert outputs(connection) == (b"3000000\n", b"")
 
 
-def test_a_start_that_fails_and_a_removal_end_the_stream(client: docker.DockerClient) -> None:
+def test_a_failed_start_and_a_removal_close_the_stream(client: docker.DockerClient) -> None:
     container = client.containers.create("busybox", ["nosuch"], network_mode="none")
     connection = attach(container)
     with pytest.raises(APIError):
@@ -105,7 +105,7 @@ def test_a_plain_connection_gets_the_log_first(node: Any, client: docker.DockerC
     assert body == b"\1\0\0\0\0\0\0\4old\n"
 
 
-def test_a_terminal_is_resized_and_left_by_the_detach_keys(client: docker.DockerClient) -> None:
+def test_a_terminal_is_resized_and_detached_by_the_detach_keys(client: docker.DockerClient) -> None:
     container = run(client, "while read x; do stty size; done", tty=True, stdin_open=True)
     connection = attach(container, stdin=1, detachKeys="ctrl-a,x")
     container.resize(height=33, width=111)
@@ -117,7 +117,7 @@ def test_a_terminal_is_resized_and_left_by_the_detach_keys(client: docker.Docker
     assert container.logs() == b"\r\n33 111\r\n"
 
 
-def test_a_client_that_has_closed_its_half_and_then_leaves_is_forgotten(
+def test_a_client_that_half_closes_and_then_disconnects_is_released(
     node: Any, client: docker.DockerClient, eventually: Eventually
 ) -> None:
     container = run(client)
@@ -165,7 +165,7 @@ def test_an_exec_has_its_streams_settings_and_exit_code(client: docker.DockerCli
 
 
 @pytest.mark.parametrize("way", ["exec", "attach"])
-def test_the_input_of_a_client_that_has_left_is_delivered(
+def test_the_input_of_a_disconnected_client_is_delivered(
     client: docker.DockerClient, eventually: Eventually, way: str
 ) -> None:
     script = "echo unread; until test -e /left; do sleep 0.05; done; head -c 900000 /dev/zero && wc -c >/size"
@@ -179,17 +179,17 @@ def test_the_input_of_a_client_that_has_left_is_delivered(
     size = 0
     connection._sock.settimeout(0.5)
     with suppress(TimeoutError):
-        while True:  # until all buffers on the way are full
+        while True:  # until all intermediate buffers are full
             size += connection._sock.send(bytes(65536))
     connection._sock.shutdown(socket.SHUT_RDWR)
     container.exec_run("touch /left")
     assert eventually(lambda: container.exec_run("cat /size", stderr=False).output) == b"%d\n" % size
 
 
-def test_output_waits_until_the_client_has_read_the_head(
+def test_output_waits_until_the_client_has_read_the_headers(
     node: Any, client: docker.DockerClient, eventually: Eventually
 ) -> None:
-    """docker-py reads the head through a buffer, and the rest from the bare socket."""
+    """docker-py reads the headers through a buffer, and the rest from the raw socket."""
     id = client.api.exec_create(run(client).id, "echo quick")["Id"]
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(str(node.socket))
@@ -217,7 +217,7 @@ def test_an_exec_begins_with_its_terminals_size_and_is_resized(client: docker.Do
     assert api.inspect_container(container.id)["ExecIDs"] == [id]
 
 
-def test_an_exec_that_cannot_run_says_why(client: docker.DockerClient) -> None:
+def test_an_exec_that_cannot_run_reports_the_reason(client: docker.DockerClient) -> None:
     container = run(client)
     for command, options, code, text in [
         ("nosuch", {}, 127, b'exec: "nosuch": executable file not found in $PATH'),

@@ -1,4 +1,4 @@
-"""What the engine says of itself and of its disk, and what it refuses."""
+"""The engine's version, info and disk usage endpoints, and unsupported requests."""
 
 import os
 from typing import Any
@@ -8,7 +8,7 @@ from docker import DockerClient
 from docker.errors import APIError
 
 
-def test_version_and_info_describe_the_machine(client: DockerClient) -> None:
+def test_version_and_info_describe_the_host(client: DockerClient) -> None:
     client.containers.create("busybox", "true")
     for _ in range(2):
         last = client.containers.run("busybox", ["sleep", "600"], detach=True)
@@ -36,19 +36,19 @@ def test_disk_usage_counts_a_shared_layer_once(client: DockerClient, eventually:
     eventually(lambda: client.df()["Containers"][0]["SizeRw"] >= 65536)
 
 
-def test_swarm_and_plugins_are_refused_in_dockers_words(client: DockerClient) -> None:
+def test_swarm_and_plugins_are_rejected_with_dockers_messages(client: DockerClient) -> None:
     api = client.api
     for call in (api.inspect_swarm, api.nodes, api.services, api.tasks, api.secrets, api.configs):
         with pytest.raises(APIError, match=r"503.*This node is not a swarm manager\."):
             call()
-    for refused, said in [
+    for refused, message in [
         (api.leave_swarm, "503.*This node is not part of a swarm"),
         (api.init_swarm, "501.*swarm mode is not supported"),
         (lambda: api.inspect_plugin("team/x"), '404.*plugin "team/x" not found'),
         (lambda: api.plugin_privileges("x"), "501.*plugins are not supported"),
         (lambda: api.search("x"), "501.*search is not part of"),
     ]:
-        with pytest.raises(APIError, match=said):
+        with pytest.raises(APIError, match=message):
             refused()
     assert api.plugins() == []
 

@@ -19,7 +19,7 @@ def names(client: DockerClient, **filters: Any) -> list[str]:
     return [volume.name for volume in client.volumes.list(filters=filters)]
 
 
-def test_a_volume_is_made_once_and_removed_when_nobody_has_it(client: DockerClient) -> None:
+def test_a_volume_is_created_once_and_removed_only_when_unused(client: DockerClient) -> None:
     since = time.time()
     volume = client.volumes.create("data", labels={"a": "b"})
     container = client.containers.run("busybox", ["touch", "/v/file"], volumes=["data:/v"], detach=True)
@@ -48,7 +48,7 @@ def test_volumes_of_earlier_versions_open_unchanged(node: Any, client: DockerCli
     assert client.volumes.prune()["VolumesDeleted"] == [nameless]
 
 
-def test_filters_select_for_lists_and_prunes(node: Any, client: DockerClient) -> None:
+def test_filters_apply_to_list_and_prune(node: Any, client: DockerClient) -> None:
     client.volumes.create("data", labels={"a": "b", "c": ""})
     client.volumes.create("logs", labels={"a": "x"})
     client.volumes.create("used")
@@ -58,18 +58,18 @@ def test_filters_select_for_lists_and_prunes(node: Any, client: DockerClient) ->
     assert names(client, label=["a=b", "c"]) == ["data"] and names(client, dangling=False) == ["used"]
     assert names(client, driver="nfs") == [] and client.volumes.prune()["VolumesDeleted"] == []
     assert client.volumes.prune({"all": True, "label!": "c"}) == {"VolumesDeleted": ["logs"], "SpaceReclaimed": 65536}
-    with node.client("1.41").api as old:  # it prunes named volumes without being asked
+    with node.client("1.41").api as old:  # it prunes named volumes by default
         assert old.prune_volumes()["VolumesDeleted"] == ["data"]
 
 
-def test_bad_requests_make_no_volume(client: DockerClient) -> None:
-    for arguments, said in [
+def test_bad_requests_create_no_volume(client: DockerClient) -> None:
+    for arguments, message in [
         ({"name": "../up"}, "400.*includes invalid characters"),
         ({"driver": "cloud"}, '404.*plugin "cloud" not found'),
         ({"driver_opts": {"colour": "red"}}, '400.*invalid option: "colour"'),
         ({"driver_opts": {"type": "tmpfs"}}, '400.*missing required option: "device"'),
     ]:
-        with pytest.raises(APIError, match=said):
+        with pytest.raises(APIError, match=message):
             client.volumes.create(**arguments)
     assert names(client) == []
 

@@ -1,6 +1,7 @@
-"""PyPI's ``aetcd`` uses a store: ``python drive_aetcd.py PORT``, or with a user and password what that user may.
+"""Exercises a store with PyPI's ``aetcd``: ``python drive_aetcd.py PORT``.
 
-A process of its own, since its generated code of etcd's protocol is not ours.
+With a user and password, it checks that user's permissions. It runs in a separate process because its generated code
+for etcd's protocol differs from ours.
 """
 
 import asyncio
@@ -13,8 +14,8 @@ import aetcd
 
 async def kv(client: Any) -> None:
     await client.put(b"/a", b"1")
-    got = await client.get(b"/a")
-    assert (got.value, got.key, got.version) == (b"1", b"/a", 1)
+    record = await client.get(b"/a")
+    assert (record.value, record.key, record.version) == (b"1", b"/a", 1)
     await client.put(b"/b", b"2")
     response = await client.get_prefix(b"/", sort_order="descend")
     assert [pair.value for pair in response] == [b"2", b"1"]
@@ -29,14 +30,14 @@ async def kv(client: Any) -> None:
 async def transactions(client: Any) -> None:
     of = client.transactions
     await client.put(b"t", b"old")
-    done, answers = await client.transaction(
+    done, responses = await client.transaction(
         compare=[of.value(b"t") == b"old", of.version(b"t") > 0],
         success=[of.put(b"t", b"new"), of.get(b"t"), of.delete(b"u")],
         failure=[],
     )
-    assert done and answers[1][0][0] == b"new"
-    done, answers = await client.transaction(compare=[of.mod(b"t") < 1], success=[], failure=[of.get(b"t")])
-    assert not done and answers[0][0][0] == b"new"
+    assert done and responses[1][0][0] == b"new"
+    done, responses = await client.transaction(compare=[of.mod(b"t") < 1], success=[], failure=[of.get(b"t")])
+    assert not done and responses[0][0][0] == b"new"
 
 
 async def watches(client: Any) -> None:

@@ -1,6 +1,7 @@
-"""PyPI's ``etcd3`` uses a store: ``python drive_etcd3.py PORT``, or with user, password and CA what that user may.
+"""Exercises a store with PyPI's ``etcd3``: ``python drive_etcd3.py PORT``.
 
-A process of its own, since its generated code of etcd's protocol is older than the library and not ours.
+With a user, password and CA, it checks that user's permissions. It runs in a separate process because its generated
+code for etcd's protocol differs from ours and is older than the library.
 """
 
 import io
@@ -28,19 +29,19 @@ def kv(client: Any) -> None:
 def transactions(client: Any) -> None:
     of = client.transactions
     client.put("t", "old")
-    done, answers = client.transaction(
+    done, responses = client.transaction(
         compare=[of.value("t") == "old", of.version("t") > 0, of.create("missing") == 0],
         success=[of.put("t", "new"), of.get("t"), of.txn([], [of.delete("u")], [])],
         failure=[of.get("t")],
     )
-    assert done and answers[1][0][0] == b"new"
-    done, answers = client.transaction(compare=[of.mod("t") < 1], success=[], failure=[of.get("t")])
-    assert not done and answers[0][0][0] == b"new"
+    assert done and responses[1][0][0] == b"new"
+    done, responses = client.transaction(compare=[of.mod("t") < 1], success=[], failure=[of.get("t")])
+    assert not done and responses[0][0][0] == b"new"
 
 
 def watches(client: Any) -> None:
-    heard: queue.Queue[Any] = queue.Queue()
-    one = client.add_watch_callback("w/1", lambda response: [heard.put(event) for event in response.events])
+    received: queue.Queue[Any] = queue.Queue()
+    one = client.add_watch_callback("w/1", lambda response: [received.put(event) for event in response.events])
     events, cancel = client.watch_prefix("w/", prev_kv=True)
     first, _ = client.transaction(compare=[], success=[client.transactions.put("w/1", "a")], failure=[])
     client.put("w/2", "b")
@@ -49,7 +50,7 @@ def watches(client: Any) -> None:
     assert first and [type(event).__name__ for event in seen] == ["PutEvent", "PutEvent", "DeleteEvent"]
     assert [(event.key, event.value) for event in seen[:2]] == [(b"w/1", b"a"), (b"w/2", b"b")]
     assert seen[2].prev_value == b"a"
-    assert [heard.get(timeout=30).key for _ in range(2)] == [b"w/1", b"w/1"]
+    assert [received.get(timeout=30).key for _ in range(2)] == [b"w/1", b"w/1"]
     cancel()
     client.cancel_watch(one)
     again, stop = client.watch("w/2", start_revision=seen[0].mod_revision)
@@ -64,7 +65,7 @@ def leases_and_locks(client: Any) -> None:
     assert lease.refresh()[0].TTL == 600
     lease.revoke()
     assert client.get("leased") == (None, None)
-    # Waiting for a lock that is taken does not work with a tenacity of these days, so these two take turns.
+    # Waiting for a held lock does not work with current versions of tenacity, so these two take turns.
     one, other = client.lock("lock", ttl=60), client.lock("lock", ttl=60)
     assert one.acquire() and one.is_acquired() and not other.is_acquired()
     assert one.refresh()[0].TTL == 60 and not other.release()
@@ -115,7 +116,7 @@ def permissions(client: Any) -> None:
 
 def main() -> None:
     port, *credentials = sys.argv[1:]
-    # Over a plaintext connection grpc sends no credentials of calls, which is how it passes its token on.
+    # gRPC sends no call credentials over a plaintext connection, and this client passes its token that way.
     user = dict(zip(("user", "password", "ca_cert"), credentials, strict=False))
     client = etcd3.client(host="127.0.0.1", port=int(port), timeout=30, **user)
     parts = [permissions] if user else [kv, transactions, watches, leases_and_locks, cluster, compaction]

@@ -1,4 +1,4 @@
-"""PyPI's ``etcd3gw``, which speaks JSON over HTTP/1, uses a store: ``python drive_etcd3gw.py PORT``."""
+"""Exercises a store with PyPI's ``etcd3gw`` (JSON over HTTP/1): ``python drive_etcd3gw.py PORT``."""
 
 import sys
 from typing import Any

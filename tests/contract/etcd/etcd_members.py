@@ -1,4 +1,4 @@
-"""Members of our store as processes, that can be killed and started again, alone and in clusters."""
+"""Store members as processes that can be killed and restarted, alone and in clusters."""
 
 import time
 from collections.abc import Callable
@@ -18,12 +18,12 @@ PATIENT = ("--command-timeout", "20s", "--dial-timeout", "10s")
 
 
 def program(bug: str = "") -> list[str]:
-    """The command that ``Program`` starts as our store, with a planted bug perhaps."""
+    """The command with which ``Program`` starts our store, optionally with a planted bug."""
     return ["etcd_planted", bug] if bug else ["raftstore"]
 
 
 def eventually(what: Callable[[], Any], meaning: str) -> Any:
-    """The first true answer of ``what``."""
+    """Poll ``what`` until its result is truthy, and return the result."""
     deadline = time.monotonic() + DEADLINE_S
     while not (result := what()):
         assert time.monotonic() < deadline, f"never: {meaning}"
@@ -32,7 +32,7 @@ def eventually(what: Callable[[], Any], meaning: str) -> Any:
 
 
 class Process:
-    """One member, that can be killed and started again."""
+    """A member that can be killed and restarted."""
 
     def __init__(self, cluster: "Cluster", name: str, client: int, peer: int) -> None:
         self.name = name
@@ -71,7 +71,7 @@ class Process:
         return self.process.wait(DEADLINE_S)
 
     def status(self) -> pb.StatusResponse | None:
-        """The member's status, None if it does not answer."""
+        """Return the member's status, or None if it does not respond."""
         try:
             with grpc.insecure_channel(self.address) as channel:
                 return rpc.MaintenanceStub(channel).Status(pb.StatusRequest(), timeout=5)
@@ -122,7 +122,7 @@ class Cluster:
         return None
 
     def await_leader(self) -> Process:
-        """A leader whom all living members know."""
+        """Return a leader on which all running members agree."""
         return eventually(self._agreed_leader, "all know one leader")
 
     def _agreed_leader(self) -> Process | None:
@@ -142,17 +142,17 @@ class Cluster:
             member.kill()
 
     def await_equal(self) -> None:
-        """Until all living members have applied the same and their data's hashes agree."""
+        """Wait until all running members have applied the same entries and their data hashes agree."""
 
         def equal() -> bool:
             hashes = set()
             for member in self.alive():
                 with grpc.insecure_channel(member.address) as channel:
                     try:
-                        answer = rpc.MaintenanceStub(channel).HashKV(pb.HashKVRequest(), timeout=5)
+                        response = rpc.MaintenanceStub(channel).HashKV(pb.HashKVRequest(), timeout=5)
                     except grpc.RpcError:
                         return False
-                    hashes.add((answer.hash, answer.hash_revision))
+                    hashes.add((response.hash, response.hash_revision))
             return len(hashes) == 1
 
         eventually(equal, "hashes agree")

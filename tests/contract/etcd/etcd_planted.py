@@ -1,9 +1,9 @@
-"""Our store with one bug: ``python etcd_planted.py BUG FLAGS``. To see that the tests of etcd's record notice.
+"""Runs our store with a planted bug, to check that the tests notice it: ``python etcd_planted.py BUG FLAGS``.
 
-Or with what brings a case about that is rare otherwise; ``BUG+BUG`` plants several.
+Some entries instead trigger a situation that is otherwise rare. ``BUG+BUG`` plants several.
 
-Each is what somebody could write in good faith, and most are what etcd once did. ``tests/sim/mutations.py`` has those
-of the consensus core.
+Each bug is a plausible mistake, and etcd once had most of them. The mutations of the consensus core are in
+``tests/sim/mutations.py``.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from raftstore.watch import Watcher, WatchHub
 
 
 def tombstones_go(revs: list[Any], at: int) -> int:
-    """Compacts a deletion at the very revision of the compaction, from which one may still watch."""
+    """Compacts a deletion at exactly the compaction revision, from which clients may still watch."""
     newest = index.bisect_left(revs, index.pack(at + 1)) - 1
     return newest + 1 if newest >= 0 and index.is_tombstone(revs[newest]) else max(newest, 0)
 
@@ -38,7 +38,7 @@ _catch_up = WatchHub.catch_up
 
 
 def skip_what_is_compacted(hub: WatchHub, watcher: Watcher) -> None:
-    """Goes on behind a compaction as if nothing was missed."""
+    """Resumes a watch after a compaction as if no events were missed."""
     watcher.next_revision = max(watcher.next_revision, hub._store.compact_revision)
     _catch_up(hub, watcher)
 
@@ -47,7 +47,7 @@ _add = WatchHub.add
 
 
 def resume_at_the_present(hub: WatchHub, watcher: Watcher) -> None:
-    """Takes a watcher that comes back for a new one."""
+    """Treats a resumed watcher as a new one."""
     watcher.next_revision = hub._store.revision + 1
     _add(hub, watcher)
 
@@ -60,7 +60,7 @@ def resume_one_too_early(hub: WatchHub, watcher: Watcher) -> None:
 
 
 async def progress_whatever_lags(stream: WatchStream) -> None:
-    """Tells watchers that are still being replayed to how far the store is."""
+    """Reports the store's current revision to watchers that are still catching up."""
     while True:
         await asyncio.sleep(stream._member.config.watch_progress_notify_interval_s)
         for watcher in stream._watchers.values():
@@ -68,19 +68,19 @@ async def progress_whatever_lags(stream: WatchStream) -> None:
 
 
 def keep_the_revision(store: Store, revisions: int) -> None:
-    """Restores a snapshot as it is, at a revision that clients have seen pass."""
+    """Restores a snapshot unchanged, at a revision older than those that clients have seen."""
 
 
 _reload = Lessor.reload
 
 
 def forget_leases(lessor: Lessor) -> None:
-    """Does not read the leases back."""
+    """Does not reload leases."""
     lessor.leases, lessor._lease_of = {}, {}
 
 
 def forget_keys_of_leases(lessor: Lessor) -> None:
-    """Reads the leases back, but not which keys go with them."""
+    """Reloads leases, but not the keys attached to them."""
     _reload(lessor)
     for lease in lessor.leases.values():
         lease.keys.clear()
@@ -91,27 +91,27 @@ _before_checkpoint = StateMachine.before_checkpoint
 
 
 def apply_twice(state: StateMachine) -> None:
-    """Stores the applied index apart from, and a little before, what it is the index of."""
+    """Stores the applied index separately from, and slightly before, the data that it covers."""
     _before_checkpoint(state)
     if state.applied_index > 3:
         state.backend.set_fact(state_machine.FACT_APPLIED, b"%d %d" % (state.applied_index - 1, state.applied_term))
 
 
 def skip_one(state: StateMachine) -> None:
-    """Stores the applied index before the entry is."""
+    """Stores the applied index before the entry is applied."""
     _before_checkpoint(state)
     state.backend.set_fact(state_machine.FACT_APPLIED, b"%d %d" % (state.applied_index + 1, state.applied_term))
 
 
 def keep_the_clock(clock: LeaseClock) -> None:
-    """Goes on timing leases when another leads: what is over by its own clock it has revoked, by whoever leads."""
+    """Keeps timing leases after losing leadership, and has the new leader revoke those expired by its own clock."""
 
 
 async def revoke_through_anybody(member: Member, kind: Kind, request: Any) -> Any:
-    """Has an expired lease revoked by an ordinary proposal, which finds its way to a new leader in the end."""
+    """Revokes an expired lease with an ordinary proposal, which is eventually forwarded to a new leader."""
     while True:
         try:
-            async with asyncio.timeout(1):  # data sent into a dead connection would be given up after 7 s
+            async with asyncio.timeout(1):  # data sent on a dead connection would time out after 7 s
                 return await member.propose(kind, request, CLUSTER)
         except LeaseNotFound:
             raise
@@ -120,14 +120,14 @@ async def revoke_through_anybody(member: Member, kind: Kind, request: Any) -> An
 
 
 def leave_watchers(hub: WatchHub, revision: int) -> None:
-    """Goes on after a snapshot as if watchers had been told what it brought."""
+    """Continues after a snapshot as if watchers had been sent the changes in it."""
 
 
 _replace = Backend.replace
 
 
 def die_before_install(backend: Backend, file: Path) -> None:
-    """Loses power with a snapshot received."""
+    """Loses power after receiving a snapshot."""
     os._exit(9)
 
 

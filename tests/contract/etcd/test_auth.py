@@ -20,7 +20,7 @@ READ, WRITE, READWRITE = 0, 1, 2
 
 
 class Server:
-    """One store, and the tokens of those who logged in there."""
+    """One store, and the tokens of the users who logged in to it."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         self.auth = rpc_pb2_grpc.AuthStub(channel)
@@ -31,7 +31,7 @@ class Server:
         self.tokens: dict[str, str] = {}
 
     def call(self, method: Callable[..., Any], request: Any, user: str = "") -> Any:
-        """The answer without ids, or code and text of the refusal."""
+        """Return the response without IDs, or the error's code and message."""
         metadata = [("token", self.tokens[user])] if user in self.tokens else []
         try:
             response = method(request, timeout=20, metadata=metadata)
@@ -83,7 +83,7 @@ VALID_RANGES = [RANGES[0], RANGES[1], RANGES[2], RANGES[3], RANGES[6]]  # etcd 3
 
 
 def step(dice: random.Random) -> tuple[str, Any, str]:
-    """A random request that tries or changes what users may do, and who makes it."""
+    """Return a random request that exercises or changes permissions, and the user who sends it."""
     name, role = dice.choice(NAMES), dice.choice(ROLES)
     key, end = dice.choice(RANGES)
     put = pb.PutRequest(key=key, value=b"1", prev_kv=dice.random() < 0.3)
@@ -126,23 +126,23 @@ def step(dice: random.Random) -> tuple[str, Any, str]:
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KNARR_ETCD_SEEDS", "0")) or 3))
-def test_every_answer_is_etcds(ours: Server, newest_etcd: Any, seed: int) -> None:
+def test_every_response_matches_etcd(ours: Server, newest_etcd: Any, seed: int) -> None:
     dice = random.Random(seed)
     with grpc.insecure_channel(newest_etcd.address) as channel:
-        theirs = Server(channel)
-        for server in (ours, theirs):
+        reference = Server(channel)
+        for server in (ours, reference):
             enable(server)
         for number in range(120):
             if number % 10 == 5:
                 user = dice.choice(["ann", "ben", "root"])
                 password = dice.choice(["secret", "secret", "wrong"])
-                assert ours.log_in(user, password) == theirs.log_in(user, password)
+                assert ours.log_in(user, password) == reference.log_in(user, password)
             kind, request, who = step(dice)
             service, method = kind.split(".")
-            answers = [
-                server.call(getattr(getattr(server, service), method), request, who) for server in (ours, theirs)
+            responses = [
+                server.call(getattr(getattr(server, service), method), request, who) for server in (ours, reference)
             ]
-            assert answers[0] == answers[1], f"seed {seed}, step {number}: {who}: {kind} {request}"
+            assert responses[0] == responses[1], f"seed {seed}, step {number}: {who}: {kind} {request}"
 
 
 def test_each_call_needs_its_permission(ours: Server) -> None:
@@ -215,7 +215,7 @@ def test_each_call_needs_its_permission(ours: Server) -> None:
         assert response.cancel_reason == f"rpc error: code = {reason}"
 
 
-def test_tokens_end_with_the_password_and_with_a_restart(start_knarr: Any) -> None:
+def test_tokens_are_invalidated_by_a_password_change_and_by_a_restart(start_knarr: Any) -> None:
     process = start_knarr()
     bad = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
     with grpc.insecure_channel(process.address) as channel:
@@ -237,7 +237,7 @@ def test_tokens_end_with_the_password_and_with_a_restart(start_knarr: Any) -> No
         assert not isinstance(server.call(server.kv.Range, get, "root"), tuple)
 
 
-def test_jwt_outlives_a_restart_but_not_a_change_of_users(start_knarr: Any, tmp_path: Path) -> None:
+def test_jwt_survives_a_restart_but_not_a_change_of_users(start_knarr: Any, tmp_path: Path) -> None:
     key = rsa.generate_private_key(65537, 2048)
     form = serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     (tmp_path / "key.pem").write_bytes(key.private_bytes(serialization.Encoding.PEM, *form))
@@ -294,7 +294,7 @@ def test_etcdctls_auth_user_and_role_commands(any_etcdctl: str, start_knarr: Any
     assert run("get", "b") == "b\n1\n"
 
 
-async def test_the_name_in_a_client_certificate_logs_in(start_knarr_tls: Any) -> None:
+async def test_the_name_in_a_client_certificate_authenticates(start_knarr_tls: Any) -> None:
     authority, url = start_knarr_tls("--client-cert-auth", mutual=True)
 
     def channel(name: str) -> grpc.aio.Channel:

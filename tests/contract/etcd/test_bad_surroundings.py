@@ -1,4 +1,4 @@
-"""Clients that misbehave and disks that fill up: the process stays, and answers everybody else."""
+"""Misbehaving clients and failing disks: the process keeps running and serves all other clients."""
 
 import asyncio
 import contextlib
@@ -40,7 +40,7 @@ def connect(server: Any) -> socket.socket:
     ],
     ids=["http/1.1", "noise", "preface only", "a frame of 16 MiB", "broken headers"],
 )
-async def test_malformed_frames_hurt_only_their_connection(data: bytes, knarr_server: Any) -> None:
+async def test_malformed_frames_affect_only_their_connection(data: bytes, knarr_server: Any) -> None:
     with connect(knarr_server) as stranger:
         stranger.sendall(data)
         async with Client([knarr_server.url]) as client:
@@ -48,7 +48,7 @@ async def test_malformed_frames_hurt_only_their_connection(data: bytes, knarr_se
 
 
 @pytest.mark.parametrize("method", ["KV/Put", "KV/Txn", "KV/Range", "Lease/LeaseGrant", "Auth/UserAdd", "Nope/Nope"])
-async def test_messages_that_are_no_requests_are_refused(method: str, knarr_server: Any) -> None:
+async def test_messages_that_are_not_requests_are_rejected(method: str, knarr_server: Any) -> None:
     async with open_channel(knarr_server.url) as channel:
         call = channel.unary_unary(f"/etcdserverpb.{method}")
         for junk in (b"\xff\xff\xff\xff", b"\x0a\xff", b"\x0a\x02\xff\xfe"):
@@ -64,7 +64,7 @@ SETTINGS = bytes(3) + b"\x04" + bytes(5)
 
 @pytest.fixture
 def many_files() -> Iterator[int]:
-    """Connections that this process may hold, as far as the machine allows; the limit is put back afterwards."""
+    """The number of connections this process may open, up to the host's limit. Restores the limit afterwards."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (before[1], before[1]))
     yield min(IDLE, before[1] - 500)
@@ -76,7 +76,7 @@ def resident_bytes(server: Any) -> int:
     return 1024 * next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmRSS:"))
 
 
-async def test_ten_thousand_idle_connections_are_borne(
+async def test_ten_thousand_idle_connections_are_supported(
     start_knarr: Any, many_files: int, record_property: Callable[[str, object], None]
 ) -> None:
     server = start_knarr()
@@ -87,24 +87,24 @@ async def test_ten_thousand_idle_connections_are_borne(
             idle = [stack.enter_context(connect(server)) for _ in range(many_files)]
             for connection in idle:
                 connection.sendall(PREFACE + SETTINGS)
-            for connection in idle:  # each is greeted, so each is served and not just waiting to be accepted
+            for connection in idle:  # each gets a greeting, so it is being served and not just waiting to be accepted
                 assert connection.recv(9, socket.MSG_WAITALL)[3:4] == b"\x04"
             for number in range(20):
                 await client.put(b"a", b"%d" % number)
-            each = (resident_bytes(server) - before) / many_files
+            bytes_per_connection = (resident_bytes(server) - before) / many_files
             record_property("connections", many_files)
-            record_property("bytes_per_connection", int(each))
-            print(f"{many_files} idle connections, {each / 1024:.1f} KiB each")
-            assert each < 64 << 10
+            record_property("bytes_per_connection", int(bytes_per_connection))
+            print(f"{many_files} idle connections, {bytes_per_connection / 1024:.1f} KiB each")
+            assert bytes_per_connection < 64 << 10
             for connection in idle[::100]:
                 ping = b"\0\0\x08\x06" + bytes(5) + b"12345678"
                 connection.sendall(ping)
-                assert answer_to_ping(connection) == b"12345678"
-        await client.put(b"a", b"after")  # and when all of them have gone
+                assert read_ping_ack(connection) == b"12345678"
+        await client.put(b"a", b"after")  # and after all of them have closed
 
 
-def answer_to_ping(connection: socket.socket) -> bytes:
-    """The eight bytes that were sent, once they come back."""
+def read_ping_ack(connection: socket.socket) -> bytes:
+    """Wait for the ping's eight bytes to be echoed, and return them."""
     data = b""
     while b"12345678" not in data:
         piece = connection.recv(4096)
@@ -113,8 +113,8 @@ def answer_to_ping(connection: socket.socket) -> bytes:
     return b"12345678"
 
 
-async def test_half_open_clients_hold_up_nobody(start_knarr: Any) -> None:
-    """Some close their half, some stop in the middle of a frame or a request; everybody else is served."""
+async def test_half_open_clients_block_no_other_client(start_knarr: Any) -> None:
+    """Some clients half-close and some stall in the middle of a frame or request; all others are still served."""
     server = start_knarr()
     request = b"\x00\x10\x00\x01\x04\x00\x00\x00\x01abc"  # headers, of which most are missing
     with contextlib.ExitStack() as stack:
@@ -133,7 +133,7 @@ async def test_half_open_clients_hold_up_nobody(start_knarr: Any) -> None:
 
 
 @pytest.mark.parametrize("answers", [True, False])
-async def test_a_client_that_answers_no_ping_is_disconnected(answers: bool) -> None:
+async def test_a_client_that_ignores_pings_is_disconnected(answers: bool) -> None:
     server = Server(1 << 20, keepalive_interval_s=0.05, keepalive_timeout_s=3 if answers else 0.05)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
@@ -155,10 +155,10 @@ async def test_a_client_that_answers_no_ping_is_disconnected(answers: bool) -> N
     await server.stop(0)
 
 
-async def test_watchers_that_vanish_are_forgotten(start_knarr: Any) -> None:
+async def test_watchers_that_disconnect_are_released(start_knarr: Any) -> None:
     server = start_knarr()
     for _ in range(5):
-        with connect(server) as half:  # half a request, then gone
+        with connect(server) as half:  # half a request, then a disconnect
             half.sendall(PREFACE + bytes(3) + b"\x04" + bytes(5) + b"\x00\x10\x00\x01\x04\x00\x00\x00\x01abc")
     channels = [open_channel(server.url) for _ in range(20)]
     for channel in channels:
@@ -191,7 +191,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.root
-async def test_a_full_disk_stops_writes_until_there_is_room(small_disk: Path, start_knarr: Any) -> None:
+async def test_a_full_disk_stops_writes_until_space_is_freed(small_disk: Path, start_knarr: Any) -> None:
     server = start_knarr()
     ballast = small_disk / "ballast"
     async with Client([server.url], timeout_s=2) as client:
@@ -223,7 +223,7 @@ async def test_a_full_disk_stops_writes_until_there_is_room(small_disk: Path, st
 
 @pytest.fixture
 def cluster_led_from_a_small_disk(new_cluster: Any) -> Iterator[Any]:
-    """Its first member leads."""
+    """The cluster's first member is the leader."""
     cluster = new_cluster()
     leader = cluster.add("m1")
     leader.directory.mkdir()
@@ -243,8 +243,8 @@ def cluster_led_from_a_small_disk(new_cluster: Any) -> Iterator[Any]:
 
 
 @pytest.mark.root
-async def test_a_leader_whose_disk_is_full_lets_another_lead(cluster_led_from_a_small_disk: Any) -> None:
-    """And its clients are told at once to go elsewhere."""
+async def test_a_leader_whose_disk_is_full_transfers_leadership(cluster_led_from_a_small_disk: Any) -> None:
+    """Its clients immediately get an error that sends them to another member."""
     cluster = cluster_led_from_a_small_disk
     full = cluster.members["m1"]
     ballast = full.directory / "ballast"
@@ -267,7 +267,7 @@ async def test_a_leader_whose_disk_is_full_lets_another_lead(cluster_led_from_a_
 
 @pytest.fixture
 def fragile_disk(tmp_path: Path) -> Iterator[Callable[[], None]]:
-    """At the store's directory an ext4, which makes itself read-only when told of an error. Call: break, then mend."""
+    """An ext4 at the store's directory that turns read-only on errors. Call once to break it, again to repair it."""
     image, disk = tmp_path / "image", tmp_path / "data"
     disk.mkdir()
     with image.open("wb") as file:
@@ -276,17 +276,17 @@ def fragile_disk(tmp_path: Path) -> Iterator[Callable[[], None]]:
     mount = ["mount", "-o", "loop,errors=remount-ro", str(image), str(disk)]
     subprocess.run(mount, check=True)
     source = subprocess.run(["findmnt", "-no", "SOURCE", str(disk)], check=True, capture_output=True, text=True).stdout
-    fault = Path("/sys/fs/ext4", Path(source.strip()).name, "trigger_fs_error")
+    error_trigger = Path("/sys/fs/ext4", Path(source.strip()).name, "trigger_fs_error")
     broken = False
 
     def break_or_mend() -> None:
         nonlocal broken
         broken = not broken
         if broken:
-            fault.write_text("1")
+            error_trigger.write_text("1")
         else:
             subprocess.run(["umount", str(disk)], check=True)
-            while fault.exists():  # whoever makes a container has a copy of all mounts for a moment
+            while error_trigger.exists():  # a process that creates a container briefly holds a copy of all mounts
                 time.sleep(0.01)
             subprocess.run(mount, check=True)
 

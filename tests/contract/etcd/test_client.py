@@ -70,11 +70,11 @@ async def test_watch_of_compacted_history_raises(client: Client) -> None:
         await client.compact(revision)
 
 
-async def test_the_history_of_a_key_has_every_change_and_ends_without_one(client: Client) -> None:
+async def test_the_history_of_a_key_has_every_change_and_terminates(client: Client) -> None:
     first = (await client.put(b"a", b"1")).header.revision
     await client.delete_range(b"a")
     last = (await client.put(b"a", b"2")).header.revision
-    assert [each.kv.value for each in await client.history(b"a", first)] == [b"1", b"", b"2"]
+    assert [version.kv.value for version in await client.history(b"a", first)] == [b"1", b"", b"2"]
     async with asyncio.timeout(5):
         assert await client.history(b"a", last + 1) == []
         assert await client.history(b"never", first) == []
@@ -90,8 +90,8 @@ async def test_leases(client: Client) -> None:
     lease = (await client.lease_grant(100)).ID
     await client.put(b"a", b"1", lease=lease)
     assert (await client.lease_keep_alive_once(lease)).TTL == 100
-    left = await client.lease_time_to_live(lease, keys=True)
-    assert (left.grantedTTL, list(left.keys)) == (100, [b"a"])
+    remaining = await client.lease_time_to_live(lease, keys=True)
+    assert (remaining.grantedTTL, list(remaining.keys)) == (100, [b"a"])
     assert lease in [status.ID for status in (await client.lease_leases()).leases]
     await client.lease_revoke(lease)
     assert (await client.range(b"a")).count == 0
@@ -126,7 +126,7 @@ async def test_status_and_members(client: Client) -> None:
     ],
     ids=["empty key", "future", "too large", "duplicate", "too many", "lease exists"],
 )
-async def test_refusals_are_exceptions(call: Any, kind: type[Exception], client: Client) -> None:
+async def test_errors_are_raised_as_exceptions(call: Any, kind: type[Exception], client: Client) -> None:
     try:
         await client.lease_grant(10, id=0xABC)
     except errors.LeaseExists:
@@ -142,17 +142,17 @@ async def test_the_next_endpoint_is_tried(any_server: Any) -> None:
             assert (await anext(responses)).created
 
 
-async def test_etcd_does_not_end_a_quiet_watch_for_too_many_pings(etcd_server: Any) -> None:
+async def test_etcd_does_not_close_an_idle_watch_for_too_many_pings(etcd_server: Any) -> None:
     async with Client([etcd_server.url] * 2) as client, aclosing(client.watch(b"quiet")) as responses:
         await anext(responses)
         first = client._endpoint
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(anext(responses), 5)  # etcd would end it after 4 pings, one per second
+            await asyncio.wait_for(anext(responses), 5)  # etcd would close it after 4 pings, one per second
         assert client._endpoint is first
 
 
 class _Stopping(rpc.KVServicer):
-    """A member that is about to stop: whether it still did what it was asked is not known."""
+    """A member that is shutting down, so the outcome of a request is unknown."""
 
     async def Put(self, request: pb.PutRequest, context: grpc.aio.ServicerContext) -> pb.PutResponse:
         await context.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: server stopped")
@@ -168,17 +168,17 @@ async def stopping() -> AsyncIterator[str]:
     await server.stop(0)
 
 
-async def test_a_repeated_write_goes_to_the_next_endpoint(any_server: Any) -> None:
+async def test_a_retried_write_goes_to_the_next_endpoint(any_server: Any) -> None:
     async with stopping() as url, Client([url, any_server.url]) as client:
         with pytest.raises(errors.Stopped):
             await client.put(b"a", b"1")
         await client.put(b"a", b"1")
 
 
-async def test_two_writes_that_fail_together_move_on_by_one_endpoint(any_server: Any) -> None:
+async def test_two_writes_that_fail_together_advance_by_one_endpoint(any_server: Any) -> None:
     async with stopping() as url, Client([url, any_server.url]) as client:
         failures = await asyncio.gather(client.put(b"a", b"1"), client.put(b"b", b"1"), return_exceptions=True)
-        assert [type(each) for each in failures] == [errors.Stopped] * 2
+        assert [type(failure) for failure in failures] == [errors.Stopped] * 2
         await client.put(b"a", b"1")
 
 
@@ -188,7 +188,7 @@ async def test_an_absent_store_is_unavailable() -> None:
             await client.put(b"a", b"1")
 
 
-async def test_a_watch_outlives_a_restart_of_the_store(start_knarr: Any) -> None:
+async def test_a_watch_survives_a_restart_of_the_store(start_knarr: Any) -> None:
     server = start_knarr()
     async with Client([server.url]) as client:
         seen: list[bytes] = []

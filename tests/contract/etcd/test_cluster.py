@@ -1,4 +1,4 @@
-"""Clusters of real processes: members die, join, leave and change places, and etcdctl of both releases watches."""
+"""Clusters of real processes whose members die, join, leave and move, observed with both etcdctl releases."""
 
 import asyncio
 import json
@@ -22,14 +22,15 @@ from raftstore.errors import PeerURLExists, Unavailable
 from raftstore.peerclient import Members
 
 
-def test_every_member_takes_writes_and_shows_them(cluster: Cluster, ctl: Callable[..., str]) -> None:
+def test_every_member_accepts_and_serves_writes(cluster: Cluster, ctl: Callable[..., str]) -> None:
     for member in cluster.members.values():
         ctl(member.address, "put", f"at/{member.name}", "value")
     for member in cluster.members.values():
         assert ctl(member.address, "get", "--prefix", "--keys-only", "at/").split() == ["at/m1", "at/m2", "at/m3"]
-    wanted = [f"started, {name}, {member.peer_url}" for name, member in cluster.members.items()]
+    expected = [f"started, {name}, {member.peer_url}" for name, member in cluster.members.items()]
     eventually(
-        lambda: all(each in ctl(cluster.endpoints, "member", "list") for each in wanted), "all have told their names"
+        lambda: all(expected_line in ctl(cluster.endpoints, "member", "list") for expected_line in expected),
+        "all have told their names",
     )
     status = json.loads(ctl(cluster.endpoints, "endpoint", "status", "-w", "json"))
     assert len({entry["Status"]["leader"] for entry in status}) == 1
@@ -39,7 +40,7 @@ def test_every_member_takes_writes_and_shows_them(cluster: Cluster, ctl: Callabl
     assert len({entry["HashKV"]["hash"] for entry in hashes}) == 1
 
 
-def test_a_killed_leader_is_replaced_and_comes_back(cluster: Cluster, ctl: Callable[..., str]) -> None:
+def test_a_killed_leader_is_replaced_and_rejoins(cluster: Cluster, ctl: Callable[..., str]) -> None:
     leader = cluster.await_leader()
     ctl(leader.address, "put", "before", "1")
     leader.kill()
@@ -52,7 +53,7 @@ def test_a_killed_leader_is_replaced_and_comes_back(cluster: Cluster, ctl: Calla
     cluster.await_equal()
 
 
-def test_a_leader_with_a_lease_reads_without_asking_the_others(new_cluster: Callable[..., Cluster]) -> None:
+def test_a_leader_with_a_lease_serves_reads_without_contacting_peers(new_cluster: Callable[..., Cluster]) -> None:
     cluster = new_cluster("--lease-reads")
     cluster.start()
     leader = cluster.await_leader()
@@ -67,7 +68,7 @@ def test_a_leader_with_a_lease_reads_without_asking_the_others(new_cluster: Call
             try:
                 return all(kv.Range(pb.RangeRequest(key=b"k"), timeout=0.2).count for _ in range(5))
             except grpc.RpcError:
-                return False  # this machine was too slow for half an election timeout
+                return False  # the host was too slow to finish within half an election timeout
             finally:
                 for other in others:
                     other.send_signal(signal.SIGCONT)
@@ -75,7 +76,9 @@ def test_a_leader_with_a_lease_reads_without_asking_the_others(new_cluster: Call
         eventually(reads_alone, "the leader reads alone")
 
 
-def test_a_cluster_of_five_bears_the_loss_of_two(new_cluster: Callable[..., Cluster], ctl: Callable[..., str]) -> None:
+def test_a_cluster_of_five_tolerates_the_loss_of_two(
+    new_cluster: Callable[..., Cluster], ctl: Callable[..., str]
+) -> None:
     cluster = new_cluster()
     cluster.start(5)
     for value in ("1", "2"):
@@ -88,7 +91,7 @@ def test_a_cluster_of_five_bears_the_loss_of_two(new_cluster: Callable[..., Clus
     cluster.await_equal()
 
 
-def test_without_a_majority_only_serializable_reads_are_answered(cluster: Cluster, ctl: Callable[..., str]) -> None:
+def test_without_a_quorum_only_serializable_reads_are_served(cluster: Cluster, ctl: Callable[..., str]) -> None:
     ctl(cluster.endpoints, "put", "key", "value")
     cluster.await_equal()
     survivor = cluster.follower()
@@ -102,7 +105,7 @@ def test_without_a_majority_only_serializable_reads_are_answered(cluster: Cluste
 
 
 def test_a_call_that_requires_a_leader_fails_when_there_is_none(cluster: Cluster) -> None:
-    """``hasleader`` in the metadata: a call fails at once, a watch under way ends."""
+    """With ``hasleader`` in the metadata, a call fails immediately and an open watch is closed."""
     asking = (("hasleader", "true"),)
     survivor = cluster.follower()
     with grpc.insecure_channel(survivor.address) as channel:
@@ -125,14 +128,14 @@ def test_a_follower_keeps_leases_alive(cluster: Cluster, ctl: Callable[..., str]
     lease = ctl(follower.address, "lease", "grant", "60").split()[1]
     ctl(follower.address, "put", "--lease", lease, "key", "value")
     assert "keepalived with TTL(60)" in ctl(follower.address, "lease", "keep-alive", "--once", lease)
-    shown = ctl(follower.address, "lease", "timetolive", "--keys", lease)
-    assert "granted with TTL(60s)" in shown and "key" in shown
+    output = ctl(follower.address, "lease", "timetolive", "--keys", lease)
+    assert "granted with TTL(60s)" in output and "key" in output
     assert lease in ctl(follower.address, "lease", "list")
     ctl(follower.address, "lease", "revoke", lease)
     assert ctl(cluster.await_leader().address, "get", "key") == ""
 
 
-def test_leadership_moves_when_asked(cluster: Cluster, ctl: Callable[..., str]) -> None:
+def test_leadership_is_transferred_on_request(cluster: Cluster, ctl: Callable[..., str]) -> None:
     follower = cluster.follower()
     status = follower.status()
     assert status is not None
@@ -142,16 +145,16 @@ def test_leadership_moves_when_asked(cluster: Cluster, ctl: Callable[..., str]) 
     assert "bad leader transferee" in unknown
 
 
-# -- members come and go ---------------------------------------------------------------------------------------------
+# -- membership changes --
 
 
-def id_of(member: Process) -> str:
+def member_id(member: Process) -> str:
     status = eventually(member.status, f"{member.name} answers")
     return f"{status.header.member_id:x}"
 
 
 def fill(address: str, count: int, value_bytes: int = 1000) -> None:
-    """Write so many keys, a few at a time: one by one, each would wait for the disks."""
+    """Write the keys a few at a time; written one by one, each would wait for the disks."""
     with grpc.insecure_channel(address) as channel, ThreadPoolExecutor(20) as threads:
         put = rpc.KVStub(channel).Put
         requests = (pb.PutRequest(key=b"fill/%06d" % number, value=b"x" * value_bytes) for number in range(count))
@@ -159,7 +162,7 @@ def fill(address: str, count: int, value_bytes: int = 1000) -> None:
 
 
 def forget_log(cluster: Cluster) -> None:
-    """Have all write a checkpoint, after which they forget entries."""
+    """Make every member write a checkpoint, after which it discards log entries."""
     for member in cluster.alive():
         with grpc.insecure_channel(member.address) as channel:
             rpc.MaintenanceStub(channel).Defragment(pb.DefragmentRequest(), timeout=20)
@@ -167,23 +170,23 @@ def forget_log(cluster: Cluster) -> None:
 
 def test_a_member_joins_and_leaves(cluster: Cluster, ctl: Callable[..., str]) -> None:
     ctl(cluster.endpoints, "put", "key", "value")
-    asked = cluster.follower()
+    follower = cluster.follower()
     late = cluster.add("m4")
-    assert "added to cluster" in ctl(asked.address, "member", "add", "m4", f"--peer-urls={late.peer_url}")
+    assert "added to cluster" in ctl(follower.address, "member", "add", "m4", f"--peer-urls={late.peer_url}")
     assert "Peer URLs already exists" in ctl(
-        asked.address, "member", "add", "m5", f"--peer-urls={late.peer_url}", ok=False
+        follower.address, "member", "add", "m5", f"--peer-urls={late.peer_url}", ok=False
     )
-    assert f"unstarted, , {late.peer_url}" in ctl(asked.address, "member", "list")
+    assert f"unstarted, , {late.peer_url}" in ctl(follower.address, "member", "list")
     late.start(cluster.initial, "existing")
     eventually(late.status, "the new member serves")
     assert ctl(late.address, "get", "key", "--print-value-only").strip() == "value"
     ctl(late.address, "put", "from the new", "1")
     cluster.await_equal()
-    ctl(asked.address, "member", "remove", id_of(late))
+    ctl(follower.address, "member", "remove", member_id(late))
     assert late.process is not None and late.process.wait(DEADLINE_S) == 1
     assert "was removed from its cluster" in late.log
-    ctl(asked.address, "put", "after", "2")
-    assert "member not found" in ctl(asked.address, "member", "remove", "1234", ok=False)
+    ctl(follower.address, "put", "after", "2")
+    assert "member not found" in ctl(follower.address, "member", "remove", "1234", ok=False)
 
 
 def test_a_cluster_grows_from_one_member_and_shrinks_again(new_cluster: Callable[..., Cluster]) -> None:
@@ -202,7 +205,7 @@ def test_a_cluster_grows_from_one_member_and_shrinks_again(new_cluster: Callable
     cluster.await_equal()
     for name in ("m3", "m2"):
         member = cluster.members[name]
-        id = int(id_of(member), 16)
+        id = int(member_id(member), 16)
         with grpc.insecure_channel(first.address) as channel:
             rpc.ClusterStub(channel).MemberRemove(pb.MemberRemoveRequest(ID=id), timeout=20)
         assert member.process is not None and member.process.wait(DEADLINE_S) == 1
@@ -214,7 +217,7 @@ def test_a_cluster_grows_from_one_member_and_shrinks_again(new_cluster: Callable
 def test_the_leader_can_be_removed(cluster: Cluster, ctl: Callable[..., str]) -> None:
     leader = cluster.await_leader()
     other = next(member for member in cluster.alive() if member is not leader)
-    ctl(other.address, "member", "remove", id_of(leader))
+    ctl(other.address, "member", "remove", member_id(leader))
     assert leader.process is not None and leader.process.wait(DEADLINE_S) == 1
     ctl(other.address, "put", "after", "1")
     assert cluster.await_leader() is not leader
@@ -222,13 +225,13 @@ def test_the_leader_can_be_removed(cluster: Cluster, ctl: Callable[..., str]) ->
 
 def test_a_learner_is_promoted_once_it_has_the_log(cluster: Cluster, ctl: Callable[..., str]) -> None:
     fill(cluster.await_leader().address, 50)
-    asked = cluster.follower()
+    follower = cluster.follower()
     learner = cluster.add("m4")
-    added = ctl(asked.address, "member", "add", "m4", "--learner", f"--peer-urls={learner.peer_url}")
+    added = ctl(follower.address, "member", "add", "m4", "--learner", f"--peer-urls={learner.peer_url}")
     id = added.split()[1]
-    assert "in sync with leader" in ctl(asked.address, "member", "promote", id, ok=False)
+    assert "in sync with leader" in ctl(follower.address, "member", "promote", id, ok=False)
     assert "too many learner" in ctl(
-        asked.address, "member", "add", "x", "--learner", "--peer-urls=http://[::1]:1", ok=False
+        follower.address, "member", "add", "x", "--learner", "--peer-urls=http://[::1]:1", ok=False
     )
     learner.start(cluster.initial, "existing")
     status = eventually(learner.status, "the learner serves")
@@ -236,10 +239,10 @@ def test_a_learner_is_promoted_once_it_has_the_log(cluster: Cluster, ctl: Callab
     assert "rpc not supported for learner" in ctl(learner.address, "put", "a", "b", ok=False)
     assert "rpc not supported for learner" in ctl(learner.address, "get", "a", ok=False)
     ctl(learner.address, "get", "a", "--consistency", "s")
-    eventually(lambda: "promoted" in try_promote(asked, int(id, 16)), "the learner catches up")
+    eventually(lambda: "promoted" in try_promote(follower, int(id, 16)), "the learner catches up")
     eventually(lambda: (status := learner.status()) and not status.isLearner, "it has heard of that")
     ctl(learner.address, "put", "a", "b")
-    assert "can only promote a learner" in ctl(asked.address, "member", "promote", id, ok=False)
+    assert "can only promote a learner" in ctl(follower.address, "member", "promote", id, ok=False)
 
 
 async def test_programs_manage_members_over_their_peer_urls(
@@ -259,7 +262,7 @@ async def test_programs_manage_members_over_their_peer_urls(
             eventually, lambda: "started, m2," in ctl(first.address, "member", "list"), "it has told its name"
         )
         reports = await members.reports()
-        assert [(each.member.name, each.url, each.leads) for each in reports] == [
+        assert [(report.member.name, report.url, report.leads) for report in reports] == [
             ("m1", first.peer_url, True),
             ("m2", second.peer_url, False),
         ]
@@ -283,10 +286,10 @@ def try_promote(member: Process, id: int) -> str:
 def test_a_wiped_member_is_replaced_through_a_snapshot(cluster: Cluster, ctl: Callable[..., str]) -> None:
     leader = cluster.await_leader()
     victim = cluster.follower()
-    gone = id_of(victim)
+    gone = member_id(victim)
     victim.kill()
     subprocess.run(["rm", "-rf", str(victim.directory)], check=True)
-    fill(leader.address, 6000, 2000)  # more than the leader keeps for those a little behind
+    fill(leader.address, 6000, 2000)  # more than the leader retains for slow followers
     forget_log(cluster)
     victim.start(cluster.initial)
     assert victim.process is not None and victim.process.wait(DEADLINE_S) == 1
@@ -304,7 +307,7 @@ def test_a_wiped_member_is_replaced_through_a_snapshot(cluster: Cluster, ctl: Ca
     cluster.await_equal()
 
 
-def test_a_member_that_was_away_too_long_gets_a_snapshot_and_its_log_begins_anew(
+def test_a_member_that_was_down_too_long_gets_a_snapshot_and_a_new_log(
     cluster: Cluster, ctl: Callable[..., str]
 ) -> None:
     late = cluster.follower()
@@ -322,8 +325,8 @@ def test_a_member_that_was_away_too_long_gets_a_snapshot_and_its_log_begins_anew
     cluster.await_equal()
 
 
-def test_a_member_that_was_away_follows_a_leader_it_never_heard_of(new_cluster: Callable[..., Cluster]) -> None:
-    """To whom it could not answer, were it not told where that one is."""
+def test_a_member_that_was_down_follows_a_leader_it_does_not_know(new_cluster: Callable[..., Cluster]) -> None:
+    """The member could not respond to that leader without being sent its address."""
     cluster = new_cluster("--strict-reconfig-check=false")
     cluster.start()
     late = cluster.follower()
@@ -332,9 +335,9 @@ def test_a_member_that_was_away_follows_a_leader_it_never_heard_of(new_cluster: 
     with grpc.insecure_channel(cluster.await_leader().address) as channel:
         rpc.ClusterStub(channel).MemberAdd(pb.MemberAddRequest(peerURLs=[added.peer_url]), timeout=20)
     added.start(cluster.initial, "existing")
-    id = int(id_of(added), 16)
+    id = int(member_id(added), 16)
     fill(added.address, 3)
-    # Two of four were no quorum: the leader has stepped down if the new member took its time to start.
+    # Two of four are not a quorum: the leader has stepped down if the new member was slow to start.
     with grpc.insecure_channel(cluster.await_leader().address) as channel:
         rpc.MaintenanceStub(channel).MoveLeader(pb.MoveLeaderRequest(targetID=id), timeout=20)
     late.start(cluster.initial)
@@ -343,12 +346,12 @@ def test_a_member_that_was_away_follows_a_leader_it_never_heard_of(new_cluster: 
     cluster.await_equal()
 
 
-def test_a_member_takes_another_peer_url(
+def test_a_member_changes_its_peer_url(
     cluster: Cluster, ctl: Callable[..., str], start_port: Callable[[], int]
 ) -> None:
-    """Its --initial-cluster may stay as it was."""
+    """Its --initial-cluster does not need to change."""
     moving, initial = cluster.follower(), cluster.initial
-    id, moving.peer_url = id_of(moving), f"http://127.0.0.1:{start_port()}"
+    id, moving.peer_url = member_id(moving), f"http://127.0.0.1:{start_port()}"
     ctl(cluster.await_leader().address, "member", "update", id, f"--peer-urls={moving.peer_url}")
     moving.kill()
     moving.start(initial)
@@ -357,7 +360,7 @@ def test_a_member_takes_another_peer_url(
     cluster.await_equal()
 
 
-# -- what does not belong together -----------------------------------------------------------------------------------
+# -- mismatched members and clusters --
 
 
 @pytest.mark.parametrize("checkpoint", [False, True], ids=["log", "database"])
@@ -387,7 +390,7 @@ def test_clusters_never_mix(cluster: Cluster, new_cluster: Callable[..., Cluster
     assert status is not None and status.leader == status.header.member_id
 
 
-def test_members_prove_themselves_by_certificates(
+def test_members_authenticate_with_certificates(
     new_cluster: Callable[..., Cluster], tmp_path: Path, authority: Any
 ) -> None:
     files = authority(tmp_path).issue("member")
@@ -426,7 +429,7 @@ async def test_a_rolling_restart_costs_clients_at_most_a_retry(cluster: Cluster)
     await asyncio.to_thread(cluster.await_equal)
 
 
-def test_the_leases_and_streams_of_etcdctl_outlive_a_rolling_restart(
+def test_the_leases_and_streams_of_etcdctl_survive_a_rolling_restart(
     cluster: Cluster, ctl: Callable[..., str], any_etcdctl: str
 ) -> None:
     """A watch, a lease that it renews, and a lock."""
@@ -452,20 +455,22 @@ def test_the_leases_and_streams_of_etcdctl_outlive_a_rolling_restart(
             ctl(cluster.endpoints, "put", "key", member.name)
             member.start(cluster.initial)
             cluster.await_leader()
-        heard = (line.split()[-1].strip('"') for line in watched if line.startswith('"Value"'))
-        assert [next(heard) for _ in values] == values
+        received = (line.split()[-1].strip('"') for line in watched if line.startswith('"Value"'))
+        assert [next(received) for _ in values] == values
         assert ctl(cluster.endpoints, "get", "leased", "--print-value-only").strip() == "1"
         assert ctl(cluster.endpoints, "get", "--prefix", "lock/", "--keys-only").split() == [locked]
 
 
-def test_a_member_whose_data_differ_is_found(new_cluster: Callable[..., Cluster], ctl: Callable[..., str]) -> None:
+def test_a_member_with_inconsistent_data_is_detected(
+    new_cluster: Callable[..., Cluster], ctl: Callable[..., str]
+) -> None:
     cluster = new_cluster("--experimental-corrupt-check-time", "500ms")
     cluster.start()
     ctl(cluster.endpoints, "put", "key", "value")
     cluster.await_equal()
     victim = cluster.follower()
-    id = id_of(victim)
-    ctl(victim.address, "defrag")  # which writes what is applied to the database
+    id = member_id(victim)
+    ctl(victim.address, "defrag")  # flushes the applied state to the database
     victim.kill()
     flip_a_record(victim.directory)
     victim.start(cluster.initial)
@@ -476,13 +481,13 @@ def test_a_member_whose_data_differ_is_found(new_cluster: Callable[..., Cluster]
     assert ctl(leader.address, "get", "key", "--print-value-only").strip() == "value"
 
 
-def test_a_member_whose_data_differ_does_not_start_if_the_initial_check_is_on(
+def test_a_member_with_inconsistent_data_does_not_start_if_the_initial_check_is_on(
     cluster: Cluster, ctl: Callable[..., str]
 ) -> None:
     ctl(cluster.endpoints, "put", "key", "value")
     cluster.await_equal()
     victim = cluster.follower()
-    ctl(victim.address, "defrag")  # which writes what is applied to the database
+    ctl(victim.address, "defrag")  # flushes the applied state to the database
     victim.kill()
     check = "--experimental-initial-corrupt-check"
     victim.start(cluster.initial, "new", check)
@@ -505,8 +510,8 @@ def flip_a_record(directory: Path) -> None:
         txn.put(key, record.replace(b"value", b"eulav"), db=records)
 
 
-async def test_a_watch_goes_on_elsewhere_when_its_member_stops(cluster: Cluster) -> None:
-    """And the member does not wait for the watch to end."""
+async def test_a_watch_fails_over_when_its_member_stops(cluster: Cluster) -> None:
+    """The member also does not wait for the watch to finish."""
     first, *others = cluster.members.values()
     client = Client([f"http://{member.address}" for member in (first, *others)])
     seen: list[bytes] = []
@@ -535,14 +540,14 @@ async def test_a_watch_goes_on_elsewhere_when_its_member_stops(cluster: Cluster)
     await client.aclose()
 
 
-def test_a_leader_that_stops_hands_over(cluster: Cluster) -> None:
+def test_a_leader_that_stops_transfers_leadership(cluster: Cluster) -> None:
     leader = cluster.await_leader()
     assert leader.terminate() == 0
     assert "lost leadership" in leader.log and "transfer timed out" not in leader.log
     assert cluster.await_leader() is not leader
 
 
-async def test_members_that_have_all_moved_go_on_once_they_are_introduced(
+async def test_members_that_have_all_moved_recover_once_given_the_new_addresses(
     new_cluster: Callable[..., Cluster], ctl: Callable[..., str]
 ) -> None:
     cluster = new_cluster()

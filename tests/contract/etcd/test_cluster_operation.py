@@ -1,4 +1,4 @@
-"""Running several members: authentication that holds on all of them, metrics that tell of the others."""
+"""Operating several members: cluster-wide authentication, and metrics about peers."""
 
 import urllib.request
 from collections.abc import Callable
@@ -14,21 +14,21 @@ from protos.etcd import rpc_pb2_grpc as rpc
 pytestmark = pytest.mark.timeout(180)
 
 
-def metrics_of(url: str) -> dict[str, float]:
-    with urllib.request.urlopen(f"{url}/metrics", timeout=20) as answer:
-        lines = answer.read().decode().splitlines()
+def fetch_metrics(url: str) -> dict[str, float]:
+    with urllib.request.urlopen(f"{url}/metrics", timeout=20) as response:
+        lines = response.read().decode().splitlines()
     metrics = [name for name, _ in groupby(line.split("{")[0] for line in lines if "{" in line)]
     assert len(metrics) == len(set(metrics)), "the lines of a metric belong together"
     return {name: float(value) for name, value in (line.rsplit(" ", 1) for line in lines if not line.startswith("#"))}
 
 
-def id_of(member: Process) -> str:
+def member_id(member: Process) -> str:
     status = eventually(member.status, f"{member.name} answers")
     return f"{status.header.member_id:x}"
 
 
 def refuses(member: Process) -> bool:
-    """Whether it serves, though nobody who has not logged in."""
+    """Whether the member is serving, even if only to authenticated clients."""
     with grpc.insecure_channel(member.address) as channel:
         try:
             rpc.MaintenanceStub(channel).Status(pb.StatusRequest(), timeout=5)
@@ -46,9 +46,9 @@ def is_known(channel: grpc.Channel, token: str) -> bool:
     return True
 
 
-def test_users_and_roles_hold_on_every_member(cluster: Cluster, ctl: Callable[..., str]) -> None:
+def test_users_and_roles_apply_on_every_member(cluster: Cluster, ctl: Callable[..., str]) -> None:
     one, two, three = (member.address for member in cluster.members.values())
-    leader = cluster.await_leader()  # later only who has logged in may ask for it
+    leader = cluster.await_leader()  # later this requires authentication
     ctl(one, "user", "add", "root:secret")
     ctl(two, "user", "add", "ann:secret")
     ctl(three, "role", "add", "notes")
@@ -57,14 +57,14 @@ def test_users_and_roles_hold_on_every_member(cluster: Cluster, ctl: Callable[..
     ctl(three, "user", "grant-role", "root", "root")
     ctl(one, "auth", "enable")
     as_root, as_ann = ("--user", "root:secret"), ("--user", "ann:secret")
-    for address in (one, two, three):  # a login is known wherever the next request goes
+    for address in (one, two, three):  # a login is valid on whichever member gets the next request
         assert "user name is empty" in ctl(address, "get", "notes/", ok=False)
         ctl(address, *as_ann, "put", "notes/1", address)
         assert ctl(address, *as_ann, "get", "notes/1", "--print-value-only").strip() == address
         assert "permission denied" in ctl(address, *as_ann, "put", "other", "1", ok=False)
         assert "authentication failed" in ctl(address, "--user", "ann:wrong", "get", "notes/", ok=False)
     ctl(f"{one},{two},{three}", *as_ann, "put", "notes/1", "anywhere")
-    leader.kill()  # and whoever leads next
+    leader.kill()  # and under the next leader
     other = cluster.alive()[0]
     ctl(other.address, *as_ann, "put", "notes/2", "after")
     assert "permission denied" in ctl(other.address, *as_ann, "get", "other", ok=False)
@@ -76,7 +76,7 @@ def test_users_and_roles_hold_on_every_member(cluster: Cluster, ctl: Callable[..
     assert ctl(one, "get", "notes/2", "--print-value-only").strip() == "after"
 
 
-def test_a_token_of_one_member_is_good_on_the_others(cluster: Cluster, ctl: Callable[..., str]) -> None:
+def test_a_token_from_one_member_is_valid_on_the_others(cluster: Cluster, ctl: Callable[..., str]) -> None:
     ctl(cluster.endpoints, "user", "add", "root:secret")
     ctl(cluster.endpoints, "user", "grant-role", "root", "root")
     ctl(cluster.endpoints, "auth", "enable")
@@ -93,7 +93,7 @@ def test_a_token_of_one_member_is_good_on_the_others(cluster: Cluster, ctl: Call
                 rpc.KVStub(channel).Put(put, metadata=[("token", "made.up")], timeout=20)
 
 
-def test_metrics_tell_of_leader_and_peers(new_cluster: Callable[..., Cluster], start_port: Callable[[], int]) -> None:
+def test_metrics_report_leader_and_peers(new_cluster: Callable[..., Cluster], start_port: Callable[[], int]) -> None:
     cluster = new_cluster()
     urls = {}
     for name in ("m1", "m2", "m3"):
@@ -107,9 +107,9 @@ def test_metrics_tell_of_leader_and_peers(new_cluster: Callable[..., Cluster], s
             rpc.KVStub(channel).Put(pb.PutRequest(key=b"k%d" % number, value=bytes(1000)), timeout=20)
         rpc.LeaseStub(channel).LeaseGrant(pb.LeaseGrantRequest(TTL=100), timeout=20)
     cluster.await_equal()
-    ids = {name: id_of(member) for name, member in cluster.members.items()}
+    ids = {name: member_id(member) for name, member in cluster.members.items()}
     for name in cluster.members:
-        metrics, leads = metrics_of(urls[name]), name == leader.name
+        metrics, leads = fetch_metrics(urls[name]), name == leader.name
         assert metrics[f'etcd_server_id{{server_id="{ids[name]}"}}'] == 1
         assert (metrics["etcd_server_has_leader"], metrics["etcd_server_is_leader"]) == (1, leads)
         assert metrics["etcd_server_is_learner"] == 0 and metrics["etcd_server_leader_changes_seen_total"] >= 1
@@ -123,4 +123,4 @@ def test_metrics_tell_of_leader_and_peers(new_cluster: Callable[..., Cluster], s
     gone = next(name for name in cluster.members if name != leader.name)
     cluster.members[gone].kill()
     lost = f'etcd_network_active_peers{{Local="{ids[leader.name]}",Remote="{ids[gone]}"}}'
-    eventually(lambda: metrics_of(urls[leader.name])[lost] == 0, "the leader tells that a member is away")
+    eventually(lambda: fetch_metrics(urls[leader.name])[lost] == 0, "the leader tells that a member is away")

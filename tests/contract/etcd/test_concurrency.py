@@ -36,14 +36,14 @@ def name() -> bytes:
 
 
 async def in_line(stubs: Stubs, name: bytes, number: int) -> None:
-    """Until so many keys are in line."""
+    """Wait until the given number of keys are queued."""
     everything = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0", count_only=True)
     async with asyncio.timeout(60):
         while (await stubs.kv.Range(everything)).count != number:  # noqa: ASYNC110 - the server tells nobody
             await asyncio.sleep(0.01)
 
 
-async def test_a_lock_is_held_by_one_at_a_time(stubs: Stubs, name: bytes) -> None:
+async def test_a_lock_has_one_holder_at_a_time(stubs: Stubs, name: bytes) -> None:
     lease = await stubs.grant()
     held = await stubs.lock.Lock(lp.LockRequest(name=name, lease=lease))
     assert held.key == b"%s/%x" % (name, lease)
@@ -67,7 +67,7 @@ async def test_a_cancelled_wait_leaves_no_key(stubs: Stubs, name: bytes) -> None
     await stubs.lock.Unlock(lp.UnlockRequest(key=held.key))
 
 
-async def test_a_lock_goes_with_its_lease(stubs: Stubs, name: bytes) -> None:
+async def test_a_lock_is_released_with_its_lease(stubs: Stubs, name: bytes) -> None:
     lease = await stubs.grant()
     await stubs.lock.Lock(lp.LockRequest(name=name, lease=lease))
     waiting = stubs.lock.Lock(lp.LockRequest(name=name, lease=await stubs.grant()))
@@ -81,7 +81,7 @@ async def test_a_lock_with_an_unknown_lease_is_refused(stubs: Stubs, name: bytes
         await stubs.lock.Lock(lp.LockRequest(name=name, lease=12345))
 
 
-async def test_one_leads_then_the_next(stubs: Stubs, name: bytes) -> None:
+async def test_candidates_lead_in_turn(stubs: Stubs, name: bytes) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await stubs.election.Leader(ep.LeaderRequest(name=name))
     assert (caught.value.code(), caught.value.details()) == (grpc.StatusCode.UNKNOWN, "election: no leader")
@@ -104,7 +104,7 @@ async def test_one_leads_then_the_next(stubs: Stubs, name: bytes) -> None:
     seen.cancel()
 
 
-async def test_campaigning_again_keeps_the_place_and_updates_the_value(stubs: Stubs, name: bytes) -> None:
+async def test_campaigning_again_keeps_the_position_and_updates_the_value(stubs: Stubs, name: bytes) -> None:
     lease = await stubs.grant()
     first = await stubs.election.Campaign(ep.CampaignRequest(name=name, lease=lease, value=b"1"))
     again = await stubs.election.Campaign(ep.CampaignRequest(name=name, lease=lease, value=b"2"))

@@ -1,4 +1,4 @@
-"""``ctl store`` on a store that runs."""
+"""``ctl store`` against a running store."""
 
 import subprocess
 import sys
@@ -11,7 +11,7 @@ def ctl(*words: str) -> bytes:
     return subprocess.run([sys.executable, "-m", "ctl", *words], capture_output=True, timeout=30, check=True).stdout
 
 
-async def test_keys_and_values_are_printed_as_they_are(start_knarr: Any) -> None:
+async def test_keys_and_values_are_printed_verbatim(start_knarr: Any) -> None:
     server = start_knarr()
     async with Client([server.url]) as client:
         await client.put(b"k\xff", b"\x00v")

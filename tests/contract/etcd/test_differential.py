@@ -1,7 +1,7 @@
-"""Random requests, sent to a real etcd and to our store in step: every answer must be the same.
+"""Differential test: the same random requests to real etcd and to our store must get the same responses.
 
-Each run is one seed. Ids, terms and remaining TTLs differ by nature and are blanked; all else, refusals with code and
-text included, is compared. On a difference the seed, the request and both answers are shown. A long run is
+Each run uses one seed. IDs, terms and remaining TTLs inherently differ and are blanked; everything else is compared,
+including error codes and messages. A mismatch prints the seed, the request and both responses. For a long run, use
 ``make differential SEEDS=1000``.
 """
 
@@ -33,7 +33,7 @@ class Stubs:
 
 
 class Requests:
-    """A source of random requests around a store's present revision."""
+    """Generates random requests around a store's current revision."""
 
     def __init__(self, seed: int, revision: int) -> None:
         self.random = random.Random(seed)
@@ -68,7 +68,7 @@ class Requests:
             return dice.randint(1, self.revision + 1) if dice.random() < 0.1 else 0
 
         order, target = dice.choice([0, 0, 0, 1, 2]), dice.choice([0, 0, 0, 1, 2, 3, 4])
-        # Without an order etcd 3.4 cuts to the limit before it sorts, later ones after.
+        # Without a sort order, etcd 3.4 applies the limit before sorting, and later releases after.
         limited = order != 0 or target == 0
         return pb.RangeRequest(
             key=self.key(),
@@ -169,8 +169,8 @@ RPCS: dict[str, Callable[[Stubs], Any]] = {
 }
 
 
-def answer(stubs: Stubs, kind: str, request: Any) -> Any:
-    """The response with what may differ blanked, or the refusal's code and text."""
+def normalized_response(stubs: Stubs, kind: str, request: Any) -> Any:
+    """Return the response with variable fields blanked, or the error's code and message."""
     try:
         response = RPCS[kind](stubs)(request, timeout=10)
     except grpc.RpcError as err:
@@ -187,17 +187,17 @@ def answer(stubs: Stubs, kind: str, request: Any) -> Any:
     return response
 
 
-def revision_of(stubs: Stubs) -> int:
+def current_revision(stubs: Stubs) -> int:
     return stubs.kv.Range(pb.RangeRequest(key=b"none")).header.revision
 
 
-def watched(stubs: Stubs, create: pb.WatchCreateRequest, revision: int) -> list[Any]:
-    """All events of a watch up to ``revision``, at which there is one, or how it was refused."""
+def collect_events(stubs: Stubs, create: pb.WatchCreateRequest, revision: int) -> list[Any]:
+    """Return all events of a watch up to ``revision``, which must have an event, or the error."""
     done = threading.Event()
 
     def requests() -> Iterator[pb.WatchRequest]:
         yield pb.WatchRequest(create_request=create)
-        done.wait()  # a half-closed stream may be ended by the server
+        done.wait()  # the server may close a half-closed stream
 
     call = stubs.watch.Watch(requests(), timeout=20)
     seen: list[Any] = []
@@ -216,8 +216,11 @@ def watched(stubs: Stubs, create: pb.WatchCreateRequest, revision: int) -> list[
 @pytest.fixture(scope="module")
 def pair(knarr_server: Any, etcd_server: Any) -> Any:
     """Both servers' stubs; their stores get the same writes, so revisions stay equal."""
-    with grpc.insecure_channel(knarr_server.address) as ours, grpc.insecure_channel(etcd_server.address) as theirs:
-        yield Stubs(ours), Stubs(theirs)
+    with (
+        grpc.insecure_channel(knarr_server.address) as knarr_store,
+        grpc.insecure_channel(etcd_server.address) as reference,
+    ):
+        yield Stubs(knarr_store), Stubs(reference)
 
 
 SEEDS = int(os.environ.get("KNARR_ETCD_SEEDS", "0"))
@@ -225,29 +228,34 @@ SEEDS = int(os.environ.get("KNARR_ETCD_SEEDS", "0"))
 
 
 @pytest.mark.parametrize("seed", range(SEEDS or 12))
-def test_every_answer_is_etcds(pair: tuple[Stubs, Stubs], seed: int) -> None:
-    ours, theirs = pair
-    requests = Requests(seed, revision_of(theirs))
+def test_every_response_matches_etcd(pair: tuple[Stubs, Stubs], seed: int) -> None:
+    knarr_store, reference = pair
+    requests = Requests(seed, current_revision(reference))
     for step in range(150):
         kind, request = requests.next()
-        expected, actual = answer(theirs, kind, request), answer(ours, kind, request)
+        expected, actual = (
+            normalized_response(reference, kind, request),
+            normalized_response(knarr_store, kind, request),
+        )
         if actual != expected:
             pytest.fail(f"seed {seed}, step {step}: {kind} {request}\nours: {actual}\netcd: {expected}")
-        requests.revision = revision_of(theirs)
+        requests.revision = current_revision(reference)
 
 
 @pytest.mark.parametrize("seed", range(SEEDS or 5))
 def test_every_watch_sees_etcds_events(pair: tuple[Stubs, Stubs], seed: int) -> None:
-    ours, theirs = pair
-    requests = Requests(1000 + seed, revision_of(theirs))
+    knarr_store, reference = pair
+    requests = Requests(1000 + seed, current_revision(reference))
     start = requests.revision
     for _ in range(60):
         kind, request = requests.next()
         if kind != "compact":
-            assert answer(ours, kind, request) == answer(theirs, kind, request), f"seed {seed}: {kind} {request}"
-        requests.revision = revision_of(theirs)
-    last = answer(ours, "put", pb.PutRequest(key=b"a", value=b"end"))
-    assert last == answer(theirs, "put", pb.PutRequest(key=b"a", value=b"end"))
+            assert normalized_response(knarr_store, kind, request) == normalized_response(reference, kind, request), (
+                f"seed {seed}: {kind} {request}"
+            )
+        requests.revision = current_revision(reference)
+    last = normalized_response(knarr_store, "put", pb.PutRequest(key=b"a", value=b"end"))
+    assert last == normalized_response(reference, "put", pb.PutRequest(key=b"a", value=b"end"))
     dice = random.Random(seed)
     for _ in range(10):
         create = pb.WatchCreateRequest(
@@ -257,15 +265,17 @@ def test_every_watch_sees_etcds_events(pair: tuple[Stubs, Stubs], seed: int) -> 
             prev_kv=dice.random() < 0.5,
             filters=[1] if dice.random() < 0.3 else [],
         )
-        assert watched(ours, create, last.header.revision) == watched(theirs, create, last.header.revision), create
+        assert collect_events(knarr_store, create, last.header.revision) == collect_events(
+            reference, create, last.header.revision
+        ), create
 
 
-def test_a_request_with_two_mistakes_gets_the_same_error_as_from_etcd(pair: tuple[Stubs, Stubs]) -> None:
+def test_a_request_with_two_errors_gets_the_same_error_as_from_etcd(pair: tuple[Stubs, Stubs]) -> None:
     both = pb.PutRequest(key=b"missing", lease=99, ignore_value=True)
     inside = pb.TxnRequest(success=[pb.RequestOp(request_put=both)])
     texts = []
     for kind, request in (("put", both), ("txn", inside)):
-        ours, theirs = (answer(stubs, kind, request) for stubs in pair)
-        assert ours == theirs
-        texts.append(ours[1])
+        actual, reference = (normalized_response(stubs, kind, request) for stubs in pair)
+        assert actual == reference
+        texts.append(actual[1])
     assert texts == ["etcdserver: requested lease not found", "etcdserver: key not found"]

@@ -1,4 +1,4 @@
-"""Acknowledged means durable: SIGKILL at any instant loses nothing that was answered, and replays exactly."""
+"""Acknowledged means durable: a SIGKILL at any time loses no acknowledged write, and replay is exact."""
 
 import asyncio
 import itertools
@@ -83,7 +83,7 @@ async def _first_event(client: Client, key: bytes) -> Any:
             return
 
 
-async def test_outgrowing_the_quota_refuses_writes_until_there_is_room_again(start_knarr: Any) -> None:
+async def test_exceeding_the_quota_rejects_writes_until_space_is_freed(start_knarr: Any) -> None:
     server = start_knarr("--quota-backend-bytes", "400000")
     async with Client([server.url]) as client:
         with pytest.raises(errors.NoSpace):

@@ -1,4 +1,4 @@
-"""Debian's etcdctl does its work on our store and notices nothing."""
+"""Debian's etcdctl works against our store as it does against etcd."""
 
 import json
 import re
@@ -105,7 +105,7 @@ def _base(etcdctl: Etcdctl) -> list[str]:
     return ok(etcdctl("version")) and etcdctl("version").args[:-1]
 
 
-def test_watch_of_compacted_history_says_so(etcdctl: Etcdctl) -> None:
+def test_watch_of_compacted_history_reports_the_compaction(etcdctl: Etcdctl) -> None:
     for value in "123":
         ok(etcdctl("put", "a", value))
     ok(etcdctl("compaction", str(revision(etcdctl))))
@@ -158,7 +158,7 @@ def test_endpoint_and_member_commands(etcdctl: Etcdctl) -> None:
     ],
     ids=["empty key", "too large", "future", "no lease", "ttl"],
 )
-def test_bad_requests_are_refused_in_etcds_words(words: list[str], refusal: str, etcdctl: Etcdctl) -> None:
+def test_bad_requests_are_rejected_with_etcds_messages(words: list[str], refusal: str, etcdctl: Etcdctl) -> None:
     if words[1:2] == ["a"] and words[0] == "put":
         done = etcdctl("put", "a", stdin=words[2])
     else:

@@ -1,4 +1,4 @@
-"""Every command of both releases of etcdctl is tried on our store: the rest of them, and the count."""
+"""Tests the remaining commands of both etcdctl releases on our store, and checks that every command is covered."""
 
 import re
 import subprocess
@@ -48,7 +48,7 @@ def running(any_etcdctl: str, address: str, *words: str) -> Iterator["subprocess
         process.communicate()
 
 
-def test_elections_have_one_leader_and_an_heir(any_etcdctl: str, etcdctl: Etcdctl, knarr_server: object) -> None:
+def test_elections_have_one_leader_and_a_successor(any_etcdctl: str, etcdctl: Etcdctl, knarr_server: object) -> None:
     address = knarr_server.address  # type: ignore[attr-defined]
     with running(any_etcdctl, address, "elect", "race", "one") as first:
         assert first.stdout is not None
@@ -76,12 +76,12 @@ def test_alarms_are_disarmed(etcdctl: Etcdctl) -> None:
     assert ok(etcdctl("alarm", "disarm")) == ""
 
 
-def test_leadership_moves_to_nobody_unknown(etcdctl: Etcdctl) -> None:
+def test_leadership_cannot_move_to_an_unknown_member(etcdctl: Etcdctl) -> None:
     assert "etcdserver: bad leader transferee" in etcdctl("move-leader", "1234").stderr
 
 
 def test_the_performance_check_writes_its_load(any_etcdctl: str, etcdctl: Etcdctl, knarr_server: object) -> None:
-    """It would go on for a minute, and then judge the machine more than the store."""
+    """The full check would run for a minute and measure the host more than the store."""
     count = ("get", "--prefix", "/etcdctl-check-perf/", "--keys-only", "--write-out=fields")
     with running(any_etcdctl, knarr_server.address, "check", "perf", "--load=s") as check:  # type: ignore[attr-defined]
         while int(ok(etcdctl(*count)).rpartition('"Count" : ')[2]) < 300:
@@ -89,7 +89,7 @@ def test_the_performance_check_writes_its_load(any_etcdctl: str, etcdctl: Etcdct
     ok(etcdctl("del", "--prefix", "/etcdctl-check-perf/"))
 
 
-def test_the_check_of_memory_reads_metrics_on_the_client_port(etcdctl: Etcdctl) -> None:
+def test_the_memory_check_reads_metrics_on_the_client_port(etcdctl: Etcdctl) -> None:
     assert "PASS: Approximate system memory used" in ok(etcdctl("check", "datascale", "--load=s"))
 
 
@@ -104,10 +104,10 @@ def test_members_are_added_as_learners_and_removed(etcdctl: Etcdctl) -> None:
     assert "etcdserver: member not found" in etcdctl("member", "remove", learner[1]).stderr
 
 
-def test_a_member_added_again_at_once_is_another_one(etcdctl: Etcdctl) -> None:
+def test_a_member_that_is_re_added_immediately_gets_a_new_id(etcdctl: Etcdctl) -> None:
     add = ("member", "add", "m2", "--learner", "--peer-urls", "http://127.0.0.1:1")
     seen = set()
-    for _ in range(3):  # an id is made from URL and second, as in etcd, but one that was removed is never used again
+    for _ in range(3):  # as in etcd, an ID derives from the URL and the second, but a removed ID is never reused
         learner = re.search(r"Member\s+(\w+) added", ok(etcdctl(*add)))
         assert learner
         assert learner[1] in ok(etcdctl("member", "list"))

@@ -1,4 +1,4 @@
-"""Each release of etcdctl prints the same of our store as of the etcd of its release, in every output format."""
+"""Each etcdctl release prints the same for our store as for the matching etcd release, in every output format."""
 
 import os
 import re
@@ -106,7 +106,7 @@ TXNS = [
 
 
 class Etcdctl:
-    """One release of it, asking one server."""
+    """One etcdctl release, connected to one server."""
 
     def __init__(self, program: str, address: str) -> None:
         self.command = [program, "--endpoints", address, *PATIENT]
@@ -118,17 +118,17 @@ class Etcdctl:
             self._names |= {b"%x" % id: name, b"%d" % id: name, _varint(id): name}
 
     def prints(self, *words: str, stdin: str = "") -> tuple[int, bytes, bytes]:
-        """Exit code, output and last complaint, without what differs between any two stores."""
+        """Return the exit code, output and last error, without the values that differ between any two stores."""
         command = [*self.command, *words]
         done = subprocess.run(command, input=stdin.encode(), env=self.environment, capture_output=True, timeout=60)
         complaint = done.stderr.strip().rpartition(b"\n")[2]
         if complaint.startswith(b"{"):  # a line of its log
             complaint = b""
-        said = (
+        output = (
             self.blank(text, numbers=words[0] == "endpoint" or "timetolive" in words)
             for text in (done.stdout, complaint)
         )
-        return done.returncode, *said
+        return done.returncode, *output
 
     def blank(self, text: bytes, numbers: bool = False) -> bytes:
         """``text`` without ids, and without ``numbers`` if those depend on time and size."""
@@ -158,44 +158,46 @@ def pair(any_etcdctl: str, start_knarr: Any, etcd_beside: Any) -> tuple[Etcdctl,
 def compare(pair: tuple[Etcdctl, Etcdctl], lines: str) -> None:
     for line in filter(None, map(str.strip, lines.splitlines())):
         for form in FORMATS:
-            words = [*shlex.split(line.format(form=form[-1])), *form]
-            if "timetolive" in words and "protobuf" in words:
-                continue  # how could the remaining time be blanked there
-            ours, theirs = (etcdctl.prints(*words) for etcdctl in pair)
-            assert ours == theirs, shlex.join(words)
-            if ours[0]:
-                break  # a refusal is printed alike in all formats
+            args = [*shlex.split(line.format(form=form[-1])), *form]
+            if "timetolive" in args and "protobuf" in args:
+                continue  # the remaining time cannot be blanked in that format
+            actual, reference = (etcdctl.prints(*args) for etcdctl in pair)
+            assert actual == reference, shlex.join(args)
+            if actual[0]:
+                break  # an error is printed the same in all formats
 
 
-def test_the_output_for_keys_leases_and_members_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_keys_leases_and_members_matches_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     compare(pair, KEYS)
 
 
-def test_the_output_for_users_and_roles_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_users_and_roles_matches_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     compare(pair, USERS)
-    for words in ("user add root:pw", "user grant-role root root", "auth enable"):
-        ours, theirs = (etcdctl.prints(*words.split()) for etcdctl in pair)
-        assert ours == theirs and not ours[0]
+    for command_line in ("user add root:pw", "user grant-role root root", "auth enable"):
+        actual, reference = (etcdctl.prints(*command_line.split()) for etcdctl in pair)
+        assert actual == reference and not actual[0]
     compare(pair, LOGINS)
-    ours, theirs = (etcdctl.prints("auth", "disable", "--user=root:pw") for etcdctl in pair)
-    assert ours == theirs and not ours[0]
+    actual, reference = (etcdctl.prints("auth", "disable", "--user=root:pw") for etcdctl in pair)
+    assert actual == reference and not actual[0]
 
 
-def test_the_output_for_transactions_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_transactions_matches_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     for txn in TXNS:
         for form in FORMATS:
-            ours, theirs = (etcdctl.prints("txn", *form, stdin=txn) for etcdctl in pair)
-            assert ours == theirs, txn
+            actual, reference = (etcdctl.prints("txn", *form, stdin=txn) for etcdctl in pair)
+            assert actual == reference, txn
 
 
-def test_the_output_for_watches_is_that_of_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
+def test_the_output_for_watches_matches_etcd(pair: tuple[Etcdctl, Etcdctl]) -> None:
     for etcdctl in pair:
-        for words in ("put w 1", "put w 2", "del w", "put wx last"):
-            assert etcdctl.prints(*words.split())[0] == 0
+        for command_line in ("put w 1", "put w 2", "del w", "put wx last"):
+            assert etcdctl.prints(*command_line.split())[0] == 0
     for flags in ([], ["--prev-kv"]):
         for form in ("simple", "json", "fields"):
-            ours, theirs = (heard(etcdctl, "watch", "w", "--prefix", "--rev=2", *flags, "-w", form) for etcdctl in pair)
-            assert ours == theirs
+            actual, reference = (
+                heard(etcdctl, "watch", "w", "--prefix", "--rev=2", *flags, "-w", form) for etcdctl in pair
+            )
+            assert actual == reference
 
 
 def heard(etcdctl: Etcdctl, *words: str) -> bytes:

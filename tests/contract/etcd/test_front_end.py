@@ -1,4 +1,4 @@
-"""Both front ends, asked by clients that others wrote: etcdctl (grpc-go), grpcio, h2load; plain and with TLS."""
+"""Both front ends with third-party clients (etcdctl with grpc-go, grpcio, h2load), with and without TLS."""
 
 import shutil
 import subprocess
@@ -64,7 +64,7 @@ def test_mutual_tls_admits_only_clients_with_a_certificate(start_knarr_tls: Any,
 
 
 @FRONT_ENDS
-def test_a_deadline_a_refusal_and_a_missing_method_have_their_codes(start_knarr: Any, front_end: str) -> None:
+def test_a_deadline_a_rejection_and_a_missing_method_have_their_status_codes(start_knarr: Any, front_end: str) -> None:
     server = start_knarr("--front-end", front_end)
     with grpc.insecure_channel(server.address) as channel:
         with pytest.raises(grpc.RpcError) as refused:
@@ -86,8 +86,8 @@ def _forever() -> Any:
 
 
 @FRONT_ENDS
-def test_a_client_that_closes_its_side_still_watches(start_knarr: Any, front_end: str) -> None:
-    """As with etcd: it has no more to ask, but wants to hear."""
+def test_a_client_that_half_closes_still_watches(start_knarr: Any, front_end: str) -> None:
+    """As with etcd: the client has no more requests, but still receives events."""
     with grpc.insecure_channel(start_knarr("--front-end", front_end).address) as channel:
         watch = rpc.WatchStub(channel).Watch(iter([pb.WatchRequest(create_request={"key": b"a"})]), timeout=20)
         assert next(watch).created
@@ -98,21 +98,22 @@ def test_a_client_that_closes_its_side_still_watches(start_knarr: Any, front_end
 
 
 @FRONT_ENDS
-def test_too_large_a_message_is_refused_and_the_channel_goes_on(start_knarr: Any, front_end: str) -> None:
+def test_an_oversized_message_is_rejected_and_the_channel_stays_usable(start_knarr: Any, front_end: str) -> None:
     server = start_knarr("--front-end", front_end)
     with grpc.insecure_channel(server.address) as channel:
         kv = rpc.KVStub(channel)
         with pytest.raises(grpc.RpcError) as refused:
             kv.Put(pb.PutRequest(key=b"a", value=b"x" * (4 << 20)), timeout=20)
-        # Above the largest message by the front end, between that and the largest request by the store.
+        # The front end rejects sizes above the message limit; the store rejects those between that and the request
+        # limit.
         assert refused.value.code() in (grpc.StatusCode.RESOURCE_EXHAUSTED, grpc.StatusCode.INVALID_ARGUMENT)
         kv.Put(pb.PutRequest(key=b"a", value=b"x" * (1 << 20)), timeout=20)
-        for _ in range(20):  # more than the windows of connection and stream
+        for _ in range(20):  # more than the connection and stream flow-control windows
             kv.Put(pb.PutRequest(key=b"a", value=b"x" * (1 << 20)), timeout=20)
         assert len(kv.Range(pb.RangeRequest(key=b"a"), timeout=20).kvs[0].value) == 1 << 20
 
 
-def test_h2load_gets_every_answer(start_knarr: Callable[..., Any], tmp_path: Any) -> None:
+def test_h2load_gets_every_response(start_knarr: Callable[..., Any], tmp_path: Any) -> None:
     h2load = shutil.which("h2load")
     if h2load is None:
         pytest.skip("h2load (Debian package nghttp2-client) is not installed")
@@ -122,7 +123,7 @@ def test_h2load_gets_every_answer(start_knarr: Callable[..., Any], tmp_path: Any
     body.write_bytes(b"\0" + len(message).to_bytes(4, "big") + message)
     command = [h2load, "-n", "2000", "-c", "10", "-m", "20", "-d", str(body)]
     command += ["-H", "content-type: application/grpc", "-H", "te: trailers", f"{server.url}/etcdserverpb.KV/Put"]
-    said = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
-    assert "2000 succeeded, 0 failed, 0 errored" in said
+    output = subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
+    assert "2000 succeeded, 0 failed, 0 errored" in output
     with grpc.insecure_channel(server.address) as channel:
         assert rpc.KVStub(channel).Range(pb.RangeRequest(key=b"a")).kvs[0].version == 2000

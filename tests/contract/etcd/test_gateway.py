@@ -1,4 +1,4 @@
-"""The JSON gateway: the same HTTP requests to a real etcd and to our store, whose answers must be the same."""
+"""The JSON gateway: the same HTTP requests to real etcd and to our store must get the same responses."""
 
 import base64
 import http.client
@@ -16,7 +16,7 @@ def text(value: bytes) -> str:
 
 
 class Caller:
-    """A connection to one server; ``token`` goes with each request."""
+    """A connection to one server; ``token`` is sent with each request."""
 
     def __init__(self, address: str, context: ssl.SSLContext | None = None) -> None:
         host, _, port = address.partition(":")
@@ -33,20 +33,20 @@ class Caller:
         return self.connection.getresponse()
 
     def ask(self, path: str, body: Any = "", **more: str) -> tuple[int, Any]:
-        """The status and what was answered: JSON as an object, of a stream a list of them, else the text."""
+        """Return the status and the body: an object for JSON, a list of objects for a stream, otherwise the text."""
         response = self.send(path, body, **more)
         data = response.read()
         if response.headers["Content-Type"] != "application/json":
             return response.status, data
-        lines = [_blanked(json.loads(line)) for line in data.splitlines()]
+        lines = [_normalize(json.loads(line)) for line in data.splitlines()]
         return response.status, lines[0] if len(lines) == 1 else lines
 
 
-def _blanked(answer: Any) -> Any:
-    """Without what differs between clusters by its nature."""
+def _normalize(answer: Any) -> Any:
+    """Blank the values that inherently differ between clusters."""
     if isinstance(answer, dict):
-        return {key: _blanked(value) for key, value in answer.items() if key not in ("cluster_id", "member_id")}
-    return [_blanked(each) for each in answer] if isinstance(answer, list) else answer
+        return {key: _normalize(value) for key, value in answer.items() if key not in ("cluster_id", "member_id")}
+    return [_normalize(item) for item in answer] if isinstance(answer, list) else answer
 
 
 A, B, C = text(b"a"), text(b"b"), text(b"c\xff")
@@ -97,7 +97,7 @@ REQUESTS: list[tuple[str, Any]] = [
     ("maintenance/defragment", {}),
     ("maintenance/transfer-leadership", {"targetID": 5}),
     ("cluster/member/remove", {"ID": 5}),
-    ("kv/put", {"key": A}),  # etcd never answers a change of members that comes too soon after another one
+    ("kv/put", {"key": A}),  # etcd never responds to a membership change that follows another too closely
     ("cluster/member/promote", {"ID": 5}),
     ("kv/put", {"key": A}),
     ("cluster/member/update", {"ID": 5, "peerURLs": ["http://127.0.0.1:1"]}),
@@ -130,28 +130,28 @@ REQUESTS: list[tuple[str, Any]] = [
 
 @pytest.fixture
 def pair(start_knarr: Any, newest_etcd: Any) -> tuple[Caller, Caller]:
-    """Callers of both, each fresh."""
+    """A caller for each of the two fresh servers."""
     return Caller(start_knarr().address), Caller(newest_etcd.address)
 
 
-def test_every_answer_is_etcds(pair: tuple[Caller, Caller]) -> None:
+def test_every_response_matches_etcd(pair: tuple[Caller, Caller]) -> None:
     for path, body in REQUESTS:
-        ours, theirs = (caller.ask(f"/v3/{path}", body) for caller in pair)
-        assert ours == theirs, (path, body)
+        actual, reference = (caller.ask(f"/v3/{path}", body) for caller in pair)
+        assert actual == reference, (path, body)
     for caller in pair:
         assert caller.ask("/v3/auth/enable")[0] == 200
         caller.token = caller.ask("/v3/auth/authenticate", {"name": "user", "password": "more secret"})[1]["token"]
     for path, body in [("kv/put", {"key": B}), ("kv/put", {"key": A}), ("kv/range", {"key": A}), ("auth/disable", {})]:
-        ours, theirs = (caller.ask(f"/v3/{path}", body) for caller in pair)
-        assert ours == theirs, (path, body)
+        actual, reference = (caller.ask(f"/v3/{path}", body) for caller in pair)
+        assert actual == reference, (path, body)
     for caller in pair:
         caller.token = "wrong"
-    ours, theirs = (caller.ask("/v3/kv/put", {"key": B}) for caller in pair)
-    assert ours == theirs and ours[1]["error"] == "etcdserver: invalid auth token"
+    actual, reference = (caller.ask("/v3/kv/put", {"key": B}) for caller in pair)
+    assert actual == reference and actual[1]["error"] == "etcdserver: invalid auth token"
 
 
-def test_a_watch_goes_on_line_by_line(pair: tuple[Caller, Caller]) -> None:
-    """Though the body of its request has ended. Another request on the way sees each event at once."""
+def test_a_watch_streams_line_by_line(pair: tuple[Caller, Caller]) -> None:
+    """The watch continues after its request body has ended. Another open request sees each event immediately."""
     seen = []
     for caller in pair:
         writer = Caller(f"{caller.connection.host}:{caller.connection.port}")
@@ -161,7 +161,7 @@ def test_a_watch_goes_on_line_by_line(pair: tuple[Caller, Caller]) -> None:
         for path, body in [("put", {"key": A}), ("put", {"key": B, "value": A}), ("deleterange", {"key": A})]:
             writer.ask(f"/v3/kv/{path}", body)
             lines.append(json.loads(watch.readline()))
-        seen.append((watch.status, _blanked(lines)))
+        seen.append((watch.status, _normalize(lines)))
         watch.close()
         caller.connection.close()
     assert seen[0] == seen[1]
@@ -169,21 +169,21 @@ def test_a_watch_goes_on_line_by_line(pair: tuple[Caller, Caller]) -> None:
 
 
 def test_a_malformed_request_is_refused_as_by_etcd(pair: tuple[Caller, Caller]) -> None:
-    """Texts about JSON are the library's."""
+    """JSON error messages come from the library."""
     for path in RPCS:
         statuses = [caller.ask(f"/v3/{path}", "bad")[0] for caller in pair]
         assert (statuses[0] == 400 and statuses[1] in (400, 500)) or path == "maintenance/hashkv"  # since 3.6
     for body in ("[]", "5", '"a"', '{"key": 5}', '{"key": "Z"}', "[" * 100_000, '{"key": "YQ=="', "\xff"):
-        ours, theirs = (caller.ask("/v3/kv/range", body) for caller in pair)
-        assert ours[0] == theirs[0] == 400 and ours[1]["code"] == theirs[1]["code"] == 3, body
+        actual, reference = (caller.ask("/v3/kv/range", body) for caller in pair)
+        assert actual[0] == reference[0] == 400 and actual[1]["code"] == reference[1]["code"] == 3, body
     large = {"key": A, "value": text(bytes(2_200_000))}
     assert [caller.ask("/v3/kv/put", large)[0] for caller in pair] == [429, 429]
     for method, path in [("GET", "/v3/kv/range"), ("POST", "/v3/kv"), ("GET", "/"), ("POST", "/version"), ("PUT", "/")]:
-        ours, theirs = (caller.ask(path, method=method) for caller in pair)
-        assert ours == theirs, (method, path)
+        actual, reference = (caller.ask(path, method=method) for caller in pair)
+        assert actual == reference, (method, path)
 
 
-def test_the_client_port_tells_health_version_and_metrics(pair: tuple[Caller, Caller]) -> None:
+def test_the_client_port_serves_health_version_and_metrics(pair: tuple[Caller, Caller]) -> None:
     for caller in pair:
         assert json.loads(caller.send("/health", method="GET").read())["health"] == "true"
         assert json.loads(caller.send("/version", method="GET").read())["etcdserver"].startswith("3.")
@@ -191,7 +191,7 @@ def test_the_client_port_tells_health_version_and_metrics(pair: tuple[Caller, Ca
         assert b"\netcd_server_has_leader 1" in metrics and b"\nprocess_resident_memory_bytes " in metrics
 
 
-def test_no_page_of_a_browser_may_write(start_knarr: Any) -> None:
+def test_a_web_page_in_a_browser_cannot_write(start_knarr: Any) -> None:
     caller = Caller(start_knarr().address)
     assert caller.ask("/v3/kv/put", {"key": A}, Origin="http://example.com")[0] == 403
     assert "count" not in caller.ask("/v3/kv/range", {"key": A})[1]

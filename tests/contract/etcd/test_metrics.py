@@ -1,5 +1,4 @@
-"""The metrics that etcd's Grafana dashboard and alerts use are in /metrics, as a real etcd has it after the same
-calls."""
+"""/metrics has the metrics that etcd's Grafana dashboard and alerts use, as real etcd does after the same calls."""
 
 import os
 import re
@@ -42,23 +41,23 @@ PREFIX_BYTES = 5
 WATCH = 'grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}'
 
 
-def series_of(server: ServerProcess) -> dict[str, float]:
-    """Values by name and labels, of all that is asked for."""
-    with urllib.request.urlopen(f"{server.url}/metrics", timeout=20) as answer:
-        lines = [line for line in answer.read().decode().splitlines() if not line.startswith("#")]
+def fetch_series(server: ServerProcess) -> dict[str, float]:
+    """Return the values of all requested metrics, by name and labels."""
+    with urllib.request.urlopen(f"{server.url}/metrics", timeout=20) as response:
+        lines = [line for line in response.read().decode().splitlines() if not line.startswith("#")]
     names = [name for name, _ in groupby(re.split("(_bucket|_sum|_count)?[{ ]", line)[0] for line in lines)]
     assert len(names) == len(set(names)), "the lines of a metric belong together"
     pairs = (line.rsplit(" ", 1) for line in lines if re.split("[{ ]", line)[0] in ASKED_FOR)
     return {re.sub(r'(version)="[^"]*"', r"\1", series): float(value) for series, value in pairs}
 
 
-def calls_of(server: ServerProcess) -> dict[str, float]:
-    return {series: value for series, value in series_of(server).items() if series.startswith("grpc_") and value}
+def count_calls(server: ServerProcess) -> dict[str, float]:
+    return {series: value for series, value in fetch_series(server).items() if series.startswith("grpc_") and value}
 
 
 @pytest.fixture
 def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[ServerProcess], None]:
-    """Have etcdctl call a server: what succeeds, fails, streams, and is still under way when the client dies."""
+    """Call a server with etcdctl: calls that succeed, fail, stream, and are in flight when the client dies."""
 
     def call(server: ServerProcess) -> None:
         ctl(server.address, "put", "a", "1")
@@ -68,12 +67,14 @@ def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[
         command = [any_etcdctl, "--endpoints", server.address, "watch", "a"]
         watch = subprocess.Popen(command, env={**os.environ, "ETCDCTL_API": "3"})
         try:
-            eventually(lambda: f"grpc_server_started_total{{{WATCH}" in calls_of(server), "it watches")
-            assert not [series for series in calls_of(server) if "handled" in series and WATCH in series]
+            eventually(lambda: f"grpc_server_started_total{{{WATCH}" in count_calls(server), "it watches")
+            assert not [series for series in count_calls(server) if "handled" in series and WATCH in series]
         finally:
             watch.kill()
             watch.wait()
-        eventually(lambda: f'grpc_server_handled_total{{grpc_code="Canceled",{WATCH}' in calls_of(server), "it ended")
+        eventually(
+            lambda: f'grpc_server_handled_total{{grpc_code="Canceled",{WATCH}' in count_calls(server), "it ended"
+        )
 
     return call
 
@@ -81,11 +82,13 @@ def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[
 def test_calls_are_counted_as_etcd_does(
     start_knarr: Callable[..., ServerProcess], etcd_beside: ServerProcess, use: Callable[[ServerProcess], None]
 ) -> None:
-    ours = start_knarr()
-    use(ours)
+    knarr_store = start_knarr()
+    use(knarr_store)
     use(etcd_beside)
-    assert calls_of(ours) == calls_of(etcd_beside)
-    mine, theirs = series_of(ours), series_of(etcd_beside)
-    assert {re.split("[{ ]", series)[0] for series in theirs} == ASKED_FOR and theirs.keys() <= mine.keys()
+    assert count_calls(knarr_store) == count_calls(etcd_beside)
+    actual, reference = fetch_series(knarr_store), fetch_series(etcd_beside)
+    assert {re.split("[{ ]", series)[0] for series in reference} == ASKED_FOR and reference.keys() <= actual.keys()
     received = "etcd_network_client_grpc_received_bytes_total"
-    assert mine[received] == theirs[received] + PREFIX_BYTES * sum("started" in series for series in calls_of(ours))
+    assert actual[received] == reference[received] + PREFIX_BYTES * sum(
+        "started" in series for series in count_calls(knarr_store)
+    )

@@ -1,4 +1,4 @@
-"""Moving from etcd to the store and back while both run, with etcdctl make-mirror."""
+"""Live migration from etcd to the store and back, with etcdctl make-mirror."""
 
 import subprocess
 import time
@@ -28,8 +28,8 @@ def until(holds: Callable[[], bool]) -> None:
 
 @pytest.mark.parametrize("direction", ["from etcd", "to etcd"])
 def test_a_mirror_follows(direction: str, any_etcdctl: str, start_knarr: Any, newest_etcd: Any, tmp_path: Path) -> None:
-    ours, theirs = start_knarr().address, newest_etcd.address
-    source, target = (theirs, ours) if direction == "from etcd" else (ours, theirs)
+    knarr_store, reference = start_knarr().address, newest_etcd.address
+    source, target = (reference, knarr_store) if direction == "from etcd" else (knarr_store, reference)
     with grpc.insecure_channel(source) as channel:
         kv = rpc.KVStub(channel)
         for number in range(1500):  # more than one page

@@ -1,4 +1,4 @@
-"""Running it: compaction by itself, space, metrics, health over HTTP, hashes."""
+"""Operating the store: automatic compaction, quota, metrics, health over HTTP, hashes."""
 
 import asyncio
 import urllib.error
@@ -15,8 +15,8 @@ from raftstore.client import Client, errors
 async def get(url: str) -> tuple[int, str]:
     def fetch() -> tuple[int, str]:
         try:
-            with urllib.request.urlopen(url, timeout=10) as answer:
-                return answer.status, answer.read().decode()
+            with urllib.request.urlopen(url, timeout=10) as response:
+                return response.status, response.read().decode()
         except urllib.error.HTTPError as err:
             return err.code, err.read().decode()
 
@@ -45,7 +45,7 @@ async def test_health_version_and_metrics_over_http(start_knarr: Any) -> None:
     }
 
 
-async def test_a_full_quota_refuses_writes_until_space_is_made(start_knarr: Any) -> None:
+async def test_a_full_quota_rejects_writes_until_space_is_freed(start_knarr: Any) -> None:
     url = f"http://127.0.0.1:{free_port()}"
     server = start_knarr("--quota-backend-bytes", str(2 << 20), "--listen-metrics-urls", url)
     async with Client([server.url]) as client:
@@ -53,9 +53,7 @@ async def test_a_full_quota_refuses_writes_until_space_is_made(start_knarr: Any)
             for number in range(200):
                 revision = (await client.put(b"k%d" % (number % 3), bytes(64 * 1024))).header.revision
                 if number % 20 == 19:
-                    await client.compact(
-                        2 + number // 20, physical=True
-                    )  # writes a checkpoint, which looks at the size
+                    await client.compact(2 + number // 20, physical=True)  # writes a checkpoint, which checks the size
         with pytest.raises(errors.NoSpace):
             await client.lease_grant(100)
         assert await get(f"{url}/health") == (503, '{"health": "false", "reason": "ALARM NOSPACE"}')
@@ -75,7 +73,7 @@ async def test_a_full_quota_refuses_writes_until_space_is_made(start_knarr: Any)
         assert (await client.status()).dbSize <= 2 * before
 
 
-async def test_history_is_compacted_by_itself(start_knarr: Any) -> None:
+async def test_history_is_compacted_automatically(start_knarr: Any) -> None:
     server = start_knarr("--auto-compaction-mode", "periodic", "--auto-compaction-retention", "200ms")
     async with Client([server.url]) as client:
         first = (await client.put(b"a", b"1")).header.revision

@@ -1,4 +1,4 @@
-"""The process: flags, TLS, bad surroundings; each refusal one line and exit code 1."""
+"""The store process: flags, TLS and a broken environment. Each startup error is one line and exit code 1."""
 
 import asyncio
 import os
@@ -20,8 +20,8 @@ from protos.etcd import rpc_pb2, rpc_pb2_grpc
 from raftstore.client import Client, errors
 
 
-def refused(directory: Path, *flags: str) -> str:
-    """Run with flags that cannot work; the one line it says."""
+def startup_error(directory: Path, *flags: str) -> str:
+    """Run with flags that cannot work, and return the one-line error."""
     own = ["--data-dir", str(directory / "d"), "--listen-peer-urls", "http://127.0.0.1:0", "--log-level", "error"]
     done = preloaded.run(["raftstore", *own, *flags])
     assert done.returncode == 1
@@ -31,7 +31,7 @@ def refused(directory: Path, *flags: str) -> str:
     return lines[0]
 
 
-def test_sigterm_ends_it_with_exit_code_0_and_a_lock_is_let_go(start_knarr: Any) -> None:
+def test_sigterm_exits_0_and_releases_the_lock(start_knarr: Any) -> None:
     server = start_knarr()
     assert server.terminate() == 0
     server.start()
@@ -40,21 +40,25 @@ def test_sigterm_ends_it_with_exit_code_0_and_a_lock_is_let_go(start_knarr: Any)
 
 def test_a_data_directory_in_use_is_refused(start_knarr: Any, tmp_path: Path) -> None:
     start_knarr()
-    said = refused(tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0")
-    assert "is in use by another process" in said
+    message = startup_error(
+        tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0"
+    )
+    assert "is in use by another process" in message
 
 
-def test_a_taken_port_is_refused(tmp_path: Path) -> None:
+def test_a_port_in_use_is_refused(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        said = refused(tmp_path, "--listen-client-urls", f"http://127.0.0.1:{taken.getsockname()[1]}")
-    assert "cannot listen on" in said
+        message = startup_error(tmp_path, "--listen-client-urls", f"http://127.0.0.1:{taken.getsockname()[1]}")
+    assert "cannot listen on" in message
     assert not (tmp_path / "d").exists()
 
 
 def test_an_unusable_data_directory_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    said = refused(tmp_path, "--data-dir", str(tmp_path / "file"), "--listen-client-urls", "http://127.0.0.1:0")
-    assert "cannot use --data-dir" in said
+    message = startup_error(
+        tmp_path, "--data-dir", str(tmp_path / "file"), "--listen-client-urls", "http://127.0.0.1:0"
+    )
+    assert "cannot use --data-dir" in message
 
 
 @pytest.mark.parametrize(
@@ -72,13 +76,13 @@ def test_an_unusable_data_directory_is_refused(tmp_path: Path) -> None:
         (["--election-timeout", "200"], "--election-timeout"),
     ],
 )
-def test_flags_that_cannot_work_are_named(flags: list[str], said: str, tmp_path: Path) -> None:
-    assert said in refused(tmp_path, *flags)
+def test_invalid_flags_are_named(flags: list[str], said: str, tmp_path: Path) -> None:
+    assert said in startup_error(tmp_path, *flags)
     assert not (tmp_path / "d").exists()
 
 
 def test_kubeadms_command_line_is_understood(authority: Any, start_port: Callable[[], int], tmp_path: Path) -> None:
-    """As in the manifest of a Kubernetes master; and what ``etcdctl member add`` prints may be in the environment."""
+    """As in a control plane's manifest. The variables that ``etcdctl member add`` prints may be in the environment."""
     files = authority(tmp_path).issue("server")
     client, peer, metrics = (f"127.0.0.1:{start_port()}" for _ in range(3))
     flags = [
@@ -105,7 +109,7 @@ def test_kubeadms_command_line_is_understood(authority: Any, start_port: Callabl
         "ETCD_NAME": "master",
         "ETCD_INITIAL_CLUSTER": f"master=https://{peer}",
         "ETCD_DATA_DIR": "/dev/null",  # the command line wins
-        "ETCD_VERSION": "3.6.0",  # some images have that, and it is no setting
+        "ETCD_VERSION": "3.6.0",  # some images set this variable, and it is not a setting
     }
     with subprocess.Popen([sys.executable, "-m", "raftstore", *flags], env=environment) as process:
         with grpc.secure_channel(client, files.channel_credentials()) as channel:
@@ -130,8 +134,10 @@ def test_a_damaged_log_is_refused(start_knarr: Any, tmp_path: Path) -> None:
     data = bytearray(segment.read_bytes())
     data[400] ^= 1
     segment.write_bytes(data)
-    said = refused(tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0")
-    assert "is damaged at byte" in said
+    message = startup_error(
+        tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0"
+    )
+    assert "is damaged at byte" in message
 
 
 def test_a_database_without_its_log_is_refused(start_knarr: Any, tmp_path: Path) -> None:
@@ -145,22 +151,24 @@ def test_a_database_without_its_log_is_refused(start_knarr: Any, tmp_path: Path)
     asyncio.run(fill())
     server.kill()
     next((tmp_path / "data/member/wal").iterdir()).unlink()
-    said = refused(tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0")
-    assert "restore both from the same backup" in said
+    message = startup_error(
+        tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0"
+    )
+    assert "restore both from the same backup" in message
 
 
-async def test_each_service_says_that_it_serves(knarr_server: Any) -> None:
+async def test_each_service_reports_serving(knarr_server: Any) -> None:
     async with grpc.aio.insecure_channel(knarr_server.address) as channel:
         health = health_pb2_grpc.HealthStub(channel)
         for name in ("", "etcdserverpb.KV", "etcdserverpb.Watch"):
-            answer = await health.Check(health_pb2.HealthCheckRequest(service=name))
-            assert answer.status == health_pb2.HealthCheckResponse.SERVING
+            response = await health.Check(health_pb2.HealthCheckRequest(service=name))
+            assert response.status == health_pb2.HealthCheckResponse.SERVING
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await health.Check(health_pb2.HealthCheckRequest(service="other"))
         assert caught.value.code() is grpc.StatusCode.NOT_FOUND
 
 
-async def test_mutual_tls_lets_in_only_clients_of_its_authority(start_knarr_tls: Any, tmp_path: Path) -> None:
+async def test_mutual_tls_admits_only_clients_of_its_ca(start_knarr_tls: Any, tmp_path: Path) -> None:
     authority, url = start_knarr_tls(mutual=True)
     async with Client([url], authority.issue("client")) as client:
         await client.put(b"a", b"1")
@@ -172,7 +180,7 @@ async def test_mutual_tls_lets_in_only_clients_of_its_authority(start_knarr_tls:
             await client.put(b"a", b"1")
 
 
-async def test_without_a_trusted_ca_only_the_server_shows_a_certificate(start_knarr_tls: Any) -> None:
+async def test_without_a_trusted_ca_only_the_server_presents_a_certificate(start_knarr_tls: Any) -> None:
     authority, url = start_knarr_tls()
     credentials = grpc.ssl_channel_credentials(authority.file.read_bytes())
     async with grpc.aio.secure_channel(url.removeprefix("https://"), credentials) as channel:
@@ -180,7 +188,7 @@ async def test_without_a_trusted_ca_only_the_server_shows_a_certificate(start_kn
 
 
 def shown_by(url: str, files: TLS) -> bytes:
-    """The certificate that the server shows now."""
+    """Return the certificate that the server currently presents."""
     context = ssl.create_default_context(cafile=str(files.ca))
     context.load_cert_chain(files.cert, files.key)
     host, port = url.removeprefix("https://").split(":")
@@ -188,12 +196,12 @@ def shown_by(url: str, files: TLS) -> bytes:
         socket.create_connection((host, int(port)), 10) as plain,
         context.wrap_socket(plain, server_hostname=host) as tls,
     ):
-        shown = tls.getpeercert(binary_form=True)
-    assert shown is not None
-    return shown
+        peer_certificate = tls.getpeercert(binary_form=True)
+    assert peer_certificate is not None
+    return peer_certificate
 
 
-async def test_renewed_certificates_are_shown_without_a_restart(start_knarr_tls: Any) -> None:
+async def test_renewed_certificates_are_served_without_a_restart(start_knarr_tls: Any) -> None:
     authority, url = start_knarr_tls(mutual=True)
     client = authority.issue("client")
     before = shown_by(url, client)
@@ -201,7 +209,7 @@ async def test_renewed_certificates_are_shown_without_a_restart(start_knarr_tls:
     key = authority.issue("server").key
     after = shown_by(url, client)
     assert after != before
-    async with Client([url], client) as store:  # over the same port, with the protocol that was agreed on
+    async with Client([url], client) as store:  # over the same port, with the negotiated protocol
         await store.put(b"a", b"1")
     key.write_text("half writt")
     assert shown_by(url, client) == after

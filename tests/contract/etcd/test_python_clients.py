@@ -1,4 +1,4 @@
-"""The clients of PyPI, on our store and on a real etcd alike. What each does is in its ``drive_*.py``."""
+"""Third-party Python clients against both our store and real etcd. Each scenario is in a ``drive_*.py``."""
 
 import importlib.util
 import os
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(180)
 
 
 def drive(client: str, *words: str) -> list[str]:
-    """The parts that the client went through; all of them, or the test fails with what it said."""
+    """Return the steps that the client completed. Fail with the client's output unless it completed all of them."""
     if importlib.util.find_spec(client) is None:
         pytest.skip(f"PyPI's {client} is not installed")
     # etcd3's generated code is from before protobuf 4, which only the pure Python implementation reads.
@@ -52,8 +52,8 @@ def enable_auth(channel: grpc.Channel) -> None:
         auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=user, password="secret"))
         auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=user))
         auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=user, role=user))
-    mine = auth_pb2.Permission(key=b"mine/", range_end=b"mine0", permType=auth_pb2.Permission.READWRITE)
-    auth.RoleGrantPermission(rpc_pb2.AuthRoleGrantPermissionRequest(name="user", perm=mine))
+    permission = auth_pb2.Permission(key=b"mine/", range_end=b"mine0", permType=auth_pb2.Permission.READWRITE)
+    auth.RoleGrantPermission(rpc_pb2.AuthRoleGrantPermissionRequest(name="user", perm=permission))
     auth.AuthEnable(rpc_pb2.AuthEnableRequest())
 
 

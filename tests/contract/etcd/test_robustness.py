@@ -1,8 +1,10 @@
-"""Former bugs of etcd, on real processes: watches across restarts, compactions and restores, progress ahead of
-events, leases lost or ended early, crashes while the store applies and defragments.
+"""Regression tests for former etcd bugs, on real processes.
 
-Each promise is a function that a sound store passes. The second test plants a bug and sees the same function fail, so
-that none of them can pass whatever the store does.
+They cover watches across restarts, compactions and restores, progress notifications ahead of events, leases that are
+lost or expire early, and crashes during apply and defragmentation.
+
+Each guarantee is a function that a correct store passes. The second test plants a bug and checks that the same function
+fails, which shows that the function can fail.
 """
 
 import asyncio
@@ -38,12 +40,12 @@ async def a_watch_from_a_compaction_hears_all_or_that_it_cannot(start: Start) ->
         await client.put(b"b", b"2")
         await client.compact(deleted, physical=True)
         async with asyncio.timeout(30), aclosing(client.watch(b"a", b"z", start_revision=deleted)) as responses:
-            heard = [
+            received = [
                 (event.type == event.DELETE, event.kv.key, event.kv.mod_revision)
                 for response in (await anext(responses), await anext(responses))
                 for event in response.events
             ]
-        assert heard == [(True, b"a", deleted), (False, b"b", deleted + 1)]
+        assert received == [(True, b"a", deleted), (False, b"b", deleted + 1)]
         with pytest.raises(errors.Compacted):
             async with asyncio.timeout(30), aclosing(client.watch(b"a", b"z", start_revision=2)) as responses:
                 while not (await anext(responses)).events:
@@ -52,17 +54,17 @@ async def a_watch_from_a_compaction_hears_all_or_that_it_cannot(start: Start) ->
 
 async def a_watcher_misses_and_repeats_nothing_across_kill_9(start: Start) -> None:
     server = start("--watch-progress-notify-interval", "20ms")
-    heard: list[tuple[bytes, int]] = []
+    received: list[tuple[bytes, int]] = []
 
     async def watch(client: Client) -> None:
         seen = 0
         async for response in client.watch(b"\0", b"\0", start_revision=1, progress_notify=True):
             for event in response.events:
                 assert event.kv.mod_revision > seen, "an event at or before what was heard, or told to be complete"
-                heard.append((event.kv.key, event.kv.mod_revision))
+                received.append((event.kv.key, event.kv.mod_revision))
             if not response.created:
-                seen = heard[-1][1] if response.events else max(seen, response.header.revision)
-            if heard and heard[-1][0].startswith(b"end/"):
+                seen = received[-1][1] if response.events else max(seen, response.header.revision)
+            if received and received[-1][0].startswith(b"end/"):
                 return
 
     stop = asyncio.Event()
@@ -71,7 +73,7 @@ async def a_watcher_misses_and_repeats_nothing_across_kill_9(start: Start) -> No
             following = tasks.create_task(watch(watching))
             writing = tasks.create_task(write_until(stop, client, b"k/"))
             for number in range(1, 4):
-                while len(heard) < 12 * number:  # noqa: ASYNC110
+                while len(received) < 12 * number:  # noqa: ASYNC110
                     await asyncio.sleep(0.01)
                 server.kill()
                 server.start()
@@ -81,8 +83,8 @@ async def a_watcher_misses_and_repeats_nothing_across_kill_9(start: Start) -> No
             following.add_done_callback(lambda _: ended.set())
             await write_until(ended, client, b"end/")
         async with Client([server.url]) as last:
-            stored = (await last.range(b"\0", b"\0", max_mod_revision=heard[-1][1])).kvs
-        assert heard == sorted(((kv.key, kv.mod_revision) for kv in stored), key=lambda pair: pair[1])
+            stored = (await last.range(b"\0", b"\0", max_mod_revision=received[-1][1])).kvs
+        assert received == sorted(((kv.key, kv.mod_revision) for kv in stored), key=lambda pair: pair[1])
 
 
 async def write_until(stop: asyncio.Event, client: Client, prefix: bytes) -> None:
@@ -94,7 +96,7 @@ async def write_until(stop: asyncio.Event, client: Client, prefix: bytes) -> Non
 
 
 async def progress_is_never_ahead_of_events(start: Start) -> None:
-    """A client that reads slowly keeps the server from sending, while intervals of progress pass."""
+    """A slow client blocks the server's sends while progress intervals elapse."""
     server = start("--watch-progress-notify-interval", "100ms")
     async with Client([server.url]) as client:
         value = bytes(3 * WATCH_OUTBOX_BYTES_MAX // WATCH_BATCH_REVISIONS)
@@ -105,13 +107,13 @@ async def progress_is_never_ahead_of_events(start: Start) -> None:
         call = rpc_pb2_grpc.WatchStub(channel).Watch()
         create = rpc_pb2.WatchCreateRequest(key=b"\0", range_end=b"\0", start_revision=2, progress_notify=True)
         await call.write(rpc_pb2.WatchRequest(create_request=create))
-        promised = heard = 0
+        promised = received = 0
         async with asyncio.timeout(60):
-            while heard < last or promised < last:
+            while received < last or promised < last:
                 response = await call.read()
                 for event in response.events:
                     assert event.kv.mod_revision > promised, "an event that was told to have been delivered"
-                    heard = event.kv.mod_revision
+                    received = event.kv.mod_revision
                 if not response.events and not response.created:
                     promised = response.header.revision
                 if promised < last:
@@ -208,7 +210,7 @@ PROMISES: dict[Promise, list[str]] = {
 
 
 @pytest.mark.parametrize("promise", PROMISES, ids=lambda promise: promise.__name__)
-async def test_kept(promise: Promise, start_knarr: Start) -> None:
+async def test_guarantee_holds(promise: Promise, start_knarr: Start) -> None:
     await promise(start_knarr)
 
 
@@ -239,7 +241,7 @@ TTL_S = 3
 
 
 async def a_stalled_old_leader_revokes_nothing(cluster: Cluster) -> None:
-    """It is stopped until others lead, and the lease's time is over by its clock, but not by theirs."""
+    """The leader is paused until another is elected and the lease has expired by its clock, but not by the others'."""
     cluster.start()
     old = cluster.await_leader()
     others = [f"http://{member.address}" for member in cluster.alive() if member is not old]
@@ -270,7 +272,7 @@ async def test_a_stalled_old_leader_revokes_nothing(new_cluster: Callable[..., C
     await a_stalled_old_leader_revokes_nothing(new_cluster())
 
 
-async def test_planted_bug_is_caught_of_a_stalled_old_leader(new_cluster: Callable[..., Cluster]) -> None:
+async def test_planted_bug_is_caught_for_a_stalled_old_leader(new_cluster: Callable[..., Cluster]) -> None:
     with pytest.raises((errors.LeaseNotFound, AssertionError)):
         await a_stalled_old_leader_revokes_nothing(new_cluster(bug="old leader revokes"))
 
@@ -283,28 +285,28 @@ WRITES = 600
 
 
 async def fall_behind(cluster: Cluster, member: Process, key: bytes, writes: int = WRITES) -> None:
-    """While ``member`` cannot hear of it, write more than the others keep of the log."""
+    """While ``member`` is unreachable, write more entries than the others retain in their logs."""
     others = [other for other in cluster.alive() if other is not member]
     async with Client([f"http://{other.address}" for other in others], timeout_s=30) as client:
         for number in range(writes):
             await client.put(key, b"%d" % number)
     for other in others:
-        await defragment(f"http://{other.address}")  # after the checkpoint the log is forgotten
+        await defragment(f"http://{other.address}")  # the log is discarded after the checkpoint
 
 
 async def watchers_miss_nothing_when_a_snapshot_is_installed(cluster: Cluster) -> None:
-    """A member is stopped and goes on, with its client's stream; what it missed arrives in a snapshot."""
+    """A member is paused and resumed with its client's stream open; the changes it missed arrive in a snapshot."""
     cluster.start()
     behind = cluster.follower()
     assert behind.process is not None
-    heard: list[int] = []
+    received: list[int] = []
     watching = asyncio.Event()
 
     async def watch(client: Client) -> None:
         async for response in client.watch(b"k"):
             watching.set()
-            heard.extend(event.kv.version for event in response.events)
-            if heard and heard[-1] >= WRITES:
+            received.extend(event.kv.version for event in response.events)
+            if received and received[-1] >= WRITES:
                 return
 
     async with Client([f"http://{behind.address}"], timeout_s=30) as client:
@@ -317,19 +319,19 @@ async def watchers_miss_nothing_when_a_snapshot_is_installed(cluster: Cluster) -
             behind.process.send_signal(signal.SIGCONT)
         await asyncio.to_thread(eventually, lambda: "installed a snapshot" in behind.log, "a snapshot is installed")
         await asyncio.wait_for(following, 20)
-    assert heard == list(range(1, WRITES + 1))
+    assert received == list(range(1, WRITES + 1))
 
 
 async def test_watchers_miss_nothing_when_a_snapshot_is_installed(new_cluster: Callable[..., Cluster]) -> None:
     await watchers_miss_nothing_when_a_snapshot_is_installed(new_cluster(bug="short log"))
 
 
-async def test_planted_bug_is_caught_of_watchers_and_snapshots(new_cluster: Callable[..., Cluster]) -> None:
+async def test_planted_bug_is_caught_for_watchers_and_snapshots(new_cluster: Callable[..., Cluster]) -> None:
     with pytest.raises(TimeoutError):
         await watchers_miss_nothing_when_a_snapshot_is_installed(new_cluster(bug="short log+leave watchers"))
 
 
-async def test_a_crash_around_the_installation_of_a_snapshot_costs_nothing(
+async def test_a_crash_around_the_installation_of_a_snapshot_loses_nothing(
     new_cluster: Callable[..., Cluster],
 ) -> None:
     cluster = new_cluster(bug="short log")
@@ -341,7 +343,7 @@ async def test_a_crash_around_the_installation_of_a_snapshot_costs_nothing(
         behind.start(cluster.initial, bug=f"short log+die {moment} install")
         assert behind.process is not None
         assert await asyncio.to_thread(behind.process.wait, 60) == 9, "it got no snapshot"
-    await fall_behind(cluster, behind, b"l", 20)  # and meanwhile life goes on
+    await fall_behind(cluster, behind, b"l", 20)  # the cluster keeps working meanwhile
     behind.start(cluster.initial)
     await asyncio.to_thread(eventually, behind.status, "it serves")
     await asyncio.to_thread(cluster.await_equal)

@@ -1,4 +1,4 @@
-"""Snapshots: saved by etcdctl and by ctl, restored, and clients of the old store notice."""
+"""Snapshots: saving with etcdctl and ctl, restoring, and how clients of the old store detect a restore."""
 
 import hashlib
 import subprocess
@@ -28,7 +28,7 @@ async def fill(url: str) -> int:
         return (await client.delete_range(b"k000")).header.revision
 
 
-def test_etcdctl_saves_it(any_etcdctl: str, start_knarr: Any, tmp_path: Path) -> None:
+def test_etcdctl_saves_a_snapshot(any_etcdctl: str, start_knarr: Any, tmp_path: Path) -> None:
     server = start_knarr()
     file = tmp_path / "snapshot"
     command = [any_etcdctl, "--endpoints", server.address, "snapshot", "save", str(file)]
@@ -60,8 +60,8 @@ async def test_a_restored_store_has_the_pairs_at_a_later_revision(start_knarr: A
     file = tmp_path / "snapshot"
     saved = ctl("--endpoints", server.url, "store", "snapshot", "save", str(file))
     assert saved.returncode == 0, saved.stderr
-    shown = ctl("store", "snapshot", "status", str(file))
-    assert str(before) in shown.stdout.split(), shown.stderr
+    output = ctl("store", "snapshot", "status", str(file))
+    assert str(before) in output.stdout.split(), output.stderr
     server.kill()
     (tmp_path / "data").rename(tmp_path / "old")
     restored = ctl(
@@ -89,7 +89,7 @@ async def test_a_restored_store_has_the_pairs_at_a_later_revision(start_knarr: A
         assert (await client.range(b"new")).kvs[0].mod_revision == before + 1001
 
 
-async def test_a_cluster_begins_from_a_snapshot(start_knarr: Any, new_cluster: Any, tmp_path: Path) -> None:
+async def test_a_cluster_is_bootstrapped_from_a_snapshot(start_knarr: Any, new_cluster: Any, tmp_path: Path) -> None:
     server, file = start_knarr(), str(tmp_path / "snapshot")
     before = await fill(server.url)
     assert ctl("--endpoints", server.url, "store", "snapshot", "save", file).returncode == 0
@@ -110,29 +110,29 @@ async def test_a_cluster_begins_from_a_snapshot(start_knarr: Any, new_cluster: A
     cluster.await_equal()
 
 
-async def test_a_file_that_is_no_snapshot_is_refused(start_knarr: Any, tmp_path: Path) -> None:
+async def test_a_file_that_is_not_a_snapshot_is_rejected(start_knarr: Any, tmp_path: Path) -> None:
     server = start_knarr()
     file = tmp_path / "snapshot"
     async with Client([server.url]) as client:
         file.write_bytes(b"".join([piece async for piece in client.snapshot()]))
-    whole = file.read_bytes()
+    snapshot_bytes = file.read_bytes()
     target = Config(data_dir=tmp_path / "new")
-    damaged = bytearray(whole)
+    damaged = bytearray(snapshot_bytes)
     damaged[5000] ^= 1
-    bbolt = bytearray(whole)
+    bbolt = bytearray(snapshot_bytes)
     bbolt[16:20] = (0xED0CDAED).to_bytes(4, "little")
-    for data, said in (
+    for data, message in (
         (bytes(damaged), "checksum is wrong"),
-        (whole[:-40], "checksum"),
+        (snapshot_bytes[:-40], "checksum"),
         (bytes(bbolt), "make-mirror"),
         (b"", "not a snapshot"),
         (b"x" * 5000, "not a snapshot"),
     ):
         file.write_bytes(data)
-        with pytest.raises(StorageError, match=said):
+        with pytest.raises(StorageError, match=message):
             snapshot.restore(file, target)
     assert not target.data_dir.exists()
-    file.write_bytes(whole)
+    file.write_bytes(snapshot_bytes)
     snapshot.restore(file, target)
     with pytest.raises(StorageError, match="not empty"):
         snapshot.restore(file, target)

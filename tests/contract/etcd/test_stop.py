@@ -1,4 +1,4 @@
-"""A member that is told to stop ends the calls that would not end by themselves, at once, as etcd does."""
+"""A member that is shutting down immediately terminates long-running calls, as etcd does."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.timeout(120)
 
 
 async def open_calls(channel: grpc.aio.Channel) -> list[Any]:
-    """A watch, a keepalive stream, one waiting for a lock, one for an election, and one who observes it."""
+    """Open a watch, a keepalive stream, a lock waiter, an election candidate and an election observer."""
     watch = rpc_pb2_grpc.WatchStub(channel).Watch(wait_for_ready=True)
     await watch.write(rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"k")))
     assert (await watch.read()).created
@@ -38,14 +38,14 @@ async def open_calls(channel: grpc.aio.Channel) -> list[Any]:
 
 
 async def in_line(channel: grpc.aio.Channel, prefix: bytes) -> None:
-    """Until somebody waits behind the first."""
+    """Wait until a second key is queued behind the first."""
     request = rpc_pb2.RangeRequest(key=prefix, range_end=prefix + b"\xff", count_only=True)
     while (await rpc_pb2_grpc.KVStub(channel).Range(request)).count < 2:
         pass
 
 
 @pytest.mark.parametrize("front_end", ["native", "grpcio"])
-async def test_open_calls_do_not_hold_up_the_stop(
+async def test_open_calls_do_not_delay_shutdown(
     front_end: str, tmp_path: Path, start_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serving, "DRAIN_S", 3600.0)

@@ -13,7 +13,7 @@ from protos.etcd import rpc_pb2_grpc as rpc
 
 
 class Stream:
-    """A Watch stream: what is asked, and what is answered."""
+    """A Watch stream's requests and responses."""
 
     def __init__(self, channel: grpc.Channel) -> None:
         self._requests: queue.SimpleQueue[pb.WatchRequest | None] = queue.SimpleQueue()
@@ -48,28 +48,28 @@ def stream(channel: grpc.Channel) -> Iterator[Stream]:
         opened.close()
 
 
-def test_watchers_are_numbered_refused_and_cancelled(channel: grpc.Channel) -> None:
+def test_watchers_are_numbered_rejected_and_cancelled(channel: grpc.Channel) -> None:
     with stream(channel) as watch:
 
         def answer() -> tuple[int, bool, bool, str]:
-            said = watch.hear()
-            return said.watch_id, said.created, said.canceled, said.cancel_reason
+            response = watch.hear()
+            return response.watch_id, response.created, response.canceled, response.cancel_reason
 
-        for asked, answered in (
+        for create_request, answered in (
             ({}, (0, True, False, "")),
             ({"watch_id": 1}, (1, True, False, "")),
             ({}, (2, True, False, "")),
             ({"watch_id": 1}, (-1, True, True, "mvcc: duplicate watch ID provided on the WatchStream")),
             ({"range_end": b"a"}, (-1, True, True, "mvcc: watcher range is empty")),
         ):
-            watch.create(key=b"k", **asked)
-            assert answer() == answered, asked
-        watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=99))  # nobody's: no answer
+            watch.create(key=b"k", **create_request)
+            assert answer() == answered, create_request
+        watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=99))  # an unknown watch ID gets no response
         watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=1))
         assert answer() == (1, False, True, "")
 
 
-def test_progress_is_reported_when_asked_for(channel: grpc.Channel) -> None:
+def test_progress_is_reported_on_request(channel: grpc.Channel) -> None:
     revision = rpc.KVStub(channel).Put(pb.PutRequest(key=b"other")).header.revision
     with stream(channel) as watch:
         watch.create(key=b"quiet")
@@ -80,7 +80,7 @@ def test_progress_is_reported_when_asked_for(channel: grpc.Channel) -> None:
 
 
 @pytest.mark.parametrize("fragment", [True, False])
-def test_a_large_response_comes_in_pieces_if_asked_for(fragment: bool, channel: grpc.Channel) -> None:
+def test_a_large_response_is_fragmented_on_request(fragment: bool, channel: grpc.Channel) -> None:
     kv = rpc.KVStub(channel)
     first = kv.Put(pb.PutRequest(key=b"large/0", value=bytes(900_000))).header.revision
     for number in range(1, 5):
@@ -97,7 +97,7 @@ def test_a_large_response_comes_in_pieces_if_asked_for(fragment: bool, channel: 
 
 
 def test_a_watch_from_before_the_beginning_is_refused(knarr_server: Any) -> None:
-    """As by newer releases than Debian's, which takes it for a watch from now on."""
+    """This matches newer etcd releases; Debian's treats it as a watch from the current revision."""
     with grpc.insecure_channel(knarr_server.address) as channel, stream(channel) as watch:
         watch.create(key=b"k", start_revision=-1)
         refused = watch.hear()

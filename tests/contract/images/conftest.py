@@ -1,4 +1,4 @@
-"""The image half of a runtime on a socket of its own, a registry, and other people's tools."""
+"""Fixtures: a runtime's image services on a private socket, a registry, and third-party tools."""
 
 import asyncio
 import io
@@ -24,7 +24,7 @@ from protos.knarr.images_pb2_grpc import ImagesStub
 
 @dataclass
 class Done:
-    """A program that has ended."""
+    """The result of a finished program."""
 
     code: int
     out: str
@@ -34,7 +34,7 @@ class Done:
 
 
 async def run(*command: str | Path) -> Done:
-    """Run a program to its end."""
+    """Run a program to completion."""
     process = await asyncio.create_subprocess_exec(
         *map(str, command),
         stdin=asyncio.subprocess.DEVNULL,
@@ -72,7 +72,7 @@ class Runtime:
 
 @pytest.fixture
 def short_dir() -> Iterator[Path]:
-    """A directory whose path leaves room for a socket's name."""
+    """A directory whose path is short enough to hold a socket."""
     with tempfile.TemporaryDirectory(prefix="knarr-") as path:
         yield Path(path)
 
@@ -147,7 +147,7 @@ async def stock(tmp_path: Path) -> AsyncIterator[str]:
 
 @pytest.fixture
 async def guarded(tmp_path: Path) -> AsyncIterator[str]:
-    """The address of a stock registry that knows only ``me``, whose password is ``pass:word``."""
+    """The address of a stock registry whose only user is ``me``, with the password ``pass:word``."""
     (tmp_path / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
     auth = f"auth: {{htpasswd: {{realm: stock, path: {tmp_path}/users}}}}\n"
     async with _stock(tmp_path, auth) as address:

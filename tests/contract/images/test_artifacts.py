@@ -21,14 +21,14 @@ SECURE = ["--src-tls-verify=false", "--dest-tls-verify=false"]
 
 
 def send(method: str, url: str, data: bytes, kind: str = "application/octet-stream") -> Any:
-    """One request, whose answer has no body."""
+    """Send one request whose response has no body."""
     request = urllib.request.Request(url, data, {"Content-Type": kind}, method=method)
     with urllib.request.urlopen(request, timeout=30) as response:
         return response.headers
 
 
 def get(url: str) -> Any:
-    """A document of JSON."""
+    """A JSON document."""
     with urllib.request.urlopen(url, timeout=30) as response:
         return json.load(response)
 
@@ -63,7 +63,7 @@ async def push_artifact(*args: Any) -> str:
     return await asyncio.to_thread(put_artifact, *args)
 
 
-async def test_an_artifact_goes_through_us_as_skopeo_sees_it(
+async def test_an_artifact_passes_through_unchanged_according_to_skopeo(
     runtime: Any, registry: str, tool: Call, tmp_path: Path
 ) -> None:
     digest = await push_artifact(registry, "chart", "v1", CHART)
@@ -101,7 +101,7 @@ async def test_referrers_are_listed_copied_and_saved(
     async def digests(*words: str) -> set[str]:
         done = await runtime.ctl("referrers", "--format", "json", *words)
         assert done.code == 0, done.err
-        return {each["digest"] for each in json.loads(done.out)}
+        return {descriptor["digest"] for descriptor in json.loads(done.out)}
 
     assert await digests(name) == set()
     assert await digests(name, "--remote") == {signature, chart}
@@ -113,7 +113,7 @@ async def test_referrers_are_listed_copied_and_saved(
 
     assert (await runtime.ctl("push", name, copy, "--referrers")).code == 0
     referrers = await asyncio.to_thread(get, f"http://{registry}/v2/copy/x/referrers/{subject['digest']}")
-    assert {each["digest"] for each in referrers["manifests"]} == {signature, chart}
+    assert {descriptor["digest"] for descriptor in referrers["manifests"]} == {signature, chart}
 
     layout = tmp_path / "layout"
     refused = await runtime.ctl("save", name, "--referrers", "-o", tmp_path / "docker.tar")
@@ -121,8 +121,8 @@ async def test_referrers_are_listed_copied_and_saved(
     saved = await runtime.ctl("save", name, "--format", "oci-dir", "--referrers", "-o", layout)
     assert saved.code == 0, saved.err
     entries = json.loads((layout / "index.json").read_bytes())["manifests"]
-    assert {each["digest"] for each in entries} == {subject["digest"], signature, chart}
-    assert {each.get("artifactType", "") for each in entries} == {"", SIGNATURE, CHART}
+    assert {descriptor["digest"] for descriptor in entries} == {subject["digest"], signature, chart}
+    assert {descriptor.get("artifactType", "") for descriptor in entries} == {"", SIGNATURE, CHART}
     await tool("skopeo", "copy", *SECURE[1:], f"oci:{layout}:v1", f"docker://{registry}/from-skopeo:v1")
     for tag in ("x", name, copy):
         await runtime.ctl("rm", "-f", tag)
@@ -130,7 +130,7 @@ async def test_referrers_are_listed_copied_and_saved(
     assert await digests(name) == {signature, chart}
 
 
-async def test_a_stock_registry_keeps_them_under_a_tag(
+async def test_a_stock_registry_keeps_referrers_under_a_tag(
     runtime: Any, registry: str, stock: str, build: Call, tool: Call
 ) -> None:
     await build("x", DOCKERFILE, FILES)
@@ -143,9 +143,9 @@ async def test_a_stock_registry_keeps_them_under_a_tag(
     assert pushed.code == 0, pushed.err
     stand_in = subject["digest"].replace(":", "-")
     raw = (await tool("skopeo", "inspect", "--raw", "--tls-verify=false", f"docker://{stock}/x:{stand_in}")).raw
-    assert [each["digest"] for each in json.loads(raw)["manifests"]] == [signature]
+    assert [descriptor["digest"] for descriptor in json.loads(raw)["manifests"]] == [signature]
     for name in ("x", f"{registry}/x:v1", f"{stock}/x:v1"):
         await runtime.ctl("rm", "-f", name)
     assert (await runtime.ctl("pull", f"{stock}/x:v1", "--referrers")).code == 0
     listed = await runtime.ctl("referrers", f"{stock}/x:v1", "--format", "json")
-    assert [each["digest"] for each in json.loads(listed.out)] == [signature]
+    assert [descriptor["digest"] for descriptor in json.loads(listed.out)] == [signature]

@@ -1,8 +1,8 @@
-"""A corpus of Dockerfiles, built by us and by buildah: every file's mode, owner and content, and the config.
+"""A corpus of Dockerfiles built by knarr and by buildah, comparing the config and each file's mode, owner and content.
 
-Where buildah does not do as docker does, the corpus has no case: it keeps a range of EXPOSE as it is written, makes the
-directories of VOLUME, does not let SHELL change CMD, and gives a new target of ``COPY dir /target`` mode 0755 whatever
-the source has.
+The corpus omits cases where buildah differs from Docker: buildah keeps an EXPOSE range as written, creates VOLUME
+directories, does not apply SHELL to CMD, and gives a new target of ``COPY dir /target`` mode 0755 regardless of the
+source's mode.
 """
 
 import io
@@ -69,28 +69,28 @@ CORPUS = {
 
 @pytest.fixture
 def context(tmp_path: Path) -> Path:
-    """A context with something of everything."""
-    folder = tmp_path / "context"
-    (folder / "dir/in").mkdir(parents=True)
+    """A build context with every kind of file."""
+    directory = tmp_path / "context"
+    (directory / "dir/in").mkdir(parents=True)
     for name, text in (("a", "A"), ("b.txt", "B"), ("c.txt", "C"), ("dir/f", "F"), ("dir/in/g", "G")):
-        (folder / name).write_text(text)
-    (folder / "a").chmod(0o755)
-    (folder / "dir/in").chmod(0o700)
-    (folder / "dir/link").symlink_to("in/g")
-    with tarfile.open(folder / "archive.tar", "w") as tar:
-        tar.add(folder / "dir", arcname="top")
-    (folder / ".dockerignore").write_text("Dockerfile\n")
-    for path in folder.rglob("*"):  # whole seconds: buildah rounds what we cut off
+        (directory / name).write_text(text)
+    (directory / "a").chmod(0o755)
+    (directory / "dir/in").chmod(0o700)
+    (directory / "dir/link").symlink_to("in/g")
+    with tarfile.open(directory / "archive.tar", "w") as tar:
+        tar.add(directory / "dir", arcname="top")
+    (directory / ".dockerignore").write_text("Dockerfile\n")
+    for path in directory.rglob("*"):  # whole seconds: buildah rounds where we truncate
         os.utime(path, (1_000_000_000, 1_000_000_000), follow_symlinks=False)
-    return folder
+    return directory
 
 
-def described(root: Path) -> dict[str, tuple[Any, ...]]:
-    """Every file below a directory: kind, mode, owner, content, and of a file its time."""
+def describe_tree(root: Path) -> dict[str, tuple[Any, ...]]:
+    """Describe every entry below a directory: type, mode, owner, content, and for a file its mtime."""
     entries = {}
-    for folder, folders, files in os.walk(root):
-        for name in [*folders, *files]:
-            path = Path(folder) / name
+    for directory, subdirectories, files in os.walk(root):
+        for name in [*subdirectories, *files]:
+            path = Path(directory) / name
             st = path.lstat()
             content = os.readlink(path) if stat.S_ISLNK(st.st_mode) else path.read_bytes() if path.is_file() else ""  # noqa: PTH115
             mode = 0 if stat.S_ISLNK(st.st_mode) else stat.S_IMODE(st.st_mode)
@@ -100,10 +100,20 @@ def described(root: Path) -> dict[str, tuple[Any, ...]]:
 
 
 def settings(config: dict[str, Any]) -> dict[str, Any]:
-    """The relevant fields of a config, empty or absent alike; the tools' own labels and default PATH aside."""
-    kept = ("Env", "Cmd", "Entrypoint", "User", "WorkingDir", "ExposedPorts", "Volumes", "Labels", "StopSignal")
-    kept = (*kept, "Healthcheck", "OnBuild")
-    relevant = {key: config.get(key) or None for key in kept}
+    """Return a config's relevant fields. Empty equals absent; the tools' own labels and default PATH are ignored."""
+    relevant_fields = (
+        "Env",
+        "Cmd",
+        "Entrypoint",
+        "User",
+        "WorkingDir",
+        "ExposedPorts",
+        "Volumes",
+        "Labels",
+        "StopSignal",
+    )
+    relevant_fields = (*relevant_fields, "Healthcheck", "OnBuild")
+    relevant = {key: config.get(key) or None for key in relevant_fields}
     relevant["Labels"] = {k: v for k, v in (relevant["Labels"] or {}).items() if k != "io.buildah.version"}
     relevant["Env"] = [entry for entry in relevant["Env"] or [] if not entry.startswith("PATH=")]
     relevant["WorkingDir"] = relevant["WorkingDir"] or "/"
@@ -119,7 +129,7 @@ async def test_buildah_agrees(runtime: Any, tool: Any, context: Path, tmp_path: 
     await tool("buildah", *storage, "bud", "-q", "--format", "docker", "--isolation", "chroot", "-t", "theirs", context)
     container = (await tool("buildah", *storage, "from", "--pull-never", "theirs")).out.strip()
     theirs_root = Path((await tool("buildah", *storage, "mount", container)).out.strip())
-    theirs = json.loads((await tool("buildah", *storage, "inspect", "--type", "image", "theirs")).out)
+    reference = json.loads((await tool("buildah", *storage, "inspect", "--type", "image", "theirs")).out)
     try:
         (tmp_path / "context.tar").write_bytes(b"".join(tar_directory(context, read_ignore(context, None))))
         image = await runtime.subsystem.builder.build(BuildRequest(text.encode(), tmp_path / "context.tar"))
@@ -127,8 +137,8 @@ async def test_buildah_agrees(runtime: Any, tool: Any, context: Path, tmp_path: 
         with tarfile.open(fileobj=io.BytesIO(b"".join(export(lower)))) as tar:
             tar.extraction_filter = lambda entry, path: entry
             tar.extractall(tmp_path / "ours", numeric_owner=True)
-        ours = json.loads(image.config.to_bytes())
-        assert described(tmp_path / "ours") == described(theirs_root)
-        assert settings(ours["config"]) == settings(theirs["Docker"]["config"])
+        actual = json.loads(image.config.to_bytes())
+        assert describe_tree(tmp_path / "ours") == describe_tree(theirs_root)
+        assert settings(actual["config"]) == settings(reference["Docker"]["config"])
     finally:
         await tool("buildah", *storage, "umount", container)

@@ -1,4 +1,4 @@
-"""The community's conformance suite of distribution-spec, while garbage is collected all the time.
+"""The OCI distribution-spec conformance suite, run during continuous garbage collection.
 
 ``OCI_CONFORMANCE`` names the program: ``go build`` in the specification's ``conformance`` directory.
 """
@@ -17,7 +17,7 @@ SUITE = os.environ.get("OCI_CONFORMANCE", "")
 
 @pytest.mark.skipif(not SUITE, reason="OCI_CONFORMANCE does not name a conformance suite")
 @pytest.mark.parametrize("version", ["1.1", "dev"])
-async def test_the_suite_finds_no_fault(tmp_path: Path, version: str) -> None:
+async def test_the_conformance_suite_passes(tmp_path: Path, version: str) -> None:
     async with running(tmp_path / "root", "127.0.0.1:0", Options(collect=Policy(interval_s=0.05))) as address:
         settings = {
             "OCI_REGISTRY": address,

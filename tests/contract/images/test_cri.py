@@ -1,4 +1,4 @@
-"""CRI's image service, by the sentences of the CRI and what its validation suite asserts."""
+"""The CRI image service, tested against the CRI specification and the assertions of its validation suite."""
 
 import asyncio
 import base64
@@ -60,7 +60,7 @@ async def test_pull_status_list_remove(runtime: Any, registry: str, pushed: dict
     [cri.AuthConfig(username="bob", password="secret"), cri.AuthConfig(auth=base64.b64encode(b"bob:secret").decode())],
     ids=["name and password", "both in one"],
 )
-async def test_a_pull_may_bring_its_login(runtime: Any, build: Call, tmp_path: Path, auth: cri.AuthConfig) -> None:
+async def test_a_pull_may_include_credentials(runtime: Any, build: Call, tmp_path: Path, auth: cri.AuthConfig) -> None:
     image_id = await build("x", "FROM scratch\nCOPY f /f\n", {"f": b"x"})
     (tmp_path / "users").write_text(f"bob:{crypt('secret', '$6$rounds=1000$salt')}\n")
     async with running(tmp_path / "guarded", "127.0.0.1:0", Options(users=tmp_path / "users")) as address:
@@ -74,7 +74,7 @@ async def test_a_pull_may_bring_its_login(runtime: Any, build: Call, tmp_path: P
     assert pulled.image_ref == image_id
 
 
-async def test_by_digest_there_is_no_tag(runtime: Any, registry: str, pushed: dict[str, str]) -> None:
+async def test_an_image_pulled_by_digest_has_no_tag(runtime: Any, registry: str, pushed: dict[str, str]) -> None:
     name = f"{registry}/test/root@{pushed['digest:root']}"
     await runtime.cri.PullImage(cri.PullImageRequest(image=spec(name)))
     (image,) = (await runtime.cri.ListImages(cri.ListImagesRequest())).images
@@ -93,8 +93,8 @@ async def test_the_user_is_a_number_or_a_name(runtime: Any, registry: str, pushe
 
 async def test_verbose_status_has_the_config(runtime: Any, build: Call) -> None:
     await build("x", "FROM scratch\nLABEL a=b")
-    answer = await runtime.cri.ImageStatus(cri.ImageStatusRequest(image=spec("x"), verbose=True))
-    assert '"imageSpec"' in answer.info["info"]
+    response = await runtime.cri.ImageStatus(cri.ImageStatusRequest(image=spec("x"), verbose=True))
+    assert '"imageSpec"' in response.info["info"]
 
 
 async def test_the_file_system_is_reported(runtime: Any, build: Call) -> None:
@@ -122,7 +122,7 @@ async def test_failed_pulls(runtime: Any, registry: str, name: str, code: grpc.S
     assert says in str(caught.value.details())
 
 
-async def test_a_pull_past_its_deadline_ends(runtime: Any, registry: str, pushed: dict[str, str]) -> None:
+async def test_a_pull_past_its_deadline_is_aborted(runtime: Any, registry: str, pushed: dict[str, str]) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await runtime.cri.PullImage(cri.PullImageRequest(image=spec(f"{registry}/test/root:v1")), timeout=0.001)
     assert caught.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
@@ -130,17 +130,17 @@ async def test_a_pull_past_its_deadline_ends(runtime: Any, registry: str, pushed
     assert pulled.image_ref == pushed["root"]
 
 
-async def test_absent_images_are_no_error(runtime: Any) -> None:
+async def test_absent_images_are_not_an_error(runtime: Any) -> None:
     assert not (await runtime.cri.ImageStatus(cri.ImageStatusRequest(image=spec("nosuch")))).HasField("image")
     await runtime.cri.RemoveImage(cri.RemoveImageRequest(image=spec("nosuch")))
     listed = await runtime.cri.ListImages(cri.ListImagesRequest(filter=cri.ImageFilter(image=spec("nosuch"))))
     assert not listed.images
 
 
-async def test_only_what_no_registry_has_is_pinned(
+async def test_only_images_that_no_registry_has_are_pinned(
     runtime: Any, registry: str, pushed: dict[str, str], build: Call
 ) -> None:
-    """So a kubelet that collects images leaves alone what would be lost."""
+    """The kubelet's image garbage collection then skips images that could not be pulled again."""
 
     async def pinned() -> dict[str, bool]:
         images = (await runtime.cri.ListImages(cri.ListImagesRequest())).images
@@ -160,7 +160,7 @@ async def test_only_what_no_registry_has_is_pinned(
     assert await pinned() == {name: False, f"{registry}/test/mine:v1": False}
 
 
-async def test_removing_by_cri_gives_back_the_build_cache_too(runtime: Any, build: Call) -> None:
+async def test_removal_through_cri_also_frees_the_build_cache(runtime: Any, build: Call) -> None:
     await build("kept", "FROM scratch\nCOPY f /kept\n", {"f": b"k" * 100_000})
     await build("gone", "FROM scratch\nCOPY f /gone\n", {"f": b"g" * 100_000})
     chains = {

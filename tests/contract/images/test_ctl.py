@@ -1,4 +1,4 @@
-"""``ctl image`` as people use it: docker's session, and what goes wrong."""
+"""``ctl image`` as users run it: a typical Docker session, and errors."""
 
 import io
 import json
@@ -15,13 +15,13 @@ APP = 'print("hello")\n'
 @pytest.fixture
 def kubia(tmp_path: Path) -> Path:
     """A build context."""
-    folder = tmp_path / "kubia"
-    (folder / "node_modules").mkdir(parents=True)
-    (folder / "Dockerfile").write_text('FROM base\nADD app.py /app.py\nENTRYPOINT ["python3", "/app.py"]\n')
-    (folder / "app.py").write_text(APP)
-    (folder / "node_modules/big").write_text("big")
-    (folder / ".dockerignore").write_text("node_modules\n")
-    return folder
+    directory = tmp_path / "kubia"
+    (directory / "node_modules").mkdir(parents=True)
+    (directory / "Dockerfile").write_text('FROM base\nADD app.py /app.py\nENTRYPOINT ["python3", "/app.py"]\n')
+    (directory / "app.py").write_text(APP)
+    (directory / "node_modules/big").write_text("big")
+    (directory / ".dockerignore").write_text("node_modules\n")
+    return directory
 
 
 async def test_the_session_of_the_book(runtime: Any, registry: str, kubia: Path, tmp_path: Path) -> None:
@@ -64,7 +64,7 @@ async def test_the_session_of_the_book(runtime: Any, registry: str, kubia: Path,
     assert loaded.out == f"Loaded image: {name}\n"
 
 
-async def test_the_ignored_is_not_sent(runtime: Any, kubia: Path) -> None:
+async def test_ignored_files_are_not_sent(runtime: Any, kubia: Path) -> None:
     (kubia / "Dockerfile").write_text("FROM scratch\nCOPY . /\n")
     assert (await runtime.ctl("build", "-t", "x", kubia)).code == 0
     (lower,) = await runtime.subsystem.store.lower_dirs("x")
@@ -92,7 +92,7 @@ async def test_other_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> None
     }
 
 
-async def test_further_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> None:
+async def test_additional_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> None:
     (tmp_path / "more").mkdir()
     (tmp_path / "more/lib").write_text("more")
     text = b"FROM scratch AS two\nCOPY app.py /wrong\nFROM One\nCOPY --from=two app.py /two\n"
@@ -136,7 +136,7 @@ async def test_further_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> No
         (["load", "-i", "DIR/nosuch"], "No such file"),
     ],
 )
-async def test_mistakes_get_a_sentence_and_exit_code_1(
+async def test_errors_get_a_message_and_exit_code_1(
     runtime: Any, registry: str, kubia: Path, words: list[str], says: str
 ) -> None:
     def fill(text: str) -> str:
@@ -157,7 +157,7 @@ async def test_an_unknown_instruction_is_named_with_its_line(runtime: Any, kubia
     assert (done.code, done.err) == (1, "error: Dockerfile:3: unknown instruction COPPY; did you mean COPY?\n")
 
 
-async def test_without_a_runtime_there_is_a_way_out(runtime: Any, short_dir: Path) -> None:
+async def test_without_a_runtime_the_error_suggests_a_remedy(runtime: Any, short_dir: Path) -> None:
     runtime.endpoint = f"unix://{short_dir}/none.sock"
     done = await runtime.ctl("ls")
     assert done.code == 1
@@ -165,7 +165,7 @@ async def test_without_a_runtime_there_is_a_way_out(runtime: Any, short_dir: Pat
     assert "ctl up" in done.err
 
 
-async def test_a_build_is_written_out(runtime: Any, kubia: Path, tmp_path: Path) -> None:
+async def test_a_build_is_exported(runtime: Any, kubia: Path, tmp_path: Path) -> None:
     (kubia / "Dockerfile").write_text("FROM scratch\nCOPY app.py /d/app.py\n")
     out = tmp_path / "out"
     done = await runtime.ctl(
@@ -185,7 +185,7 @@ async def test_a_build_is_written_out(runtime: Any, kubia: Path, tmp_path: Path)
     assert "Using cache" in piped.err
 
 
-async def test_lists_are_filtered_and_formatted_as_dockers(runtime: Any, tmp_path: Path) -> None:
+async def test_lists_are_filtered_and_formatted_as_in_docker(runtime: Any, tmp_path: Path) -> None:
     async def build(name: str, *flags: str) -> str:
         ignored = ("--rm", "--cache-from", "here/one", "--provenance=false")
         done = await runtime.ctl("build", "-q", "-t", name, *ignored, *flags, tmp_path)

@@ -1,4 +1,4 @@
-"""Ctrl-C in the middle of a pull or push: the command ends, and store and registry are as they were."""
+"""Ctrl-C during a pull or push: the command exits, and the store and the registry are unchanged."""
 
 import asyncio
 import os
@@ -17,11 +17,11 @@ Call = Callable[..., Awaitable[Any]]
 
 def files_below(root: Path) -> set[Path]:
     """Every file."""
-    return {Path(folder, name) for folder, _, names in os.walk(root) for name in names}
+    return {Path(directory, name) for directory, _, names in os.walk(root) for name in names}
 
 
-async def interrupted(runtime: Any, reached: asyncio.Event, *words: str) -> int:
-    """Run ``ctl image``, press Ctrl-C once ``reached`` is set, and return how it ended."""
+async def run_and_interrupt(runtime: Any, reached: asyncio.Event, *words: str) -> int:
+    """Run ``ctl image``, press Ctrl-C once ``reached`` is set, and return how it exited."""
     command = [sys.executable, "-m", "ctl", "-r", runtime.endpoint, "image", *words]
     process = await asyncio.create_subprocess_exec(
         *command, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL
@@ -33,7 +33,7 @@ async def interrupted(runtime: Any, reached: asyncio.Event, *words: str) -> int:
 
 @pytest.mark.parametrize("verb", ["pull", "push"])
 async def test_ctrl_c(verb: str, runtime: Any, registry: str, build: Call, tmp_path: Path) -> None:
-    """Before the real registry stands one that stalls in the middle of a blob."""
+    """A proxy in front of the real registry stalls in the middle of a blob."""
     reached, gone = asyncio.Event(), asyncio.Event()
 
     async def stall(request: web.Request) -> web.StreamResponse:
@@ -67,9 +67,9 @@ async def test_ctrl_c(verb: str, runtime: Any, registry: str, build: Call, tmp_p
             await runtime.subsystem.store.remove(image_id)
             await runtime.subsystem.store.prune(unused=True)
         while any((runtime.subsystem.store.root / "ingest").iterdir()):  # noqa: ASYNC110 (nobody tells)
-            await asyncio.sleep(0.01)  # the context of the build, which is removed after its answer
+            await asyncio.sleep(0.01)  # the build context, which is removed after the response
         before = files_below(runtime.subsystem.store.root)
-        code = await interrupted(runtime, reached, verb, *(["x"] if verb == "push" else []), name)
+        code = await run_and_interrupt(runtime, reached, verb, *(["x"] if verb == "push" else []), name)
         await gone.wait()  # the runtime has dropped its connection: the transfer is cancelled
     finally:
         await runner.cleanup()

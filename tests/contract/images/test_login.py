@@ -1,4 +1,4 @@
-"""``ctl image login``: a stock registry with users takes it, and skopeo understands what is kept."""
+"""``ctl image login``: a stock registry with authentication accepts it, and skopeo reads the stored credentials."""
 
 import asyncio
 import json

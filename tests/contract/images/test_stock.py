@@ -1,4 +1,4 @@
-"""A stock registry (Debian's docker-registry) agrees with us both ways, and OCI layout directories with skopeo."""
+"""Interoperability in both directions with Debian's docker-registry, and with skopeo for OCI layout directories."""
 
 import asyncio
 import hashlib
@@ -25,7 +25,7 @@ FILES = {"a": b"A", "b": b"B" * 100_000}
 DOCKERFILE = 'FROM scratch\nCOPY a /d/a\nCOPY b /d/b\nENTRYPOINT ["/d/a"]\n'
 
 
-async def test_a_stock_registry_takes_and_gives(runtime: Any, stock: str, build: Call, tool: Call) -> None:
+async def test_push_to_and_pull_from_a_stock_registry(runtime: Any, stock: str, build: Call, tool: Call) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
     done = await runtime.ctl("push", "x", f"{stock}/a/x:v1")
     assert done.code == 0, done.err
@@ -56,27 +56,27 @@ async def test_an_image_of_a_stock_registry_moves_to_ours_and_back(
 
 async def test_layout_directories_both_ways(runtime: Any, build: Call, tool: Call, tmp_path: Path) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
-    ours, theirs = tmp_path / "ours", tmp_path / "theirs"
-    done = await runtime.ctl("save", "--format", "oci-dir", "-o", ours, "x")
+    knarr_path, skopeo_path = tmp_path / "ours", tmp_path / "theirs"
+    done = await runtime.ctl("save", "--format", "oci-dir", "-o", knarr_path, "x")
     assert done.code == 0, done.err
-    assert sorted(p.name for p in ours.iterdir()) == ["blobs", "index.json", "oci-layout"]
-    await tool("umoci", "unpack", "--image", f"{ours}:latest", f"{tmp_path}/bundle")
+    assert sorted(p.name for p in knarr_path.iterdir()) == ["blobs", "index.json", "oci-layout"]
+    await tool("umoci", "unpack", "--image", f"{knarr_path}:latest", f"{tmp_path}/bundle")
     assert (tmp_path / "bundle/rootfs/d/b").read_bytes() == FILES["b"]
-    await tool("skopeo", "copy", f"oci:{ours}:latest", f"oci:{theirs}:y/z:v1")
+    await tool("skopeo", "copy", f"oci:{knarr_path}:latest", f"oci:{skopeo_path}:y/z:v1")
     await runtime.images.Remove(pb.RemoveRequest(image="x"))
-    done = await runtime.ctl("load", "-i", theirs)
+    done = await runtime.ctl("load", "-i", skopeo_path)
     assert (done.code, done.out) == (0, "Loaded image: y/z:v1\n"), done.err
     assert runtime.subsystem.store.get("y/z:v1").id == image_id
-    assert (await runtime.ctl("save", "--format", "oci-dir", "-o", ours, "y/z:v1")).code == 1
-    (theirs / "index.json").write_text("{")
-    broken = await runtime.ctl("load", "-i", theirs)
+    assert (await runtime.ctl("save", "--format", "oci-dir", "-o", knarr_path, "y/z:v1")).code == 1
+    (skopeo_path / "index.json").write_text("{")
+    broken = await runtime.ctl("load", "-i", skopeo_path)
     assert (broken.code, "index.json is not JSON" in broken.err) == (1, True)
 
 
-async def test_an_index_goes_through_us_whole(
+async def test_an_index_passes_through_intact(
     runtime: Any, stock: str, registry: str, build: Call, tool: Call, tmp_path: Path
 ) -> None:
-    """skopeo finds the same index, every platform of it, at a stock registry after a pull and a push of ours."""
+    """After we pull and push an index, skopeo finds it unchanged, with every platform, in a stock registry."""
     await build("x", DOCKERFILE, FILES)
     assert (await runtime.ctl("push", "x", f"{registry}/x:v1")).code == 0
     raw = await tool("skopeo", "inspect", "--raw", "--tls-verify=false", f"docker://{registry}/x:v1")
@@ -109,7 +109,7 @@ async def test_an_index_goes_through_us_whole(
 async def test_a_lab_works_offline_after_the_first_pull(
     runtime: Any, stock: str, build: Call, tool: Call, tmp_path: Path
 ) -> None:
-    """As ``ctl up --mirror`` sets it up: the local registry keeps what it fetches, the runtime asks it first."""
+    """As with ``ctl up --mirror``: the local registry caches what it fetches, and the runtime tries it first."""
     image_id = await build("x", DOCKERFILE, FILES)
     assert (await runtime.ctl("push", "x", f"{stock}/lab/x:v1")).code == 0
     file = tmp_path / "registries.toml"
@@ -119,5 +119,5 @@ async def test_a_lab_works_offline_after_the_first_pull(
         first, second = (Puller(ImageStore(tmp_path / n), load_registries(file), session) for n in ("one", "two"))
         assert (await first.pull("lab.test/lab/x:v1")).id == image_id
         await tool("skopeo", "delete", "--tls-verify=false", f"docker://{stock}/lab/x:v1")
-        shutil.rmtree(tmp_path / "stock/docker/registry/v2/blobs")  # upstream has nothing left to give
+        shutil.rmtree(tmp_path / "stock/docker/registry/v2/blobs")  # the upstream registry is now empty
         assert (await second.pull("lab.test/lab/x:v1")).id == image_id

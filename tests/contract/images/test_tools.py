@@ -1,4 +1,4 @@
-"""skopeo and umoci agree with us, both ways: registry, archives, layers."""
+"""Interoperability with skopeo and umoci in both directions: registry, archives, layers."""
 
 import json
 from collections.abc import Awaitable, Callable
@@ -38,7 +38,7 @@ async def test_skopeo_reads_what_we_pushed(runtime: Any, registry: str, build: C
 @pytest.mark.parametrize(
     ("form", "compression"), [("oci", "gzip"), ("oci", "zstd"), ("oci", "none"), ("v2s2", "gzip"), ("v2s2", "none")]
 )
-async def test_an_image_that_skopeo_pushed_comes_back_as_it_was(
+async def test_an_image_that_skopeo_pushed_round_trips_unchanged(
     runtime: Any, registry: str, build: Call, tool: Call, tmp_path: Path, form: str, compression: str
 ) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
@@ -96,14 +96,14 @@ async def test_whiteouts_of_umoci_hide_files(
 async def test_archives_both_ways(runtime: Any, build: Call, tool: Call, tmp_path: Path, kind: str) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
     form = pb.SaveRequest.DOCKER_ARCHIVE if kind == "docker-archive" else pb.SaveRequest.OCI_ARCHIVE
-    ours, theirs = tmp_path / "ours.tar", tmp_path / "theirs.tar"
+    knarr_path, skopeo_path = tmp_path / "ours.tar", tmp_path / "theirs.tar"
     data = b"".join([c.data async for c in runtime.images.Save(pb.SaveRequest(images=["x"], format=form))])
-    ours.write_bytes(data)
-    await tool("skopeo", "copy", f"{kind}:{ours}", f"{kind}:{theirs}:y/z:v1")
+    knarr_path.write_bytes(data)
+    await tool("skopeo", "copy", f"{kind}:{knarr_path}", f"{kind}:{skopeo_path}:y/z:v1")
     await runtime.images.Remove(pb.RemoveRequest(image="x"))
 
     async def chunks() -> Any:
-        yield pb.Chunk(data=theirs.read_bytes())
+        yield pb.Chunk(data=skopeo_path.read_bytes())
 
     loaded = await runtime.images.Load(chunks())
     assert list(loaded.images) == ["docker.io/y/z:v1"]

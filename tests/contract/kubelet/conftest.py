@@ -1,6 +1,6 @@
-"""A whole control plane in this process (stock etcd below it) and a kubelet on a real CRI runtime, in tmp directories.
+"""Fixtures: an in-process control plane on stock etcd, and a kubelet on a real CRI runtime, in temporary directories.
 
-The same tests run on Debian's containerd and on cri_runtime: what they show is true of CRI, not of one runtime.
+The same tests run on Debian's containerd and on cri_runtime, so they test CRI behavior and not one runtime.
 """
 
 import argparse
@@ -43,7 +43,7 @@ NO_HOUSEKEEPING = ("--eviction-hard=", "--image-gc-high-threshold=100")
 """So that a full disk of this machine ends no test's pods."""
 
 
-# -- an image from this machine's own binaries -------------------------------------------------------------------
+# -- an image from the host's binaries --
 
 
 def _closure(program: Path) -> set[Path]:
@@ -116,7 +116,7 @@ class RuntimeProcess:
         return f"unix://{self.socket}"
 
     async def start(self) -> None:
-        """Start and wait until it answers."""
+        """Start the runtime and wait until it responds."""
         self.process = _spawn(self.command, self.log_path)
         runtime = Runtime(self.endpoint)
         try:
@@ -133,7 +133,7 @@ class RuntimeProcess:
             await runtime.aclose()
 
     def kill(self, number: int = signal.SIGKILL) -> None:
-        """Send a signal and wait for the end."""
+        """Send a signal and wait for the runtime to exit."""
         if self.process is not None and self.process.poll() is None:
             self.process.send_signal(number)
             self.process.wait(60)
@@ -197,7 +197,7 @@ async def _load(runtime: RuntimeProcess, image: Path) -> None:
 
 
 async def _sweep(runtime: RuntimeProcess) -> None:
-    """Remove every pod, so that nothing of a test stays on the machine."""
+    """Remove every pod, so that the test leaves nothing on the host."""
     client = Runtime(runtime.endpoint)
     try:
         sandboxes = await client.call("ListPodSandbox", cri.ListPodSandboxRequest())
@@ -212,10 +212,10 @@ async def _sweep(runtime: RuntimeProcess) -> None:
 
 @pytest.fixture(scope="module")
 def work() -> Iterator[Path]:
-    """Where all of a module's node is."""
+    """The directory of a module's node."""
     if os.geteuid() != 0:
         pytest.skip("needs root")
-    place = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))  # short, for the socket's sake
+    place = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))  # short, because socket paths are limited in length
     yield place
     shutil.rmtree(place, ignore_errors=True)
 
@@ -225,7 +225,7 @@ async def runtime(request: pytest.FixtureRequest, image_tar: Path, work: Path) -
     """A running runtime that has ``IMAGE``."""
     number = NetworkNumber()
     make = {"containerd": _containerd, "cri_runtime": _cri_runtime}[request.param]
-    place = work / request.param[:3]  # each has a control plane of its own, too, whose data lies there
+    place = work / request.param[:3]  # each also has its own control plane, whose data is stored there
     place.mkdir()
     process = make(place, f"10.251.{number.value}.0/24")
     await process.start()
@@ -234,12 +234,12 @@ async def runtime(request: pytest.FixtureRequest, image_tar: Path, work: Path) -
         yield process
     finally:
         if process.process is not None and process.process.poll() is not None:
-            await process.start()  # a test that failed left it dead, and its pods alive
+            await process.start()  # a failed test left the runtime dead and its pods running
         await _sweep(process)
         process.kill(signal.SIGTERM)
         if process.name == "cri_runtime":
             _spawn([*process.command, "--teardown"], process.log_path).wait(60)
-        shutil.rmtree(place, ignore_errors=True)  # the disk may be small, and is the next runtime's too
+        shutil.rmtree(place, ignore_errors=True)  # the disk may be small, and the next runtime uses it too
         number.close()
 
 
@@ -264,7 +264,7 @@ class Service:
         self.task = asyncio.create_task(self.make())
 
     async def stop(self) -> None:
-        """Stop it and see that it ends cleanly."""
+        """Stop the task and check that it exits cleanly."""
         if self.task is not None:
             self.task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
@@ -282,13 +282,13 @@ class Plane:
         self._kubelet_flags = kubelet_flags
 
     async def restart_kubelet(self, *flags: str) -> None:
-        """Stop the kubelet, and start it again with other flags of housekeeping."""
+        """Restart the kubelet with different housekeeping flags."""
         await self.services["kubelet"].stop()
         self._kubelet_flags[:] = flags
         self.services["kubelet"].start()
 
     async def until(self, what: Callable[[], Any], timeout_s: float = 30.0) -> Any:
-        """Await ``what()`` until it is true; returns it. NotFound counts as not yet."""
+        """Poll ``what()`` until its result is truthy, and return the result. NotFound counts as falsy."""
         last: Any = None
         try:
             async with asyncio.timeout(timeout_s):
@@ -395,7 +395,7 @@ async def _up(client: Client) -> bool:
 
 @pytest.fixture
 def manifest() -> Callable[..., core.Pod]:
-    """Makes a pod of one container: ``manifest("name", command, **spec fields as JSON)``."""
+    """A factory for single-container pods: ``manifest("name", command, **spec fields as JSON)``."""
     from control.api.codec import from_json
 
     def make(name: str, command: list[str], container: dict[str, Any] | None = None, **spec: Any) -> core.Pod:

@@ -1,7 +1,7 @@
-"""A node that runs for weeks, in seconds: small logs, a small disk, and thresholds that are met at once.
+"""Weeks of a node's operation compressed into seconds: small logs, a small disk, and thresholds met immediately.
 
-All of the node is on a file system of its own, which holds little. Containerd, the judge of ``test_pods``, rotates
-logs here as well.
+The whole node is on its own small file system. Log rotation is also tested on containerd, the reference runtime of
+``test_pods``.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ def work() -> Iterator[Path]:
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks several times a second."""
+    """Housekeeping runs several times a second."""
     monkeypatch.setattr(evictor, "INTERVAL_S", 0.2)
     monkeypatch.setattr(image_gc, "INTERVAL_S", 0.2)
 
@@ -77,13 +77,13 @@ async def _events(plane: Any, reason: str) -> list[str]:
 
 
 async def _packed(folder: Path) -> bool:
-    """Whether there are a log, an older one that is packed, and the last that was rotated."""
+    """Whether there are a current log, a compressed older one, and the most recently rotated one."""
     names = sorted(path.name for path in folder.iterdir())
     return names[0] == "0.log" and [name.endswith(".gz") for name in names] == [False, True, False]
 
 
 async def test_logs_are_rotated_and_read_as_one(plane: Any, manifest: Manifest, tmp_path: Path) -> None:
-    """Also by a reader who follows; what collectors look for is there, and goes with the pod."""
+    """This includes following readers. The files that log collectors expect exist and are removed with the pod."""
     logs = tmp_path / "pods"
     flags = ("--container-log-max-size=8Ki", "--container-log-max-files=3", "--container-log-monitor-interval=300ms")
     await plane.restart_kubelet("--eviction-hard=", f"--pod-logs-dir={logs}", *flags)
@@ -92,22 +92,22 @@ async def test_logs_are_rotated_and_read_as_one(plane: Any, manifest: Manifest, 
     script = f"i=0; while [ $i -lt {count} ]; do echo line $i; i=$((i+1)); {pause}; done; sleep 99"
     await plane.client.create(manifest("talker", ["sh", "-c", script]))
     await plane.until(lambda: plane.running("talker"))
-    wanted = [f"line {number}" for number in range(count)]
-    heard = ""
+    expected = [f"line {number}" for number in range(count)]
+    received = ""
     request = stream_pb2.LogRequest(target=stream_pb2.ContainerRef(namespace="default", pod="talker"), follow=True)
     async with asyncio.timeout(60), aclosing(_chunks(plane, request)) as chunks:
         async for data in chunks:
-            heard += data.decode()
-            if heard.endswith(f"{wanted[-1]}\n"):
+            received += data.decode()
+            if received.endswith(f"{expected[-1]}\n"):
                 break
-    assert heard.splitlines() == wanted
+    assert received.splitlines() == expected
     uid = (await plane.pod("talker")).metadata.uid
     files = logs / f"default_talker_{uid}/main"
     await plane.until(lambda: _packed(files))  # the kubelet may be rotating still
-    kept = (await _log(plane, "talker")).splitlines()
-    assert 300 < len(kept) < count
-    assert kept == wanted[-len(kept) :]
-    assert (await _log(plane, "talker", tail_lines=290)).splitlines() == wanted[-290:]
+    retained = (await _log(plane, "talker")).splitlines()
+    assert 300 < len(retained) < count
+    assert retained == expected[-len(retained) :]
+    assert (await _log(plane, "talker", tail_lines=290)).splitlines() == expected[-290:]
     (link,) = (tmp_path / "containers").iterdir()
     container = (await plane.pod("talker")).status.containerStatuses[0].containerID.rpartition("/")[2]
     assert link.name == f"talker_default_main-{container}.log"
@@ -122,7 +122,7 @@ async def _is_empty(*directories: Path) -> bool:
 
 
 @only_ours
-async def test_images_go_when_their_disk_is_full_but_not_ones_own(
+async def test_images_are_collected_when_their_disk_is_full_except_local_ones(
     plane: Any, manifest: Manifest, image_tar: Path, work: Path
 ) -> None:
     async with open_channel(plane.runtime.endpoint) as channel:
@@ -141,7 +141,7 @@ async def test_images_go_when_their_disk_is_full_but_not_ones_own(
             return str([message.result async for message in images.Build(iter([start, *context]))][-1])
 
         old = await build("mine", os.urandom(10 * MIB))
-        new = await build("mine", os.urandom(10 * MIB))  # the old one has no name now
+        new = await build("mine", os.urandom(10 * MIB))  # the old image is now untagged
         filler = work / "filler"
         free = shutil.disk_usage(work).free
         filler.write_bytes(bytes(free - DISK_MIB * MIB // 10))  # 90 % full
@@ -165,7 +165,7 @@ async def test_images_go_when_their_disk_is_full_but_not_ones_own(
 
 
 @only_ours
-async def test_a_full_disk_ends_the_pod_that_fills_it(plane: Any, manifest: Manifest, work: Path) -> None:
+async def test_a_full_disk_evicts_the_pod_that_fills_it(plane: Any, manifest: Manifest, work: Path) -> None:
     await plane.restart_kubelet(
         "--eviction-hard=nodefs.available<20%", "--eviction-pressure-transition-period=1s",
         "--image-gc-high-threshold=100",
@@ -198,7 +198,7 @@ async def _phase(plane: Any, name: str, phase: str) -> bool:
 
 
 @only_ours
-async def test_a_pod_above_its_own_limit_goes_alone(plane: Any, manifest: Manifest) -> None:
+async def test_only_the_pod_above_its_own_limit_is_evicted(plane: Any, manifest: Manifest) -> None:
     await plane.restart_kubelet("--eviction-hard=", "--image-gc-high-threshold=100")
     write = ["sh", "-c", "while :; do cat /bin/sh >> /scratch/f; sleep 0.1; done"]
     mounts = [{"name": "scratch", "mountPath": "/scratch"}]
@@ -215,8 +215,10 @@ async def test_a_pod_above_its_own_limit_goes_alone(plane: Any, manifest: Manife
 
 
 @only_ours
-async def test_short_of_memory_the_node_ends_best_effort_pods_and_takes_no_more(plane: Any, manifest: Manifest) -> None:
-    """All memory is wanted free, so the threshold is met at once and stays met."""
+async def test_under_memory_pressure_the_node_evicts_and_rejects_best_effort_pods(
+    plane: Any, manifest: Manifest
+) -> None:
+    """The threshold requires all memory to be free, so it is met immediately and stays met."""
     request = {"resources": {"requests": {"memory": "1Gi"}}}
     await plane.restart_kubelet("--eviction-hard=", "--image-gc-high-threshold=100")
     await plane.client.create(manifest("asks", SLEEP, container=request))

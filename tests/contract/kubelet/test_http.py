@@ -1,4 +1,4 @@
-"""The kubelet's HTTP API, for programs of Kubernetes; and the kubelets of Kubernetes, for our apiserver."""
+"""Our kubelet's HTTP API with Kubernetes clients, and our API server with Kubernetes kubelets."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 from protos.knarr import stream_pb2
 
-# One worker runs them all: they share a control plane per runtime, and the pods' address ranges are theirs alone.
+# One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
 
@@ -52,7 +52,7 @@ async def test_kubernetes_programs_use_the_http_api_of_the_kubelet(plane: Any, m
             await socket.send_bytes(b"\0hello\n")
             received = [message.data async for message in socket if len(message.data) > 1]
         assert received[0] == b"\1hello\n" and b'"NonZeroExitCode"' in received[-1]
-        assert [each["metadata"]["name"] for each in json.loads(await get("/pods"))["items"]] == ["asked"]
+        assert [item["metadata"]["name"] for item in json.loads(await get("/pods"))["items"]] == ["asked"]
         (live,) = json.loads(await get("/runningpods/"))["items"]
         assert live["metadata"]["uid"] == pod.metadata.uid and live["spec"]["containers"][0]["name"] == "main"
         summary = json.loads(await get("/stats/summary"))
@@ -64,7 +64,7 @@ async def test_kubernetes_programs_use_the_http_api_of_the_kubelet(plane: Any, m
         assert f"container_start_time_seconds{{{labels}}}" in resource and "node_memory_working_set_bytes" in resource
         assert "kubelet_running_pods 1" in await get("/metrics")
         assert 'probe_type="Readiness",result="successful"' in await get("/metrics/probes")
-        if plane.runtime.name != "containerd":  # Debian's has no metrics of pods
+        if plane.runtime.name != "containerd":  # Debian's containerd has no pod metrics
             assert re.search(r'container_memory_rss{container="main".*pod="asked"', await get("/metrics/cadvisor"))
             assert re.search(r'container_start_seconds_count{runtime="knarr"} [1-9]', await get("/metrics/runtime"))
         assert json.loads(await get("/configz"))["kubeletconfig"]["port"] == port
@@ -77,7 +77,7 @@ async def test_kubernetes_programs_use_the_http_api_of_the_kubelet(plane: Any, m
 async def test_the_apiserver_reaches_the_kubelets_of_kubernetes(
     plane: Any, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """By their HTTP API, which ours has too: here it counts as one of them."""
+    """It uses their HTTP API. Our kubelet serves that too, and stands in for one of them here."""
     monkeypatch.setattr(nodes, "VERSION_SUFFIX", "-other")
     await plane.client.create(manifest("far", FOREVER, hostNetwork=True))
     pod = await plane.until(lambda: plane.running("far"))
@@ -95,7 +95,7 @@ async def test_the_apiserver_reaches_the_kubelets_of_kubernetes(
     async with server:
         port = server.sockets[0].getsockname()[1]
         assert await _forward(plane, "far", port, b"abc") == b"cba"
-    if plane.runtime.name != "containerd":  # it tells nothing of a refused connection
+    if plane.runtime.name != "containerd":  # it does not report a refused connection
         with pytest.raises(errors.InternalError, match=f"port {port}.*failed"):
             await _forward(plane, "far", port, b"abc")
     used = await plane.client.get(PodMetrics, "far", namespace="default")
@@ -103,7 +103,7 @@ async def test_the_apiserver_reaches_the_kubelets_of_kubernetes(
     await plane.client.delete(core.Pod, pod.metadata.name, namespace="default")
 
 
-async def test_port_forward_passes_on_the_end_of_the_clients_data(plane: Any, manifest: Manifest) -> None:
+async def test_port_forward_propagates_the_clients_eof(plane: Any, manifest: Manifest) -> None:
     received: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def read_all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -1,4 +1,4 @@
-"""Pods on a real runtime: started, told apart, logged, executed in, stopped."""
+"""Pods on a real runtime: start, isolation, logs, exec and stop."""
 
 import asyncio
 import os
@@ -14,7 +14,7 @@ from control.client import errors
 from control.kubelet.cri import cgroups
 from protos.k8s import core_v1_pb2 as core
 
-# One worker runs them all: they share a control plane per runtime, and the pods' address ranges are theirs alone.
+# One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
 
@@ -27,7 +27,7 @@ async def test_pod_runs_with_address_logs_and_exec_and_leaves_nothing(plane: Any
     assert await log_of(plane, "web") == "started\n"
     assert await run_in(plane, "web", ["sh", "-c", "echo out; echo err >&2; exit 3"]) == ("out\n", "err\n", 3)
     assert (await run_in(plane, "web", ["sh", "-c", "read x; echo $x"], stdin=b"hello\n"))[0] == "hello\n"
-    if plane.runtime.name != "containerd":  # its WebSocket speaks v4, which cannot say that the input has ended
+    if plane.runtime.name != "containerd":  # its WebSocket uses v4, which cannot signal the end of stdin
         assert (await run_in(plane, "web", ["cat"], stdin=b"hello"))[0] == "hello"
     await plane.client.delete(core.Pod, "web", namespace="default")
     await plane.until(plane.empty)
@@ -57,7 +57,7 @@ async def test_a_running_container_gets_new_limits(plane: Any, manifest: Manifes
     assert (other.containerID, other.restartCount, other.resources.limits["memory"].string) == (
         one.containerID, 0, "120Mi",
     )  # fmt: skip
-    assert not [each for each in after.status.conditions if each.type.startswith("PodResize")]
+    assert not [condition for condition in after.status.conditions if condition.type.startswith("PodResize")]
     path = Path(f"knarr_test_{os.getpid()}", "kubepods", "burstable", f"pod{after.metadata.uid}")
     quotas = [
         file.read_text().split()[0]
@@ -70,7 +70,7 @@ async def test_a_running_container_gets_new_limits(plane: Any, manifest: Manifes
     await plane.until(plane.empty)
 
 
-async def test_a_pod_sees_its_whole_name(plane: Any, manifest: Manifest) -> None:
+async def test_a_pod_sees_its_fully_qualified_name(plane: Any, manifest: Manifest) -> None:
     command = ["sh", "-c", "cat /proc/sys/kernel/hostname"]
     await plane.client.create(manifest("full", command, subdomain="db", setHostnameAsFQDN=True, restartPolicy="Never"))
     await plane.until(lambda: pod_in_phase(plane, "full", "Succeeded"))
@@ -82,7 +82,11 @@ async def test_a_pod_sees_its_whole_name(plane: Any, manifest: Manifest) -> None
 async def _resized(plane: Any, name: str, cpu: str) -> core.Pod | None:
     pod: core.Pod = await plane.client.get(core.Pod, name, namespace="default")
     done = pod.status.containerStatuses[0].resources.limits["cpu"].string == cpu
-    return pod if done and not any(each.type == "PodResizeInProgress" for each in pod.status.conditions) else None
+    return (
+        pod
+        if done and not any(condition.type == "PodResizeInProgress" for condition in pod.status.conditions)
+        else None
+    )
 
 
 async def is_gone(path: Path) -> bool:
@@ -100,9 +104,7 @@ spec:
 """
 
 
-async def test_a_static_pod_runs_as_long_as_its_manifest_is_there(
-    plane: Any, manifest: Manifest, tmp_path: Path
-) -> None:
+async def test_a_static_pod_runs_as_long_as_its_manifest_exists(plane: Any, manifest: Manifest, tmp_path: Path) -> None:
     image = manifest("any", []).spec.containers[0].image
     file, name = tmp_path / "steady.yaml", "steady-test-node"
     file.write_text(STATIC.format(image=image, word="one"))
@@ -128,7 +130,7 @@ async def test_a_static_pod_runs_as_long_as_its_manifest_is_there(
     await plane.restart_kubelet(*CALM, f"--pod-manifest-path={tmp_path}")
     await plane.until(lambda: says("one"))
     assert (await plane.pod(name)).status.containerStatuses[0].containerID == container
-    file.write_text("kind: Po")  # half written: the pod stays
+    file.write_text("kind: Po")  # partially written: the pod stays
     await asyncio.sleep(1.5)
     assert await says("one")
     file.write_text(STATIC.format(image=image, word="two"))
@@ -178,7 +180,7 @@ async def test_environment_config_and_probes(plane: Any, manifest: Manifest) -> 
     await plane.until(lambda: plane.running("env"))
     await plane.client.delete(core.Pod, "env", namespace="default", grace_period_seconds=20)
     await run_in(plane, "env", ["rm", "/tmp/ready"])
-    await plane.until(lambda: _is_unready(plane, "env"))  # while it ends, services may still lead to it
+    await plane.until(lambda: _is_unready(plane, "env"))  # while it terminates, Services may still route to it
 
 
 async def _is_unready(plane: Any, name: str) -> bool:
@@ -186,7 +188,7 @@ async def _is_unready(plane: Any, name: str) -> bool:
     return not pod.status.containerStatuses[0].ready and pod.status.containerStatuses[0].state.HasField("running")
 
 
-async def test_hooks_run_after_the_start_and_before_the_end(plane: Any, manifest: Manifest, tmp_path: Any) -> None:
+async def test_post_start_and_pre_stop_hooks_run(plane: Any, manifest: Manifest, tmp_path: Any) -> None:
     tmp_path.chmod(0o777)
     hooks = {
         "postStart": {"exec": {"command": ["touch", "/out/started"]}},
@@ -218,9 +220,7 @@ async def test_a_pod_whose_host_port_is_taken_is_rejected(plane: Any, manifest: 
     assert await plane.running("first")
 
 
-async def test_the_end_of_the_log_is_the_message_of_a_container_that_failed_without_one(
-    plane: Any, manifest: Manifest
-) -> None:
+async def test_the_log_tail_is_the_fallback_termination_message(plane: Any, manifest: Manifest) -> None:
     policy = {"terminationMessagePolicy": "FallbackToLogsOnError"}
     scripts = {"said": "echo x; exit 1", "wrote": "echo x; echo y > /dev/termination-log; exit 1", "did": "echo x"}
     for name, script in scripts.items():
@@ -230,7 +230,7 @@ async def test_the_end_of_the_log_is_the_message_of_a_container_that_failed_with
         assert pod.status.containerStatuses[0].state.terminated.message == message
 
 
-async def test_missing_image_config_and_program_say_so(plane: Any, manifest: Manifest) -> None:
+async def test_a_missing_image_config_or_executable_is_reported(plane: Any, manifest: Manifest) -> None:
     await plane.client.create(manifest("never", FOREVER, {"image": "localhost/absent:1", "imagePullPolicy": "Never"}))
     await plane.client.create(manifest("noconf", FOREVER, {"envFrom": [{"configMapRef": {"name": "nope"}}]}))
     await plane.client.create(manifest("noprogram", ["/none"]))
@@ -307,7 +307,7 @@ async def test_a_rule_restarts_the_pod_with_its_env_file_and_hostname(plane: Any
 
 
 async def test_pod_level_limits_are_shared_and_can_be_resized(plane: Any, manifest: Manifest) -> None:
-    """Each container stays below the limit by itself. On containerd they only inherit it."""
+    """Each container alone stays below the limit. On containerd they only inherit it."""
     grow = "x=.; for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do x=$x$x; done"  # 1 MiB
     fill = f"{grow}; i=0; while [ $i -lt 24 ]; do eval v$i=\\$x; i=$((i+1)); done; echo full; sleep 1000; true"
     web = manifest(

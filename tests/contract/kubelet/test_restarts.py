@@ -7,7 +7,7 @@ from kubeletpods import FOREVER, Manifest, is_alone, log_of
 
 from protos.k8s import core_v1_pb2 as core
 
-# One worker runs them all: they share a control plane per runtime, and the pods' address ranges are theirs alone.
+# One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
 
@@ -55,21 +55,23 @@ async def test_kubelet_restart_leaves_the_pod_alone_and_finds_the_orphan(plane: 
     assert after.status.containerStatuses[0].containerID == before.status.containerStatuses[0].containerID
 
 
-async def test_kubelet_cleans_after_a_pod_that_ended_with_its_predecessor(plane: Any, manifest: Manifest) -> None:
+async def test_kubelet_cleans_up_a_pod_that_terminated_under_the_previous_kubelet(
+    plane: Any, manifest: Manifest
+) -> None:
     await plane.services["kubelet"].stop()
-    kept = plane.runtime.socket.parent / "kubelet"
-    places = kept / "pods/u-old/volumes/scratch", kept / "logs/default_old_u-old"
+    kubelet_dir = plane.runtime.socket.parent / "kubelet"
+    places = kubelet_dir / "pods/u-old/volumes/scratch", kubelet_dir / "logs/default_old_u-old"
     for place in places:
         place.mkdir(parents=True)
     plane.services["kubelet"].start()
 
     async def gone() -> bool:
-        return not (kept / "pods/u-old").exists() and not places[1].exists()
+        return not (kubelet_dir / "pods/u-old").exists() and not places[1].exists()
 
     await plane.until(gone)
 
 
-async def test_runtime_killed_and_back(plane: Any, manifest: Manifest) -> None:
+async def test_recovery_after_the_runtime_is_killed(plane: Any, manifest: Manifest) -> None:
     await plane.client.create(manifest("web", FOREVER))
     before = await plane.until(lambda: plane.running("web"))
     plane.runtime.kill()

@@ -1,4 +1,4 @@
-"""The resources that pods on a real runtime get besides their image: volumes, devices and huge pages."""
+"""Resources that pods on a real runtime get in addition to their image: volumes, devices and huge pages."""
 
 import asyncio
 import re
@@ -22,13 +22,13 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceSlice
 from protos.k8s.storage_v1_pb2 import CSIDriver, CSINode
 
-# One worker runs them all: they share a control plane per runtime, and the pods' address ranges are theirs alone.
+# One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
 
 @pytest.fixture
 def huge_pages() -> Iterator[None]:
-    """Two huge pages of 2 MiB more than before."""
+    """Reserve two additional 2 MiB huge pages."""
     number = Path("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages")
     if not number.exists():
         pytest.skip("this processor has no huge pages of 2 MiB")
@@ -50,7 +50,7 @@ async def test_a_pod_gets_huge_pages(plane: Any, manifest: Manifest, huge_pages:
         return node.status.allocatable["hugepages-2Mi"].string not in ("", "0")
 
     await plane.until(offers_pages)
-    asked = {"resources": {"limits": {"hugepages-2Mi": "4Mi", "memory": "64Mi", "cpu": "1"}}}
+    requested = {"resources": {"limits": {"hugepages-2Mi": "4Mi", "memory": "64Mi", "cpu": "1"}}}
     mounts = {"volumeMounts": [{"name": "pages", "mountPath": "/pages"}]}
     volume = {"name": "pages", "emptyDir": {"medium": "HugePages"}}
     command = [
@@ -58,7 +58,9 @@ async def test_a_pod_gets_huge_pages(plane: Any, manifest: Manifest, huge_pages:
         "-c",
         "while read -r _ at kind rest; do case $at in /pages) echo $kind $rest;; esac; done</proc/mounts",
     ]
-    await plane.client.create(manifest("big", command, {**asked, **mounts}, volumes=[volume], restartPolicy="Never"))
+    await plane.client.create(
+        manifest("big", command, {**requested, **mounts}, volumes=[volume], restartPolicy="Never")
+    )
     await plane.until(lambda: pod_in_phase(plane, "big", "Succeeded"))
     assert re.match("hugetlbfs rw,.*pagesize=2M", await log_of(plane, "big"))
     await plane.client.delete(core.Pod, "big", namespace="default")
@@ -96,7 +98,7 @@ async def test_recursive_read_only_protects_the_mounts_below(plane: Any, manifes
         assert [await outcome("ifpossible"), await outcome("enabled")] == ["protected", "protected"]
 
 
-async def test_a_file_that_a_pod_writes_to_its_claim_is_there_for_the_next(plane: Any, manifest: Manifest) -> None:
+async def test_a_file_that_a_pod_writes_to_its_claim_persists_for_the_next_pod(plane: Any, manifest: Manifest) -> None:
     claim = core.PersistentVolumeClaim()
     claim.metadata.name, claim.metadata.namespace = "data", "default"
     claim.spec.accessModes.append("ReadWriteOnce")
@@ -153,7 +155,9 @@ async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, t
 
     async def is_registered() -> bool:
         drivers = (await plane.client.get(CSINode, "test-node")).spec.drivers
-        return [(each.name, each.nodeID, each.allocatable.count) for each in drivers] == [(DRIVER, "here", 9)]
+        return [(csi_driver.name, csi_driver.nodeID, csi_driver.allocatable.count) for csi_driver in drivers] == [
+            (DRIVER, "here", 9)
+        ]
 
     await plane.until(is_registered)
     assert (await plane.client.get(core.Node, "test-node")).metadata.labels["test/zone"] == "z1"
@@ -163,9 +167,11 @@ async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, t
     }  # fmt: skip
     head = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "far"}}
     await plane.client.create(from_json({**head, "spec": spec}))
-    wanted = {"accessModes": ["ReadWriteMany"], "storageClassName": "none", "volumeName": "far"}
+    claim_spec = {"accessModes": ["ReadWriteMany"], "storageClassName": "none", "volumeName": "far"}
     head = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "far", "namespace": "default"}}
-    await plane.client.create(from_json({**head, "spec": {**wanted, "resources": {"requests": {"storage": "1Mi"}}}}))
+    await plane.client.create(
+        from_json({**head, "spec": {**claim_spec, "resources": {"requests": {"storage": "1Mi"}}}})
+    )
     mounts = {"volumeMounts": [{"name": "far", "mountPath": "/far"}, {"name": "own", "mountPath": "/own"}]}
     volumes = [
         {"name": "far", "persistentVolumeClaim": {"claimName": "far"}},
@@ -179,7 +185,7 @@ async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, t
     published = [request for call, request in driver.received if call == "publish"]
     assert [request.volume_context.get("a") for request in published if request.volume_id == "vol-1"] == ["b", "b"]
     assert {request.volume_context.get("csi.storage.k8s.io/pod.name") for request in published} == {None, "one", "two"}
-    await plane.restart_kubelet(*CALM)  # it knows what its predecessor has mounted
+    await plane.restart_kubelet(*CALM)  # it knows what the previous instance mounted
     await plane.client.delete(core.Pod, "one", namespace="default")
     await plane.until(lambda: is_alone(plane, "two"))
     await plane.until(lambda: _count(driver, "unpublish", 2))
@@ -265,7 +271,7 @@ async def test_a_device_plugin_gives_each_pod_its_own_device(plane: Any, manifes
         await plane.until(lambda: offers("2", "2"))
         await create("one")
         await plane.until(lambda: has_logged(plane, "one", "has b"))
-        await plane.restart_kubelet(*CALM)  # the plugin registers again, and "b" stays taken
+        await plane.restart_kubelet(*CALM)  # the plugin registers again, and "b" stays allocated
         await create("two")
         await plane.until(lambda: has_logged(plane, "two", "has a"))
         await create("three", nodeName="test-node")
@@ -353,7 +359,7 @@ async def test_sub_path_is_made_and_a_link_out_of_the_volume_refused(plane: Any,
     assert "subPath sub leads out of the volume" in pod.status.containerStatuses[0].state.waiting.message
 
 
-async def test_an_empty_dir_in_memory_goes_with_its_pod(plane: Any, manifest: Manifest) -> None:
+async def test_a_memory_backed_empty_dir_is_removed_with_its_pod(plane: Any, manifest: Manifest) -> None:
     volumes = [{"name": "secrets", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}]
     mount = {"volumeMounts": [{"name": "secrets", "mountPath": "/secrets"}]}
     await plane.client.create(

@@ -1,9 +1,9 @@
 # ruff: noqa: ASYNC230, PTH100, PTH123, RUF005, UP031 (it has to run on Python 3.7)
-"""raftos and ``raftstore.replicated`` under the same program: ``PYTHON measure.py raftos|raftstore.replicated``.
+"""Benchmarks raftos and ``raftstore.replicated`` with one program: ``PYTHON measure.py raftos|raftstore.replicated``.
 
-Three nodes, each a process of the interpreter that runs this. Prints writes per second of one writer and of sixteen,
-how many of sixteen concurrent writes were answered, and acknowledged writes that are gone after SIGKILL of all nodes
-and a restart. Runs on Python 3.7, the newest on which raftos runs, and later.
+Runs three nodes, each a process of the current interpreter. Prints writes per second with one writer and with sixteen,
+how many of sixteen concurrent writes got a response, and the acknowledged writes lost after SIGKILL of all nodes and a
+restart. Runs on Python 3.7, the newest that raftos supports, and later.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ import tempfile
 import time
 
 SECONDS = 5.0
-SCRIPT = os.path.abspath(__file__)  # Python 3.7 has it relative, and main changes the directory
+SCRIPT = os.path.abspath(__file__)  # relative on Python 3.7, and main changes the directory
 
 
 async def node(module, port, ports, phase):
@@ -28,7 +28,7 @@ async def node(module, port, ports, phase):
     await raftos.register(me, cluster=["127.0.0.1:" + other for other in ports if other != port])
     await raftos.wait_until_leader(me)
     if phase == "read":
-        await raftos.Replicated(name="after").set(0)  # by which a leader commits what was before
+        await raftos.Replicated(name="after").set(0)  # this makes a leader commit earlier entries
         with open("acknowledged") as file:
             names = file.read().split()
         missing = [name for name in names if await raftos.Replicated(name=name).get() is None]
@@ -57,7 +57,7 @@ def start(module, ports, phase):
 
 
 def finish(processes):
-    """Until one has done its work; then all are killed."""
+    """Run until one node has finished its work, then kill all of them."""
     while all(process.poll() is None for process in processes):
         time.sleep(0.1)
     for process in processes:
@@ -68,11 +68,11 @@ def finish(processes):
 def main():
     module = sys.argv[1]
     sockets = [socket.socket() for _ in range(3)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    ports = [str(each.getsockname()[1]) for each in sockets]
-    for each in sockets:
-        each.close()
+    for sock in sockets:
+        sock.bind(("127.0.0.1", 0))
+    ports = [str(sock.getsockname()[1]) for sock in sockets]
+    for sock in sockets:
+        sock.close()
     directory = tempfile.mkdtemp()
     os.chdir(directory)
     try:

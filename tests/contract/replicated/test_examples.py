@@ -12,7 +12,7 @@ from claims import free_port
 
 pytestmark = pytest.mark.timeout(180)
 
-# raftos' examples/node.py as its README describes it; the lines marked with + are this test's: it must see and hurry.
+# raftos' examples/node.py as its README describes it. The lines marked with + add output and speed for this test.
 NODE = """
 import argparse
 import asyncio
@@ -91,7 +91,7 @@ class Nodes:
         return [id for port in self.ports for id in self.lines(port, "acknowledged")]
 
     def wait_for_writer(self, more: int = 5) -> str:
-        """The port of a running node that has acknowledged so many more."""
+        """Return the port of a running node that has acknowledged the given number of additional writes."""
         before = {port: len(self.lines(port, "acknowledged")) for port in self.ports}
         while True:
             for port, process in self.processes.items():
@@ -128,7 +128,7 @@ def test_acknowledged_values_survive_killed_leaders(nodes: Nodes) -> None:
         assert [id for id in acknowledged if f"'{id}'" not in values] == []
 
 
-def test_acknowledged_values_survive_the_death_of_all(nodes: Nodes) -> None:
+def test_acknowledged_values_survive_killing_all_nodes(nodes: Nodes) -> None:
     nodes.start()
     nodes.wait_for_writer(20)
     for port in nodes.ports:

@@ -86,7 +86,7 @@ class ProcessSession:
 
 @pytest.fixture(params=["asyncio", "uvloop"], autouse=True)
 def event_loop_policy(request: pytest.FixtureRequest) -> asyncio.AbstractEventLoopPolicy:
-    """The daemon runs on uvloop, in-process clusters may run on asyncio: both must do."""
+    """The daemon runs on uvloop and in-process clusters may run on asyncio, so both must work."""
     return uvloop.EventLoopPolicy() if request.param == "uvloop" else asyncio.DefaultEventLoopPolicy()
 
 
@@ -142,14 +142,14 @@ def exec_url(
 
 @pytest.fixture
 async def http() -> AsyncIterator[aiohttp.ClientSession]:
-    """A client of somebody else's making."""
+    """A third-party client."""
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=60)) as session:
         yield session
 
 
 @pytest.fixture
 async def echo() -> AsyncIterator[int]:
-    """The port of a server that echoes until the client half-closes, then says ``bye`` and ends."""
+    """The port of a server that echoes until the client half-closes, then sends ``bye`` and closes."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(65536):
@@ -164,7 +164,7 @@ async def echo() -> AsyncIterator[int]:
 
 @pytest.fixture
 def dial() -> Callable[[int], Awaitable[socket.socket]]:
-    """Connects to a port of this machine, as the runtime does inside a pod."""
+    """Connects to a port on the host, as the runtime does inside a pod."""
 
     async def connect(port: int) -> socket.socket:
         sock = socket.socket()

@@ -1,4 +1,4 @@
-"""URLs and plain HTTP: what a token is good for, and how wrong requests are answered."""
+"""URLs and plain HTTP: token validity, and responses to invalid requests."""
 
 import asyncio
 from collections.abc import Callable
@@ -11,44 +11,44 @@ from cri_runtime.service.streaming import PENDING, StreamingServer, TooManyPendi
 SPDY = {"Connection": "Upgrade", "Upgrade": "SPDY/3.1"}
 
 
-async def test_a_url_is_good_once(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
+async def test_a_url_is_single_use(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
     url = exec_url("true")
     async with http.ws_connect(url, protocols=["v5.channel.k8s.io"]) as ws:
         async for _ in ws:
             pass
-    async with http.get(url) as answer:
-        assert (answer.status, "once" in await answer.text()) == (404, True)
+    async with http.get(url) as response:
+        assert (response.status, "once" in await response.text()) == (404, True)
 
 
 async def test_a_url_of_another_kind_is_unknown(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
-    async with http.get(exec_url("true").replace("/exec/", "/attach/")) as answer:
-        assert answer.status == 404
+    async with http.get(exec_url("true").replace("/exec/", "/attach/")) as response:
+        assert response.status == 404
 
 
 @pytest.mark.parametrize("path", ["/", "/exec", "/exec/", "/exec/unknown", "/x/y/z"])
 async def test_unknown_paths_are_404(http: aiohttp.ClientSession, server: StreamingServer, path: str) -> None:
-    async with http.post(server.base_url + path) as answer:
-        assert answer.status == 404
+    async with http.post(server.base_url + path) as response:
+        assert response.status == 404
 
 
 async def test_only_get_and_post(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
-    async with http.put(exec_url("true")) as answer:
-        assert answer.status == 405
+    async with http.put(exec_url("true")) as response:
+        assert response.status == 405
 
 
 async def test_a_plain_request_is_asked_to_upgrade(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
-    async with http.get(exec_url("true")) as answer:
-        assert (answer.status, "upgrade" in await answer.text()) == (400, True)
+    async with http.get(exec_url("true")) as response:
+        assert (response.status, "upgrade" in await response.text()) == (400, True)
 
 
 async def test_spdy_without_a_protocol_is_400_and_with_an_unknown_one_403(
     http: aiohttp.ClientSession, exec_url: Callable[..., str]
 ) -> None:
-    async with http.post(exec_url("true"), headers=SPDY) as answer:
-        assert answer.status == 400
-    async with http.post(exec_url("true"), headers={**SPDY, "X-Stream-Protocol-Version": "v9"}) as answer:
-        assert answer.status == 403
-        assert "v4.channel.k8s.io" in answer.headers.getall("X-Accepted-Stream-Protocol-Versions")
+    async with http.post(exec_url("true"), headers=SPDY) as response:
+        assert response.status == 400
+    async with http.post(exec_url("true"), headers={**SPDY, "X-Stream-Protocol-Version": "v9"}) as response:
+        assert response.status == 403
+        assert "v4.channel.k8s.io" in response.headers.getall("X-Accepted-Stream-Protocol-Versions")
 
 
 @pytest.mark.parametrize("junk", [b"junk\r\n\r\n", b"GET / HTTP/9\r\n\r\n", b"GET / HTTP/1.1\r\n bad\r\n\r\n"])
@@ -59,7 +59,7 @@ async def test_a_request_that_is_not_http_gets_400(server: StreamingServer, junk
     writer.close()
 
 
-async def test_an_endless_head_is_refused(server: StreamingServer) -> None:
+async def test_unbounded_headers_are_rejected(server: StreamingServer) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", int(server.base_url.rpartition(":")[2]))
     writer.write(b"GET / HTTP/1.1\r\nX: " + b"x" * 200_000)
     assert (await reader.read(12)) == b"HTTP/1.1 400"

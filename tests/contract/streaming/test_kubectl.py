@@ -1,7 +1,7 @@
-"""kubectl's exec, attach and port-forward, each over WebSocket and SPDY, straight onto our stream protocols.
+"""kubectl's exec, attach and port-forward against our stream protocols, each over WebSocket and SPDY.
 
-A stand-in for the apiserver answers kubectl's discovery and hands its upgrades to the code that the streaming server
-runs: kubectl is the only widely packaged client of SPDY/3.1 as Kubernetes speaks it.
+A fake API server responds to kubectl's discovery and passes its upgrades to the streaming server's code. kubectl is the
+only widely packaged client of SPDY/3.1 as Kubernetes uses it.
 """
 
 import asyncio
@@ -50,7 +50,7 @@ both = pytest.mark.parametrize("transport", [{}, SPDY], ids=["websocket", "spdy"
 
 
 class Cluster:
-    """A pod that lives in this process."""
+    """An in-process pod."""
 
     def __init__(self, sessions: list[Any], make: Callable[..., Any], dial: Callable[[int], Awaitable[Any]]) -> None:
         self.sessions = sessions
@@ -113,7 +113,7 @@ async def cluster(sessions: list[Any], make_session: Callable[..., Any], dial: A
 async def kubectl(
     cluster: Cluster, tmp_path: Path
 ) -> AsyncIterator[Callable[..., Awaitable[asyncio.subprocess.Process]]]:
-    """Starts kubectl against the stand-in."""
+    """Starts kubectl against the fake API server."""
     async with await asyncio.start_server(cluster.serve, "127.0.0.1", 0, limit=HEAD_BYTES) as listener:
         port = listener.sockets[0].getsockname()[1]
 
@@ -138,7 +138,7 @@ async def test_exec_carries_outputs_and_the_exit_code(
 
 
 @both
-async def test_exec_takes_input_to_its_end(kubectl: Any, transport: dict[str, str]) -> None:
+async def test_exec_reads_stdin_until_eof(kubectl: Any, transport: dict[str, str]) -> None:
     data = bytes(range(256)) * 4096
     process = await kubectl(transport, "exec", "-i", "p", "--", "sh", "-c", "cat; echo end")
     out, _ = await process.communicate(data)
@@ -158,9 +158,9 @@ async def test_exec_on_a_terminal_follows_its_size(kubectl: Any, cluster: Cluste
     await (await cluster.opened.get()).resized.wait()
     os.write(keyboard, b"go\n")
     await process.wait()
-    said = b""
-    while b"37 101" not in said:
-        said += os.read(keyboard, 4096)  # a terminal gives what was written before in pieces; EIO after the last
+    output = b""
+    while b"37 101" not in output:
+        output += os.read(keyboard, 4096)  # a terminal returns earlier output in chunks, then EIO
     os.close(keyboard)
     assert process.returncode == 3
     assert (101, 37) in cluster.sessions[0].sizes
@@ -198,7 +198,7 @@ async def test_port_forward_carries_many_connections(
 
 
 @both
-async def test_port_forward_to_a_closed_port_tells_why(kubectl: Any, transport: dict[str, str]) -> None:
+async def test_port_forward_to_a_closed_port_reports_the_reason(kubectl: Any, transport: dict[str, str]) -> None:
     process = await kubectl(transport, "port-forward", "p", ":1")
     port = int((await process.stdout.readline()).decode().split(" -> ")[0].rpartition(":")[2])
     reader, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -1,4 +1,4 @@
-"""Port-forward over WebSocket channels, by aiohttp's client, as the Python clients of Kubernetes do it."""
+"""Port-forward over WebSocket channels with aiohttp's client, as the Kubernetes Python clients do it."""
 
 import asyncio
 import socket
@@ -14,10 +14,10 @@ V4 = "v4.channel.k8s.io"
 
 
 async def collect(ws: aiohttp.ClientWebSocketResponse) -> dict[int, bytes]:
-    got: dict[int, bytes] = {}
+    received: dict[int, bytes] = {}
     async for message in ws:
-        got[message.data[0]] = got.get(message.data[0], b"") + message.data[1:]
-    return got
+        received[message.data[0]] = received.get(message.data[0], b"") + message.data[1:]
+    return received
 
 
 @pytest.mark.parametrize("protocols", [(V4,), ("v5.channel.k8s.io", V4), ()], ids=["v4", "v5 first", "none"])
@@ -26,24 +26,24 @@ async def test_each_port_has_a_data_and_an_error_channel(
 ) -> None:
     async with http.ws_connect(server.port_forward_url(dial, [echo, 1]), protocols=protocols) as ws:
         await ws.send_bytes(b"\x00hello")
-        got: dict[int, bytes] = {}
-        while not (got.get(0, b"").endswith(b"hello") and len(got.get(3, b"")) > 2):
+        received: dict[int, bytes] = {}
+        while not (received.get(0, b"").endswith(b"hello") and len(received.get(3, b"")) > 2):
             message = await ws.receive_bytes()
-            got[message[0]] = got.get(message[0], b"") + message[1:]
+            received[message[0]] = received.get(message[0], b"") + message[1:]
         await ws.close()
-    assert got[0] == struct.pack("<H", echo) + b"hello"
-    assert got[1] == struct.pack("<H", echo)
-    assert got[3].startswith(struct.pack("<H", 1) + b"error forwarding port 1 to pod")
+    assert received[0] == struct.pack("<H", echo) + b"hello"
+    assert received[1] == struct.pack("<H", echo)
+    assert received[3].startswith(struct.pack("<H", 1) + b"error forwarding port 1 to pod")
 
 
-async def test_the_end_of_every_connection_closes(
+async def test_the_websocket_closes_when_every_connection_has_closed(
     http: aiohttp.ClientSession, server: StreamingServer, dial: Any
 ) -> None:
     async with http.ws_connect(server.port_forward_url(dial, [1, 2]), protocols=[V4]) as ws:
-        got = await collect(ws)
+        received = await collect(ws)
         assert ws.close_code == 1000
-    assert b"error forwarding port" in got[1]
-    assert b"error forwarding port" in got[3]
+    assert b"error forwarding port" in received[1]
+    assert b"error forwarding port" in received[3]
 
 
 async def test_channels_without_ports_in_the_rpc_are_refused(
@@ -54,8 +54,8 @@ async def test_channels_without_ports_in_the_rpc_are_refused(
     assert refused.value.status == 400
 
 
-async def test_v5_ends_one_direction_alone(http: aiohttp.ClientSession, server: StreamingServer) -> None:
-    """The port answers once it has heard everything; what comes after the end is dropped."""
+async def test_v5_half_closes_one_direction(http: aiohttp.ClientSession, server: StreamingServer) -> None:
+    """The port responds once it has received everything; data sent after the half-close is dropped."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"heard %d" % len(await reader.read()))
@@ -73,5 +73,5 @@ async def test_v5_ends_one_direction_alone(http: aiohttp.ClientSession, server: 
             await ws.send_bytes(bytes([255, 0]))
             for _ in range(20):
                 await ws.send_bytes(b"\x00more")
-            got = await collect(ws)
-    assert got[0] == struct.pack("<H", port) + b"heard 5"
+            received = await collect(ws)
+    assert received[0] == struct.pack("<H", port) + b"heard 5"

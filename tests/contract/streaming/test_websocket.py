@@ -1,4 +1,4 @@
-"""Exec over WebSocket channels, by aiohttp's client."""
+"""Exec over WebSocket channels, with aiohttp's client."""
 
 import asyncio
 import base64
@@ -17,25 +17,25 @@ V5, V4 = "v5.channel.k8s.io", "v4.channel.k8s.io"
 
 
 async def drain(ws: aiohttp.ClientWebSocketResponse) -> dict[int, bytes]:
-    """Everything until the close, by channel."""
-    got: dict[int, bytes] = {}
+    """Return everything received until the connection closes, by channel."""
+    received: dict[int, bytes] = {}
     async for message in ws:
         assert message.type == aiohttp.WSMsgType.BINARY
-        got[message.data[0]] = got.get(message.data[0], b"") + message.data[1:]
+        received[message.data[0]] = received.get(message.data[0], b"") + message.data[1:]
     assert ws.close_code == 1000
-    return got
+    return received
 
 
 @pytest.mark.parametrize("protocol", [V5, V4])
-async def test_outputs_come_apart_and_the_status_tells_the_exit_code(
+async def test_outputs_are_separate_and_the_status_reports_the_exit_code(
     http: aiohttp.ClientSession, exec_url: Callable[..., str], protocol: str
 ) -> None:
     url = exec_url("sh", "-c", "echo out; echo err >&2; exit 7")
     async with http.ws_connect(url, protocols=[protocol]) as ws:
         assert ws.protocol == protocol
-        got = await drain(ws)
-    assert (got[1], got[2]) == (b"out\n", b"err\n")
-    status = json.loads(got[3])
+        received = await drain(ws)
+    assert (received[1], received[2]) == (b"out\n", b"err\n")
+    status = json.loads(received[3])
     assert (status["status"], status["reason"]) == ("Failure", "NonZeroExitCode")
     assert status["details"]["causes"] == [{"reason": "ExitCode", "message": "7"}]
 
@@ -45,19 +45,17 @@ async def test_success_is_a_status_too(http: aiohttp.ClientSession, exec_url: Ca
         assert json.loads((await drain(ws))[3]) == {"metadata": {}, "status": "Success"}
 
 
-async def test_v5_half_close_ends_stdin_alone(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
+async def test_v5_half_close_closes_only_stdin(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
     url = exec_url("sh", "-c", "cat; echo end", stdin=True)
     async with http.ws_connect(url, protocols=[V5]) as ws:
         await ws.send_bytes(b"\x00hello ")
         await ws.send_bytes(b"\x00world ")
         await ws.send_bytes(b"\xff\x00")
-        got = await drain(ws)
-    assert got[1] == b"hello world end\n"
+        received = await drain(ws)
+    assert received[1] == b"hello world end\n"
 
 
-async def test_a_megabyte_goes_both_ways_and_arrives_whole(
-    http: aiohttp.ClientSession, exec_url: Callable[..., str]
-) -> None:
+async def test_a_megabyte_round_trips_intact(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
     data = bytes(range(256)) * 8192
     async with http.ws_connect(exec_url("cat", stdin=True), protocols=[V5], max_msg_size=0) as ws:
 
@@ -67,9 +65,9 @@ async def test_a_megabyte_goes_both_ways_and_arrives_whole(
             await ws.send_bytes(b"\xff\x00")
 
         sending = asyncio.create_task(send())
-        got = await drain(ws)
+        received = await drain(ws)
         await sending
-    assert got[1] == data
+    assert received[1] == data
 
 
 async def test_a_terminal_is_resized_and_merges_the_outputs(
@@ -79,25 +77,25 @@ async def test_a_terminal_is_resized_and_merges_the_outputs(
     async with http.ws_connect(url, protocols=[V5]) as ws:
         await ws.send_bytes(b"\x04" + json.dumps({"Width": 101, "Height": 37}).encode())
         await ws.send_bytes(b"\x00go\r")
-        got = await drain(ws)
+        received = await drain(ws)
     assert sessions[0].sizes == [(101, 37)]
-    assert b"37 101\r\nerr\r\n" in got[1]
-    assert json.loads(got[3])["details"]["causes"][0]["message"] == "3"
+    assert b"37 101\r\nerr\r\n" in received[1]
+    assert json.loads(received[3])["details"]["causes"][0]["message"] == "3"
 
 
 async def test_base64_channels(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
     url = exec_url("sh", "-c", 'read line; echo "<$line>"', stdin=True)
     async with http.ws_connect(url, protocols=["v4.base64.channel.k8s.io"]) as ws:
         await ws.send_str("0" + base64.b64encode(b"text\n").decode())
-        got: dict[str, bytes] = {}
+        received: dict[str, bytes] = {}
         async for message in ws:
             assert message.type == aiohttp.WSMsgType.TEXT
-            got[message.data[0]] = got.get(message.data[0], b"") + base64.b64decode(message.data[1:])
-    assert got["1"] == b"<text>\n"
-    assert json.loads(got["3"])["status"] == "Success"
+            received[message.data[0]] = received.get(message.data[0], b"") + base64.b64decode(message.data[1:])
+    assert received["1"] == b"<text>\n"
+    assert json.loads(received["3"])["status"] == "Success"
 
 
-async def test_the_oldest_protocol_tells_failures_in_text(
+async def test_the_oldest_protocol_reports_failures_as_text(
     http: aiohttp.ClientSession, exec_url: Callable[..., str]
 ) -> None:
     async with http.ws_connect(exec_url("false")) as ws:
@@ -105,7 +103,7 @@ async def test_the_oldest_protocol_tells_failures_in_text(
         assert b"exit status 1" in (await drain(ws))[3]
 
 
-async def test_a_client_that_leaves_ends_the_exec(
+async def test_a_client_disconnect_closes_the_exec(
     http: aiohttp.ClientSession, exec_url: Callable[..., str], opened: asyncio.Queue[Any]
 ) -> None:
     async with http.ws_connect(exec_url("sleep", "1000"), protocols=[V5]):
@@ -114,10 +112,10 @@ async def test_a_client_that_leaves_ends_the_exec(
         await asyncio.to_thread(session.process.wait)
 
 
-async def test_a_client_that_reads_nothing_stops_the_process_not_the_memory(
+async def test_a_client_that_does_not_read_blocks_the_process_instead_of_growing_memory(
     exec_url: Callable[..., str], opened: asyncio.Queue[Any]
 ) -> None:
-    """``yes`` fills the sockets' and the pipe's buffers and then stands still, while the client is alive and silent."""
+    """``yes`` fills the socket and pipe buffers and then blocks, while the client stays connected without reading."""
     url = exec_url("yes")
     host, port = url.split("/")[2].split(":")
     _, writer = await asyncio.open_connection(host, int(port), limit=1)
@@ -133,7 +131,7 @@ async def test_a_client_that_reads_nothing_stops_the_process_not_the_memory(
 
 
 def wait_until_still(pid: int) -> None:
-    """Until the process, which has begun to write, wrote nothing for a while."""
+    """Wait until the process has started writing and then written nothing for a while."""
     before = 0
     while before != (before := written(pid)) or not before:
         time.sleep(0.3)
@@ -144,13 +142,13 @@ def written(pid: int) -> int:
     return int(fields["wchar"])
 
 
-async def test_a_background_child_holding_stdout_does_not_hold_the_exec(
+async def test_a_background_child_holding_stdout_does_not_block_the_exec(
     http: aiohttp.ClientSession, exec_url: Callable[..., str]
 ) -> None:
     async with asyncio.timeout(25):
         async with http.ws_connect(exec_url("sh", "-c", "sleep 30 & echo started"), protocols=[V5]) as ws:
-            got = await drain(ws)
-    assert got[1] == b"started\n"
+            received = await drain(ws)
+    assert received[1] == b"started\n"
 
 
 async def test_pings_are_answered(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
@@ -163,7 +161,9 @@ async def test_pings_are_answered(http: aiohttp.ClientSession, exec_url: Callabl
         await drain(ws)
 
 
-async def test_a_session_that_cannot_be_had_is_a_status(http: aiohttp.ClientSession, server: StreamingServer) -> None:
+async def test_a_failure_to_open_a_session_is_reported_as_a_status(
+    http: aiohttp.ClientSession, server: StreamingServer
+) -> None:
     async def opener() -> Any:
         raise StreamRefused("container abc is not running")
 
@@ -173,7 +173,7 @@ async def test_a_session_that_cannot_be_had_is_a_status(http: aiohttp.ClientSess
     assert (status["reason"], status["message"]) == ("InternalError", "container abc is not running")
 
 
-async def test_an_unknown_protocol_is_refused_with_the_known_ones(
+async def test_an_unknown_protocol_is_rejected_with_a_list_of_supported_ones(
     http: aiohttp.ClientSession, exec_url: Callable[..., str]
 ) -> None:
     with pytest.raises(aiohttp.WSServerHandshakeError) as refused:

@@ -1,6 +1,6 @@
 """Runs ctl command lines in one process, because starting Python takes longer than a command.
 
-Reads one JSON array of words per line. Writes the exit code, stderr, and whether the fast path did the work.
+Reads one JSON array of arguments per line. Writes the exit code, stderr, and whether the fast path did the work.
 """
 
 import io

@@ -125,7 +125,7 @@ class Cluster:
             request(connection, "POST", "/api/v1/namespaces", {"metadata": {"name": namespace}})
             for obj in yaml_documents((FILES / "objects.yaml").read_text().replace("NS", namespace)):
                 if re.search(USED_BY[obj["kind"]], script):
-                    request(connection, "POST", collection_of(obj, namespace), obj)
+                    request(connection, "POST", collection_path(obj, namespace), obj)
         codes = [self._run_command(client, command.replace("NS", namespace), namespace) for command in commands]
         with closing(self.connect()) as connection:
             text = json.dumps(collect(connection, namespace, script)).replace(namespace, "NS")
@@ -134,12 +134,12 @@ class Cluster:
         return codes, json.loads(text)
 
     def _run_command(self, client: str, command: str, namespace: str) -> int:
-        words = shlex.split(command.removeprefix("kubectl "))
-        if f"run={namespace}" not in words:  # this selector stands in for the namespace, with -A
-            words.insert(0, f"--namespace={namespace}")
+        args = shlex.split(command.removeprefix("kubectl "))
+        if f"run={namespace}" not in args:  # this selector stands in for the namespace, with -A
+            args.insert(0, f"--namespace={namespace}")
         if client == "kubectl" or command.startswith("kubectl "):
             done = subprocess.run(
-                [*self._kubectl, *words],
+                [*self._kubectl, *args],
                 input="y\n",
                 capture_output=True,
                 text=True,
@@ -152,9 +152,9 @@ class Cluster:
         else:
             assert self._worker.stdin and self._worker.stdout
             flags = [f"--state-dir={self._workdir}", *([FULL_PATH] if client == "full" else [])]
-            if "--raw" in words:  # it needs the HTTP API
+            if "--raw" in args:  # it needs the HTTP API
                 flags.append(f"--config={self._workdir}/http-config")
-            print(json.dumps([*flags, *words]), file=self._worker.stdin, flush=True)
+            print(json.dumps([*flags, *args]), file=self._worker.stdin, flush=True)
             code, stderr, is_fast = json.loads(self._worker.stdout.readline())
             self.fast_commands += is_fast
         self.log.append(f"{client}: {command} -> {code} {stderr.strip()[:300]}")
@@ -194,7 +194,7 @@ def request(connection: http.client.HTTPSConnection, method: str, path: str, bod
     return content
 
 
-def collection_of(obj: Any, namespace: str) -> str:
+def collection_path(obj: Any, namespace: str) -> str:
     group = f"/{'api' if obj['apiVersion'] == 'v1' else 'apis'}/{obj['apiVersion']}"
     return f"{group}{'' if obj['kind'] == 'Node' else f'/namespaces/{namespace}'}/{obj['kind'].lower()}s"
 
@@ -390,11 +390,11 @@ NOT_COMPARED = {
 }
 
 
-def flags_of(command: Any, path: str) -> Iterator[tuple[str, list[str]]]:
+def command_flags(command: Any, path: str) -> Iterator[tuple[str, list[str]]]:
     """The path of each command with the names of each of its flags."""
     if isinstance(command, Group):
         for name in command.commands:
-            yield from flags_of(command.find(name), f"{path} {name}")
+            yield from command_flags(command.find(name), f"{path} {name}")
     for parameter in command.parameters:
         if parameter.kind == "option" and parameter.name not in ("template", "owners"):  # they only format the output
             yield path, [name.partition("/")[0] for name in parameter.names if name.startswith("-")]
@@ -407,7 +407,7 @@ def test_every_flag_of_a_mutating_command_has_a_scenario() -> None:
     missing = [
         f"{path} {names[-1]}"
         for verb in MUTATING.split()
-        for path, names in flags_of(ROOT.find(verb), verb)
+        for path, names in command_flags(ROOT.find(verb), verb)
         if not {path, f"{path} {names[-1]}", f"{verb} {names[-1]}"} & NOT_COMPARED.keys()
         and not any((verb, name) in used for name in names)
     ]
