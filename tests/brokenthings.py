@@ -1,7 +1,7 @@
-"""Mistakes that people make in manifests, each with what ``ctl why`` has to say first, and how its first step helps.
+"""Common mistakes in manifests, each with the expected first line of ``ctl why`` and the effect of its first step.
 
-The cluster has the nodes NODE, NODE-2 with a taint, and NODE-3, which is cordoned. Words in capitals, such
-as REGISTRY, stand for what the test provides, in manifests and in steps.
+The cluster has the nodes NODE, NODE-2 with a taint, and NODE-3, which is cordoned. Uppercase words in manifests and
+steps, such as REGISTRY, are placeholders for values that the test provides.
 """
 
 from dataclasses import dataclass
@@ -14,9 +14,9 @@ Manifest = dict[str, Any]
 
 @dataclass(frozen=True)
 class Broken:
-    """``words`` name the object for ``ctl why``, and ``cause`` is a pattern for the first line of the answer.
+    """``words`` identify the object for ``ctl why``, and ``cause`` is a pattern for the first line of its output.
 
-    If the first step only informs, its output contains ``shows``. Otherwise the step has to mend the object.
+    If the first step is only informational, its output contains ``shows``. Otherwise the step must fix the object.
     """
 
     words: str

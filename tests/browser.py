@@ -1,4 +1,4 @@
-"""Chromium without a window, driven by its DevTools protocol."""
+"""Headless Chromium, driven by its DevTools protocol."""
 
 import asyncio
 import base64
@@ -26,7 +26,7 @@ class Browser:
         self._answers: dict[int, asyncio.Future[Any]] = {}
         self._calls = 0
         self.problems: list[str] = []
-        """Errors of scripts, and what the page's policy has refused."""
+        """Script errors, and violations of the page's content security policy."""
 
     async def __aenter__(self) -> Self:
         output = asyncio.subprocess.DEVNULL
@@ -36,8 +36,8 @@ class Browser:
             while not file.exists() or len(file.read_text().split()) < 2:  # noqa: ASYNC110 - another process writes it
                 await asyncio.sleep(0.05)
         self._http = aiohttp.ClientSession()
-        async with self._http.get(f"http://127.0.0.1:{file.read_text().split()[0]}/json") as answer:
-            [self._page] = [each for each in await answer.json() if each["type"] == "page"]
+        async with self._http.get(f"http://127.0.0.1:{file.read_text().split()[0]}/json") as response:
+            [self._page] = [target for target in await response.json() if target["type"] == "page"]
         self._socket = await self._http.ws_connect(self._page["webSocketDebuggerUrl"], max_msg_size=0)
         self._reader = asyncio.create_task(self._read())
         for domain in ("Page", "Runtime", "Log"):
@@ -61,20 +61,20 @@ class Browser:
     async def call(self, method: str, **parameters: Any) -> Any:
         """Call a method of the protocol."""
         self._calls += 1
-        answer = self._answers[self._calls] = asyncio.get_running_loop().create_future()
+        future = self._answers[self._calls] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": self._calls, "method": method, "params": parameters})
-        response = await answer
+        response = await future
         assert "error" not in response, response
         return response["result"]
 
     async def run(self, script: str) -> Any:
-        """The value of a JavaScript expression."""
+        """Evaluate a JavaScript expression and return its value."""
         response = await self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in response, response
         return response["result"].get("value")
 
     async def sees(self, text: str, selector: str = "body", timeout_s: float = 60) -> None:
-        """Wait until the element shows a text."""
+        """Wait until the element contains ``text``."""
         script = f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"
         seen = ""
         try:
@@ -88,9 +88,9 @@ class Browser:
         """Press keys, given by their names or characters."""
         for key in keys:
             text = {"Enter": "\r"}.get(key, key if len(key) == 1 else "")
-            named = {"key": key, "windowsVirtualKeyCode": KEY_CODES.get(key, 0)}
-            await self.call("Input.dispatchKeyEvent", type="keyDown", text=text, **named)
-            await self.call("Input.dispatchKeyEvent", type="keyUp", **named)
+            parameters = {"key": key, "windowsVirtualKeyCode": KEY_CODES.get(key, 0)}
+            await self.call("Input.dispatchKeyEvent", type="keyDown", text=text, **parameters)
+            await self.call("Input.dispatchKeyEvent", type="keyUp", **parameters)
 
     async def choose(self, text: str, key: str = "Enter") -> None:
         """Press Tab until the element with this text or label has the focus, and then ``key``."""

@@ -1,6 +1,6 @@
-"""``python -m tests.check [FILE...]``: lint and the unit tests of these files, else of all that changed since main.
+"""``python -m tests.check [FILE...]``: lint and unit-test these files, or by default all files changed since main.
 
-A minute's look while you work. It needs no root, without which tests of kernel functions skip.
+A quick check during development. It does not need root, but without root the tests of kernel features are skipped.
 """
 
 import re
@@ -15,8 +15,8 @@ PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "
 
 
 def main() -> int:
-    """Exit status 1 when something is wrong."""
-    files = [Path(word).resolve().relative_to(PROJECT) for word in sys.argv[1:]] or changed()
+    """Return exit status 1 if a check fails."""
+    files = [Path(argument).resolve().relative_to(PROJECT) for argument in sys.argv[1:]] or changed()
     tests = sorted({str(test.relative_to(PROJECT)) for file in files for test in tests_of(file)})
     if not files:
         print("nothing has changed since main: name a file, as in make check FILE=raftstore/config.py")
@@ -25,14 +25,14 @@ def main() -> int:
     codes = [subprocess.call([sys.executable, "-m", "pytest", "-q", *tests], cwd=PROJECT)] if tests else []
     if not tests:
         print("no unit test belongs to", *files)
-    codes += [each.wait() for each in linting]
+    codes += [process.wait() for process in linting]
     return int(any(codes))
 
 
 def changed() -> list[Path]:
-    """The files that differ from where this branch left main, those that git does not know yet included."""
-    known = _git("for-each-ref", "--format=%(refname:short)", "refs/heads/main", "refs/remotes/origin/main")
-    base = _git("merge-base", "HEAD", known[0])[0] if known else "HEAD"
+    """Return the files changed since this branch diverged from main, including untracked files."""
+    branches = _git("for-each-ref", "--format=%(refname:short)", "refs/heads/main", "refs/remotes/origin/main")
+    base = _git("merge-base", "HEAD", branches[0])[0] if branches else "HEAD"
     names = _git("diff", "--name-only", "--diff-filter=d", base) + _git("ls-files", "--others", "--exclude-standard")
     return [Path(name) for name in names]
 
@@ -52,23 +52,24 @@ def lints(files: Iterable[Path]) -> Iterator[list[str]]:
 
 
 def tests_of(file: Path) -> list[Path]:
-    """The unit tests that import a module, else those of its folder; of a test, itself; of others, those of docs."""
+    """Return the unit tests for a file: those that import the module, or else those of its directory. A test maps to
+    itself, and any other file to the tests of the docs."""
     package = file.parts[0]
     if package == "tests":
-        own = PROJECT / file
-        if not own.is_relative_to(UNIT) or file.suffix != ".py":
+        path = PROJECT / file
+        if not path.is_relative_to(UNIT) or file.suffix != ".py":
             return []
-        return [own] if file.name.startswith("test_") else [own.parent]
+        return [path] if file.name.startswith("test_") else [path.parent]
     if package not in PACKAGES or file.suffix == ".md":
         return [UNIT / "docs"]
     *parents, name = [part for part in file.with_suffix("").parts if part != "__init__"]
-    above = ".".join(parents)
-    module = f"{above}.{name}" if above else name
+    parent = ".".join(parents)
+    module = f"{parent}.{name}" if parent else name
     imports = re.compile(
-        rf"^\s*(from {module} import |import {module}\b|from {above or '-'} import [^\n]*\b{name}\b)", re.MULTILINE
+        rf"^\s*(from {module} import |import {module}\b|from {parent or '-'} import [^\n]*\b{name}\b)", re.MULTILINE
     )
     test_files = [test for test in (UNIT / package).rglob("test_*.py") if imports.search(test.read_text())]
-    folder = next(folder for folder in (UNIT / each for each in file.parents) if folder.is_dir())
+    folder = next(folder for folder in (UNIT / parent for parent in file.parents) if folder.is_dir())
     return test_files or [*folder.glob("test_*.py")]
 
 

@@ -1,6 +1,6 @@
-"""The resources that a test takes of this machine for itself: ports and pods' networks that nobody else gets meanwhile.
+"""Host resources that a test reserves for its exclusive use: ports and pod networks.
 
-The kernel keeps the claims, so they hold between the workers of one run and between runs, and end with the process.
+The kernel holds the reservations, so they apply across workers and runs, and are released when the process exits.
 """
 
 import socket
@@ -10,21 +10,21 @@ _ports: "deque[socket.socket]" = deque(maxlen=200)
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens on, and that stays so until the test's own server does.
+    """Reserve a TCP port that stays unused until the test's own server listens on it.
 
-    A port that is only looked up is given to the next who asks for any: to another server, or to a client as its own.
-    So a socket that does not listen holds it, beside which a server with SO_REUSEADDR can listen, also after it was
-    killed and is started again. The claim ends when two hundred later ones were made.
+    A port that is merely looked up can be assigned to the next socket that needs one, whether server or client. So a
+    bound socket that does not listen holds the port. A server with SO_REUSEADDR can still listen on it, even after it
+    is killed and restarted. The reservation is released after two hundred later ones.
     """
-    held = socket.socket()
-    held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    held.bind(("", 0))
-    _ports.append(held)
-    return int(held.getsockname()[1])
+    sock = socket.socket()
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    sock.bind(("", 0))
+    _ports.append(sock)
+    return int(sock.getsockname()[1])
 
 
 class NetworkNumber:
-    """A number below 256 that is nobody else's until ``close``: the third byte of a network for pods."""
+    """A number below 256, reserved until ``close``: the third byte of a pod network."""
 
     def __init__(self) -> None:
         self._held = socket.socket(socket.AF_UNIX)
@@ -36,5 +36,5 @@ class NetworkNumber:
         raise RuntimeError("256 networks for pods are in use on this machine")
 
     def close(self) -> None:
-        """Give it back."""
+        """Release the number."""
         self._held.close()

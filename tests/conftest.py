@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))  # the tests are no package: lets them import ``claims`` or ``chaos``
+sys.path.insert(0, str(Path(__file__).parent))  # tests/ is not a package: lets tests import ``claims`` or ``chaos``
 
 import surroundings
 
@@ -18,16 +18,16 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # a shell's background jo
 
 
 def pytest_collection_finish() -> None:
-    """Keep the garbage collector from scanning thousands of collected tests and their modules again and again."""
+    """Keep the garbage collector from repeatedly scanning thousands of collected tests and their modules."""
     gc.collect()
     gc.freeze()
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """Set up Hypothesis before the first module that uses it. To import it takes half a second, in a guest a minute."""
+    """Configure Hypothesis only if a module uses it. Importing it takes half a second, or a minute in a guest."""
     if isinstance(collector, pytest.Module) and b"hypothesis" in collector.path.read_bytes():
         from hypothesis import HealthCheck, settings
 
-        # How long an example takes, or the making of one, tells of the machine and of who else uses it.
+        # The time to generate or run an example depends on the host and its load.
         settings.register_profile("knarr", deadline=None, suppress_health_check=[HealthCheck.too_slow])
         settings.load_profile("knarr")

@@ -1,4 +1,4 @@
-"""Pods of the controllers' tests: what there is of them, and what a kubelet would report."""
+"""Pod helpers for controller tests: list pods, and report their status as a kubelet would."""
 
 from collections.abc import Callable
 from typing import Any
@@ -16,12 +16,12 @@ async def pods(client: Client) -> list[core.Pod]:
 
 
 async def exactly(client: Client, number: int) -> list[core.Pod] | None:
-    listed = await pods(client)
-    return listed if len(listed) == number else None
+    current = await pods(client)
+    return current if len(current) == number else None
 
 
 async def write_status(client: Client, obj: Any) -> Any:
-    """Write the status, whatever else controllers have changed of the object meanwhile."""
+    """Write the status, regardless of concurrent changes to the object by controllers."""
     obj.metadata.resourceVersion = ""
     return await client.update_status(obj)
 

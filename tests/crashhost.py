@@ -23,7 +23,7 @@ REGISTRY = "localhost:5000"
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
 LOOP_MAJOR = 7
 MOUNT_OPTIONS = "loop,noauto_da_alloc,commit=600"
-"""With these, ext4 does not make up for a missing fsync by itself."""
+"""With these options, ext4 does not compensate for a missing fsync."""
 
 
 def is_supported() -> bool:
@@ -70,10 +70,10 @@ class Host:
         self._init = int(Path(f"/proc/{unshare.pid}/task/{unshare.pid}/children").read_text())
 
     def run(self, *command: str) -> str:
-        """The output of a command on the host. It must succeed."""
-        done = subprocess.run(self._inside(*command), capture_output=True, text=True, stdin=subprocess.DEVNULL)
-        assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
-        return done.stdout
+        """Run a command on the host and return its output. It must succeed."""
+        result = subprocess.run(self._inside(*command), capture_output=True, text=True, stdin=subprocess.DEVNULL)
+        assert result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+        return result.stdout
 
     def _inside(self, *command: str) -> list[str]:
         return ["nsenter", "-t", str(self._init), "-m", "-n", "-p", *command]
@@ -103,7 +103,7 @@ class Host:
         return docker.APIClient(f"unix://{self.base}/docker.sock", version="1.51", timeout=60)
 
     def processes(self) -> dict[int, list[str]]:
-        """The name and the arguments of each living process but the first, by its pid on this machine."""
+        """Return the name and arguments of each running process except init, by its pid outside the namespace."""
         namespace, processes = Path(f"/proc/{self._init}/ns/pid").readlink(), {}
         for directory in Path("/proc").glob("[0-9]*"):
             with suppress(OSError):
@@ -113,14 +113,14 @@ class Host:
         return processes
 
     def kill(self, module: str) -> None:
-        """Kill the process that runs a Python module, and wait for its end."""
-        for pid in [pid for pid, words in self.processes().items() if module in words]:
+        """Kill the process that runs a Python module, and wait for it to exit."""
+        for pid in [pid for pid, args in self.processes().items() if module in args]:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
             wait_until(Path(f"/proc/{pid}").exists, False)
 
     def cut_power(self) -> None:
-        """Drop all that has not reached the disk, and kill every process."""
+        """Discard all data that has not reached the disk, and kill every process."""
         fd = os.open(self.path("."), os.O_RDONLY)
         try:
             assert os.major(os.fstat(fd).st_dev) == LOOP_MAJOR
@@ -143,7 +143,7 @@ class Host:
         return [*Path("/sys/fs/cgroup").glob(name), *Path("/sys/fs/cgroup").glob(f"*/{name}")]
 
     def leaks(self) -> dict[str, list[str]]:
-        """What a host without containers, pods, volumes and networks must not have, by kind."""
+        """Return, by kind, the resources that a host without containers, pods, volumes and networks must not have."""
         processes = self.processes()
         spare = {  # the warm pool's sandboxes
             file.parent.name for file in self.path("run/pods").glob("*/supervisor.pid") if self._name_in(file) == SPARE
@@ -155,16 +155,18 @@ class Host:
         links = [line.split(":")[0].strip() for line in Path(f"/proc/{self._init}/net/dev").read_text().splitlines()]
         links = [name for name in links[2:] if name not in ("lo", "knarr0")]
         services = {"cri_runtime", "cri_runtime.engine", "cri_runtime.registry", "knarr-zygote", SPARE}
-        found = {
+        resources = {
             "mounts": [line.split()[1] for line in mounts if f" {self.disk}/" in line],
             "cgroups": [str(path) for top in self._cgroups() for path in top.iterdir() if path.is_dir()],
-            "processes": [" ".join(words) for words in processes.values() if services.isdisjoint(words)],
+            "processes": [" ".join(args) for args in processes.values() if services.isdisjoint(args)],
             "links": links if len(links) > len(spare) else [],
             "addresses": addresses,
             "files": [str(path) for directory in directories for path in self.path(".").glob(f"{directory}/*")],
         }
-        left = {kind: [item for item in items if not any(id in item for id in spare)] for kind, items in found.items()}
-        return {kind: items for kind, items in left.items() if items}
+        leaked = {
+            kind: [item for item in items if not any(id in item for id in spare)] for kind, items in resources.items()
+        }
+        return {kind: items for kind, items in leaked.items() if items}
 
     def _name_in(self, pid_file: Path) -> str:
         with suppress(OSError):

@@ -66,7 +66,7 @@ class Workload:
         self.host, self.api = host, host.client()
         self.allowed: dict[Fact, set[Any]] = {}
         self.is_cut = threading.Event()
-        """Set before the power is cut: later responses promise nothing."""
+        """Set before the power is cut: later responses guarantee nothing."""
         self.on_request: Step = lambda: None
 
     @contextmanager

@@ -1,4 +1,4 @@
-"""A driver for made-up devices (DRA). It registers with a kubelet as others do, and gives containers a variable."""
+"""A DRA driver for fake devices. It registers with a kubelet, and sets an environment variable in containers."""
 
 import json
 from pathlib import Path
@@ -50,19 +50,19 @@ class Gpus(DRAPluginServicer, RegistrationServicer):
         return registration.RegistrationStatusResponse()
 
     async def NodePrepareResources(self, request: Any, context: Any) -> dra.NodePrepareResourcesResponse:
-        self.received.append(("prepare", [each.name for each in request.claims]))
-        answer = dra.NodePrepareResourcesResponse()
-        for each in request.claims:
-            claim = await self.client.get(ResourceClaim, each.name, each.namespace)
+        self.received.append(("prepare", [claim.name for claim in request.claims]))
+        response = dra.NodePrepareResourcesResponse()
+        for reference in request.claims:
+            claim = await self.client.get(ResourceClaim, reference.name, reference.namespace)
             for result in claim.status.allocation.devices.results:
-                answer.claims[each.uid].devices.add(
+                response.claims[reference.uid].devices.add(
                     request_names=[result.request], pool_name=result.pool, device_name=result.device,
                     cdi_device_ids=[f"{NAME}/gpu={result.device}"],
                 )  # fmt: skip
-        return answer
+        return response
 
     async def NodeUnprepareResources(self, request: Any, context: Any) -> dra.NodeUnprepareResourcesResponse:
-        self.received.append(("unprepare", [each.name for each in request.claims]))
+        self.received.append(("unprepare", [claim.name for claim in request.claims]))
         return dra.NodeUnprepareResourcesResponse(
-            claims={each.uid: dra.NodeUnprepareResourceResponse() for each in request.claims}
+            claims={claim.uid: dra.NodeUnprepareResourceResponse() for claim in request.claims}
         )

@@ -1,4 +1,4 @@
-"""A device plugin for made-up dongles. Like real ones, it registers again when the kubelet removes its socket."""
+"""A device plugin for fake dongles. Like real ones, it registers again when the kubelet removes its socket."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -18,7 +18,7 @@ RESOURCE = "example.test/dongle"
 
 
 class Dongles(DevicePluginServicer):
-    """``place`` is the kubelet's directory of plugins. ``started`` has the devices of each container's start."""
+    """``place`` is the kubelet's plugin directory. ``started`` records the devices of each started container."""
 
     def __init__(self, place: Path, *devices: str) -> None:
         self.place = place
@@ -48,23 +48,25 @@ class Dongles(DevicePluginServicer):
     async def ListAndWatch(self, request: Any, context: Any) -> AsyncIterator[pb.ListAndWatchResponse]:
         while True:
             self.changed.clear()
-            yield pb.ListAndWatchResponse(devices=[pb.Device(ID=name, health=how) for name, how in self.health.items()])
+            yield pb.ListAndWatchResponse(
+                devices=[pb.Device(ID=name, health=health) for name, health in self.health.items()]
+            )
             await self.changed.wait()
 
     async def GetPreferredAllocation(self, request: Any, context: Any) -> pb.PreferredAllocationResponse:
-        """It prefers the last ones."""
-        [asked] = request.container_requests
-        answer = pb.PreferredAllocationResponse()
-        answer.container_responses.add(deviceIDs=sorted(asked.available_deviceIDs)[-asked.allocation_size :])
-        return answer
+        """Prefer the last devices."""
+        [container] = request.container_requests
+        response = pb.PreferredAllocationResponse()
+        response.container_responses.add(deviceIDs=sorted(container.available_deviceIDs)[-container.allocation_size :])
+        return response
 
     async def Allocate(self, request: Any, context: Any) -> pb.AllocateResponse:
-        [asked] = request.container_requests
-        answer = pb.AllocateResponse()
-        given = answer.container_responses.add(envs={"DONGLES": ",".join(asked.devices_ids)})
-        given.devices.add(container_path="/dev/dongle", host_path="/dev/zero", permissions="rw")
-        given.mounts.add(container_path="/firmware", host_path=__file__, read_only=True)
-        return answer
+        [container] = request.container_requests
+        response = pb.AllocateResponse()
+        allocation = response.container_responses.add(envs={"DONGLES": ",".join(container.devices_ids)})
+        allocation.devices.add(container_path="/dev/dongle", host_path="/dev/zero", permissions="rw")
+        allocation.mounts.add(container_path="/firmware", host_path=__file__, read_only=True)
+        return response
 
     async def PreStartContainer(self, request: Any, context: Any) -> pb.PreStartContainerResponse:
         self.started.append([*request.devices_ids])

@@ -1,4 +1,4 @@
-"""The rules that other people's firewalls leave on a machine, as far as they decide what passes."""
+"""The rules that third-party firewalls install on a host, reduced to those that affect filtering."""
 
 import subprocess
 
@@ -22,16 +22,16 @@ COMMIT
 
 
 def ufw(forward: str = "DROP") -> str:
-    """Enabled, with ssh allowed. With ``forward`` REJECT a rule refuses what nothing else did, not the policy."""
+    """ufw, enabled and allowing ssh. With ``forward`` REJECT, a final rule rejects packets instead of the policy."""
     hooks = ("input", "output", "forward")
     groups = ("before-logging", "before", "after", "after-logging", "reject", "track")
     chains = [f":ufw-{group}-{hook} -" for hook in hooks for group in (*groups, "user", "skip-to-policy")]
     jumps = [f"-A {hook.upper()} -j ufw-{group}-{hook}" for hook in hooks for group in groups]
-    underway = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
+    established = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT"
     rules = [
         "-A ufw-before-input -i lo -j ACCEPT",
         "-A ufw-before-output -o lo -j ACCEPT",
-        *(f"-A ufw-before-{hook} {underway}" for hook in hooks),
+        *(f"-A ufw-before-{hook} {established}" for hook in hooks),
         "-A ufw-before-input -m conntrack --ctstate INVALID -j DROP",
         "-A ufw-before-input -j ufw-not-local",
         *(f"-A ufw-not-local -m addrtype --dst-type {kind} -j RETURN" for kind in ("LOCAL", "MULTICAST", "BROADCAST")),
@@ -50,7 +50,7 @@ def ufw(forward: str = "DROP") -> str:
 
 
 def firewalld() -> str:
-    """With one device, in the zone public."""
+    """firewalld, with one interface in the zone public."""
     zones = [
         f"""
     chain filter_{short}_public_deny {{ ip saddr 198.51.100.66 drop; }}
@@ -85,7 +85,7 @@ table inet filter {
     chain output { type filter hook output priority filter; policy accept; }
 }
 """
-"""An /etc/nftables.conf: each reload begins with nothing."""
+"""An /etc/nftables.conf that flushes all rules on each reload."""
 
 FIREWALLS = {
     "docker": (["iptables-restore"], DOCKER),
@@ -98,14 +98,16 @@ FIREWALLS = {
 
 
 def load(name: str) -> None:
-    """Load, or load again, the rules of one of :data:`FIREWALLS` in this thread's network namespace."""
+    """Load or reload the rules of one of :data:`FIREWALLS` in this thread's network namespace."""
     command, rules = FIREWALLS[name]
     subprocess.run(command, input=rules, text=True, check=True, capture_output=True)
 
 
 def saved() -> str:
-    """All rules of others and ours, without counters."""
+    """Return all rules, knarr's and third-party ones, without counters."""
     commands = ["iptables-save", "iptables-legacy-save", "nft -s list ruleset"]
-    printed = [subprocess.run(each.split(), capture_output=True, text=True, check=True).stdout for each in commands]
-    lines = "\n".join(printed).splitlines()
+    outputs = [
+        subprocess.run(command.split(), capture_output=True, text=True, check=True).stdout for command in commands
+    ]
+    lines = "\n".join(outputs).splitlines()
     return "\n".join(line.partition(" [")[0] if line.startswith(":") else line for line in lines if line[:1] != "#")

@@ -1,4 +1,4 @@
-"""Runs a part of a test in a forked child, since it would change the process of all others."""
+"""Runs part of a test in a forked child, so that it cannot change the process that other tests share."""
 
 import gc
 import os
@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 
 def in_child(work: Callable[[], None]) -> None:
-    """Run ``work`` in a forked child; its exception's text comes back as a failure.
+    """Run ``work`` in a forked child. If it raises an exception, fail with the exception's text.
 
-    The child collects no garbage: what other tests left may end only with threads, which a child does not have.
+    Garbage collection is disabled in the child: finalizing objects of other tests may need threads that it lacks.
     """
     read, write = os.pipe()
     gc.disable()
@@ -20,7 +20,7 @@ def in_child(work: Callable[[], None]) -> None:
             code = 0
         except BaseException as err:
             os.write(write, repr(err).encode()[:4000])
-        finally:  # it must not go on with the tests
+        finally:  # the child must not continue running tests
             os._exit(code)
     gc.enable()
     os.close(write)

@@ -1,4 +1,4 @@
-"""The questions that tests of the kubelet ask about pods."""
+"""Pod queries and conditions for kubelet tests."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,7 +10,7 @@ from protos.knarr import stream_pb2
 FOREVER = ["sh", "-c", "echo started; trap 'exit 0' TERM; while :; do sleep 0.1; done"]
 Manifest = Callable[..., core.Pod]
 CALM = ("--eviction-hard=", "--image-gc-high-threshold=100")
-"""Flags with which a full disk of this machine ends no pods."""
+"""Flags that prevent a full disk on the host from evicting pods."""
 
 
 async def pods_in_runtime(plane: Any) -> list[str]:

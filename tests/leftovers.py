@@ -1,4 +1,4 @@
-"""The things that a node runtime may have although it has no pods."""
+"""Resources that a node runtime may legitimately hold when it has no pods."""
 
 import contextlib
 from pathlib import Path
@@ -7,7 +7,7 @@ from cri_runtime.shim.supervisor import SPARE
 
 
 def sandboxes_ahead(state: Path) -> set[str]:
-    """The ids of the sandboxes that wait for a pod; one that is being made is none yet."""
+    """Return the IDs of the pooled sandboxes that are waiting for a pod, excluding any still being created."""
     ids = set()
     for identity in (state / "pods").glob("*/supervisor.pid"):
         with contextlib.suppress(OSError):

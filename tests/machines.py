@@ -1,6 +1,6 @@
 """Machines on a link, for tests of clusters that span several: ``with Machines(2) as (a, b): a.ctl("up")``.
 
-They are those of ``ctl lab``, on a link that this computer is not on, so that tests may run at the same time.
+They are ``ctl lab`` machines, on a link that the host is not connected to, so that tests can run concurrently.
 """
 
 import os
@@ -25,7 +25,7 @@ class Machine:
     def __init__(self, lab: Lab, here: Namespaces, outside: "Machine | None" = None) -> None:
         self._lab, self._here = lab, here
         self.outside = outside
-        """The machine with the switch, which is in no cluster."""
+        """The machine with the switch, which is not part of any cluster."""
         self.name, self.address, self.state_dir = here.name, here.address, here.state_dir
 
     @property
@@ -34,13 +34,13 @@ class Machine:
         return Path(f"/proc/{self._here.process.pid}/ns/net")
 
     def run(self, *command: str, check: bool = True, timeout: float = TIMEOUT_S) -> "subprocess.CompletedProcess[str]":
-        """Run a command there."""
-        done = self._here.run(*command, timeout=timeout)
-        assert done.returncode == 0 or not check, f"{self.name}: {' '.join(command)}\n{done.stdout}{done.stderr}"
-        return done
+        """Run a command on the machine."""
+        result = self._here.run(*command, timeout=timeout)
+        assert result.returncode == 0 or not check, f"{self.name}: {' '.join(command)}\n{result.stdout}{result.stderr}"
+        return result
 
     def start(self, *command: str) -> "subprocess.Popen[str]":
-        """Start a command there, and do not wait for its end."""
+        """Start a command on the machine, without waiting for it to exit."""
         return self._here.start(*command)
 
     def ctl(self, *words: str) -> str:
@@ -49,42 +49,42 @@ class Machine:
 
     def refused(self, *words: str) -> str:
         """The error of a ``ctl`` command that must fail."""
-        done = self.run("ctl", *words, check=False)
-        assert done.returncode != 0, done.stdout
-        return done.stderr
+        result = self.run("ctl", *words, check=False)
+        assert result.returncode != 0, result.stdout
+        return result.stderr
 
     def cut(self, *others: "Machine", one_way: bool = False) -> None:
-        """Lose all packets between this machine and ``others``; nobody is told. ``one_way``: only those it sends."""
+        """Silently drop all packets between this machine and ``others``; with ``one_way``, only outgoing ones."""
         self._lab.cut(self.name, *(other.name for other in others), one_way=one_way)
 
     def heal(self) -> None:
-        """Mend every cut of the link."""
+        """Undo every cut of the link."""
         self._lab.heal()
 
     def kill(self) -> None:
-        """Pull the plug: every process ends at once, and nobody is told."""
+        """Simulate a power failure: every process dies at once, without notifying other machines."""
         self._lab.kill(self.name)
 
     def revive(self) -> None:
-        """Start it again, with its files. Its cluster is not started."""
+        """Restart the machine with its files. Its cluster is not started."""
         self._lab.revive(self.name)
         self._here = self._lab.machines()[self.name]
         self.address = self._here.address
 
     def move(self, host: int) -> None:
-        """Take its address away, and give it another one of the link, as DHCP does."""
+        """Replace the machine's address with another one on the link, as DHCP may do."""
         self.address = f"{NETWORK}.{host}"
         self.run("sh", "-ec", f"ip address flush dev eth0; ip address add {self.address}/24 dev eth0")
         self.run("ip", "route", "add", "default", "via", self._lab.switch.address, check=False)
 
     def add_card(self) -> None:
-        """Give it a second card with the default route, as Vagrant does: all have one address there, and no link."""
+        """Add an unconnected interface with the default route and the same address on all machines, as in Vagrant."""
         card = "ip link add nat0 up type veth peer name nat1; ip link set nat1 up; ip address add 10.0.2.15/24 dev nat0"
         self.run("sh", "-ec", f"{card}; ip route replace default via 10.0.2.2")
 
 
 class Machines:
-    """``count`` machines named a, b, c..., on one link. Leaving the block ends them and removes their files."""
+    """``count`` machines named a, b, c..., on one link. Leaving the block stops them and removes their files."""
 
     def __init__(self, count: int) -> None:
         self._count = count
@@ -96,7 +96,7 @@ class Machines:
         try:
             lab.start(self._count)
             outside = Machine(lab, lab.switch)
-            return [Machine(lab, each, outside) for each in lab.machines().values()]
+            return [Machine(lab, machine, outside) for machine in lab.machines().values()]
         except BaseException:
             self._stack.close()
             raise
@@ -106,14 +106,14 @@ class Machines:
 
 
 def has_wireguard() -> bool:
-    """Whether this machine's kernel makes such devices."""
-    words = ("unshare", "--net", "ip", "link", "add", "probe", "type", "wireguard")
-    return os.geteuid() == 0 and subprocess.run(words, capture_output=True).returncode == 0
+    """Whether the host's kernel supports WireGuard devices."""
+    command = ("unshare", "--net", "ip", "link", "add", "probe", "type", "wireguard")
+    return os.geteuid() == 0 and subprocess.run(command, capture_output=True).returncode == 0
 
 
 def wait_for(check: Callable[[], bool], seconds: float = 60) -> None:
-    """Return when ``check`` is true."""
-    end = time.monotonic() + seconds
+    """Wait until ``check`` returns true."""
+    deadline = time.monotonic() + seconds
     while not check():
-        assert time.monotonic() < end, "it does not happen"
+        assert time.monotonic() < deadline, "it does not happen"
         time.sleep(0.5)

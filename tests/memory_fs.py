@@ -1,4 +1,4 @@
-"""A disk in memory whose power can be cut: the port ``raftstore/wal/fs.py`` for tests and simulation."""
+"""An in-memory disk that can lose power: implements ``raftstore/wal/fs.py`` for tests and simulation."""
 
 import random
 from collections.abc import Callable
@@ -8,14 +8,14 @@ from raftstore.wal.fs import File
 
 
 class PowerLost(OSError):
-    """The disk does nothing more."""
+    """The disk has lost power, and performs no further operations."""
 
 
 class MemoryFile:
-    """A file with what its owner wrote and what the disk has confirmed."""
+    """A file that tracks both its written and its durable content."""
 
     def __init__(self, work: Callable[[], None]) -> None:
-        """``work`` is told before the disk does anything that lasts."""
+        """``work`` is called before each durable operation."""
         self.data = bytearray()
         self.durable = b""
         self._work = work
@@ -44,7 +44,7 @@ class MemoryFile:
         pass
 
     def lose_power(self, dice: random.Random, sector_bytes: int) -> None:
-        """Keep what is confirmed and, of the rest, nothing, all, or any set of sectors."""
+        """Keep the durable content, plus none, all or a random subset of the unsynced sectors."""
         share = dice.choice((0, 0.5, 1))
         after = bytearray(self.durable)
         if dice.random() < 0.5:
@@ -57,12 +57,12 @@ class MemoryFile:
 
 
 class MemoryFS:
-    """A file system in memory; renames and removals are durable at once, as the port promises."""
+    """An in-memory file system. Renames and removals are durable immediately, as the interface guarantees."""
 
     def __init__(self) -> None:
         self.files: dict[Path, MemoryFile] = {}
         self.works = -1
-        """How many steps the disk does until its power is lost; below 0: for ever."""
+        """The number of durable operations until the power is lost; negative means never."""
 
     def _work(self) -> None:
         if not self.works:
@@ -86,7 +86,7 @@ class MemoryFS:
         self.files.pop(path, None)
 
     def lose_power(self, dice: random.Random | None = None, sector_bytes: int = 512) -> None:
-        """Begin anew with what the disk has; without ``dice`` that is what it has confirmed."""
+        """Restart with the data that reached the disk. Without ``dice``, that is exactly the synced data."""
         self.works = -1
         for file in self.files.values():
             if dice is None:

@@ -1,6 +1,6 @@
-"""A computer with an ordinary user, for tests of clusters without root: ``with Computer() as c: c.ctl("up")``.
+"""A host with an unprivileged user, for tests of rootless clusters: ``with Computer() as c: c.ctl("up")``.
 
-The computer is a mount and a network namespace. Its default route leads to ``world``, a further network namespace.
+The host is a mount and a network namespace. Its default route leads to ``world``, another network namespace.
 """
 
 import os
@@ -15,12 +15,12 @@ from typing import Any, Self
 
 USER = 4321
 ADDRESS, ROUTER, FAR = "198.51.100.2", "198.51.100.1", "203.0.113.7"
-"""The computer's address, and two addresses of the world."""
+"""The host's address, and two addresses in the ``world`` namespace."""
 PROJECT = Path(__file__).parents[1]
 
 
 class Computer:
-    """``programs``: those of pasta and slirp4netns that the user may use. ``has_ids``: /etc/subuid grants some."""
+    """``programs``: which of pasta and slirp4netns are available. ``has_ids``: whether /etc/subuid grants IDs."""
 
     def __init__(self, programs: tuple[str, ...] = (), has_ids: bool = True) -> None:
         self._programs, self._has_ids, self._stack = programs, has_ids, ExitStack()
@@ -45,12 +45,12 @@ class Computer:
         self._stack.close()
 
     def hold(self, prefix: list[str], script: str = "true") -> int:
-        """Run a script behind ``prefix``, and return the pid of a process that then keeps its namespaces."""
+        """Run a script with the command ``prefix``, and return the pid of a process that keeps its namespaces alive."""
         argv = [*prefix, "sh", "-ec", f"{script}\necho; exec cat"]
-        holder = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        self._stack.enter_context(holder)
-        assert holder.stdout.readline(), script
-        return holder.pid
+        keeper = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._stack.enter_context(keeper)
+        assert keeper.stdout.readline(), script
+        return keeper.pid
 
     def _setup(self) -> str:
         etc = self.directory / "etc"
@@ -74,30 +74,30 @@ class Computer:
         )
 
     def _passages(self) -> list[str]:
-        """The commands that let the user reach Python and the project, which may be in root's home."""
-        needed = {Path(each).resolve() for each in (sys.base_prefix, sys.prefix, PROJECT)}
+        """Return the commands that give the user access to Python and the project, which may be in root's home."""
+        needed = {Path(prefix).resolve() for prefix in (sys.base_prefix, sys.prefix, PROJECT)}
         commands = []
-        for closed in {each for path in needed for each in path.parents if not each.stat().st_mode & 0o001}:
-            aside = shlex.quote(tempfile.mkdtemp(dir=self.directory))
-            commands.append(f"mount -t tmpfs -o mode=755 open {aside}")
-            for path in sorted(each for each in needed if closed in each.parents):
-                place = f"{aside}/{shlex.quote(str(path.relative_to(closed)))}"
-                commands.append(f"mkdir -p {place}; mount --bind {shlex.quote(str(path))} {place}")
-            commands.append(f"mount --move {aside} {shlex.quote(str(closed))}")
+        for closed in {parent for path in needed for parent in path.parents if not parent.stat().st_mode & 0o001}:
+            staging = shlex.quote(tempfile.mkdtemp(dir=self.directory))
+            commands.append(f"mount -t tmpfs -o mode=755 open {staging}")
+            for path in sorted(candidate for candidate in needed if closed in candidate.parents):
+                target = f"{staging}/{shlex.quote(str(path.relative_to(closed)))}"
+                commands.append(f"mkdir -p {target}; mount --bind {shlex.quote(str(path))} {target}")
+            commands.append(f"mount --move {staging} {shlex.quote(str(closed))}")
         return commands
 
     @property
     def as_user(self) -> list[str]:
-        """The words that run a program as the user."""
+        """The command prefix that runs a program as the user."""
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         ids = ["setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"]
         return ["nsenter", "-t", str(self.pid), "-n", "-m", *ids, "env", "-i", f"HOME={self.home}", f"PATH={path}"]
 
     def run(self, *command: str, check: bool = True, **more: Any) -> "subprocess.CompletedProcess[str]":
         """Run a command as the user."""
-        done = subprocess.run([*self.as_user, *command], capture_output=True, text=True, check=False, **more)
-        assert done.returncode == 0 or not check, f"{shlex.join(command)}\n{done.stdout}{done.stderr}"
-        return done
+        result = subprocess.run([*self.as_user, *command], capture_output=True, text=True, check=False, **more)
+        assert result.returncode == 0 or not check, f"{shlex.join(command)}\n{result.stdout}{result.stderr}"
+        return result
 
     def ctl(self, *words: str) -> str:
         """The output of a ``ctl`` command. It must succeed."""

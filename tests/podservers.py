@@ -1,4 +1,4 @@
-"""The stand-ins for pods in the proxy's tests: handlers for ``asyncio.start_server``."""
+"""Fake pods for the proxy's tests: handlers for ``asyncio.start_server``."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -8,7 +8,7 @@ VIP = "10.96.0.10"
 
 
 def named(name: str) -> Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]:
-    """Says its name, and waits for the client to leave."""
+    """Return a handler that sends ``name`` and waits for the client to disconnect."""
 
     async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(name.encode())
@@ -19,7 +19,7 @@ def named(name: str) -> Callable[[asyncio.StreamReader, asyncio.StreamWriter], A
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Sends back what it gets."""
+    """Send back all received data."""
     while data := await reader.read(1 << 16):
         writer.write(data)
         await writer.drain()

@@ -1,7 +1,7 @@
-"""Our programs as processes, forked from one that has imported them.
+"""Runs knarr's programs as processes forked from a server that has already imported them.
 
-``python -m raftstore`` takes 0.6 s of a processor before its first line runs, ``python -m ctl`` up to 0.5 s, and the
-tests start thousands of them; a fork takes 0.05 s. Tests of the start itself use new interpreters.
+``python -m raftstore`` takes 0.6 s of CPU time before its first line runs, ``python -m ctl`` up to 0.5 s, and the
+tests start thousands of them; a fork takes 0.05 s. Tests of startup itself use new interpreters.
 """
 
 import io
@@ -26,7 +26,7 @@ _context.set_forkserver_preload(list(MODULES))
 
 
 class _Descriptor:
-    """A file descriptor that the new process gets, too."""
+    """A file descriptor that is passed to the new process."""
 
     def __init__(self, file: int | io.IOBase) -> None:
         self.number = file if isinstance(file, int) else file.fileno()
@@ -39,7 +39,7 @@ class _Descriptor:
 
 
 class Program:
-    """``python -m`` and these words, with as much of ``subprocess.Popen`` as tests use."""
+    """``python -m`` with these arguments. Implements the subset of ``subprocess.Popen`` that tests use."""
 
     def __init__(
         self,
@@ -50,17 +50,17 @@ class Program:
         env: Mapping[str, str] | None = None,
         cwd: Path | None = None,
     ) -> None:
-        with Path(os.devnull).open("rb") as nothing:
-            streams = [_Descriptor(file) for file in (nothing if stdin is None else stdin, stdout, stderr)]
-            place = (cwd or Path.cwd(), dict(os.environ if env is None else env))
-            self._process = _context.Process(target=_run, args=(args, streams, *place), daemon=True)
+        with Path(os.devnull).open("rb") as devnull:
+            streams = [_Descriptor(file) for file in (devnull if stdin is None else stdin, stdout, stderr)]
+            context = (cwd or Path.cwd(), dict(os.environ if env is None else env))
+            self._process = _context.Process(target=_run, args=(args, streams, *context), daemon=True)
             self._process.start()
         self.pid = self._process.pid
         self.args = args
 
     @property
     def returncode(self) -> int | None:
-        """As Popen's, but always current."""
+        """Like Popen's, but always up to date."""
         return self._process.exitcode
 
     def poll(self) -> int | None:
@@ -96,28 +96,28 @@ def run(
     timeout: float = 120,
     text: bool = True,
 ) -> "subprocess.CompletedProcess[Any]":
-    """Run ``python -m`` with these words to its end, as ``subprocess.run`` does, and capture what it prints."""
+    """Run ``python -m`` with these arguments to completion, like ``subprocess.run``, and capture its output."""
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         read, write = os.pipe()
         process = Program(args, stdout=out, stderr=err, stdin=None if input is None else read, env=env, cwd=cwd)
         os.close(read)
-        with suppress(BrokenPipeError), os.fdopen(write, "wb") as sink:  # it may end without reading all
+        with suppress(BrokenPipeError), os.fdopen(write, "wb") as sink:  # it may exit without reading everything
             sink.write(input.encode() if isinstance(input, str) else input or b"")
         try:
             code = process.wait(timeout)
         except subprocess.TimeoutExpired:
             process.kill()
             raise
-        printed = [os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0) for file in (out, err)]
-    return subprocess.CompletedProcess(args, code, *(each.decode() if text else each for each in printed))
+        outputs = [os.pread(file.fileno(), os.fstat(file.fileno()).st_size, 0) for file in (out, err)]
+    return subprocess.CompletedProcess(args, code, *(output.decode() if text else output for output in outputs))
 
 
 def _run(args: Sequence[str], streams: Sequence[_Descriptor], cwd: Path, env: Mapping[str, str]) -> None:
     """The main function of the new process."""
     for number, stream in enumerate(streams):
         os.dup2(stream.number, number)
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # those of the server, which what it starts would inherit
-    sys.stdin = os.fdopen(0, closefd=False)  # the one of the server was closed
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # the server's descriptors, which subprocesses would inherit
+    sys.stdin = os.fdopen(0, closefd=False)  # the server's stdin was closed
     os.environ.clear()
     os.environ.update(env)
     os.chdir(cwd)

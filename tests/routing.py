@@ -13,7 +13,7 @@ def certificate(host: str) -> str:
     """A self-signed certificate with its key, as PEM."""
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)])
     now = datetime.datetime.now(datetime.UTC)
-    made = (
+    signed = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -27,7 +27,7 @@ def certificate(host: str) -> str:
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
-    return (made.public_bytes(serialization.Encoding.PEM) + private).decode()
+    return (signed.public_bytes(serialization.Encoding.PEM) + private).decode()
 
 
 def route(hostname: str = "", path: str = "/", *filters: Any, path_type: str = "PathPrefix", **more: Any) -> Any:

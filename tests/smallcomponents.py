@@ -1,4 +1,4 @@
-"""Small programs in the place of a cluster's components, for tests of who starts and ends them."""
+"""Small programs that stand in for a cluster's components, for tests of the code that starts and stops them."""
 
 import os
 import select
@@ -21,14 +21,14 @@ http.server.HTTPServer(('127.0.0.1', int(sys.argv[1])), Handler).serve_forever()
 
 
 def server(name: str, port: int, *flags: str) -> Component:
-    """Answers each request with 200."""
+    """A component that responds to every request with 200."""
     address = f"127.0.0.1:{port}"
     return Component(name, [sys.executable, "-c", SERVE, str(port), name, *flags], address, Probe.HTTP, [address])
 
 
 def kill(process: processes.Process) -> None:
-    """Return when it has ended."""
-    end = os.pidfd_open(process.pid)
+    """Kill a process, and wait for it to exit."""
+    pidfd = os.pidfd_open(process.pid)
     os.kill(process.pid, signal.SIGKILL)
-    select.select([end], [], [])
-    os.close(end)
+    select.select([pidfd], [], [])
+    os.close(pidfd)

@@ -1,4 +1,4 @@
-"""Objects in few words, for tests of the apiserver."""
+"""Builders of minimal objects, for tests of the apiserver."""
 
 from typing import Any
 

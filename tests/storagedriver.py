@@ -1,6 +1,6 @@
-"""A storage driver (CSI) whose volumes are directories of this machine. It registers with a kubelet as others do.
+"""A CSI driver whose volumes are directories on the host. It registers with a kubelet like a real driver.
 
-``Sidecars`` stands for the programs that users run beside a driver.
+``Sidecars`` stands in for the sidecar containers that users run next to a driver.
 """
 
 import asyncio
@@ -58,10 +58,10 @@ class HostPath(NodeServicer, RegistrationServicer):
         )
 
     async def NodeGetCapabilities(self, request: Any, context: Any) -> csi.NodeGetCapabilitiesResponse:
-        answer = csi.NodeGetCapabilitiesResponse()
-        answer.capabilities.add().rpc.type = csi.NodeServiceCapability.RPC.STAGE_UNSTAGE_VOLUME
-        answer.capabilities.add().rpc.type = csi.NodeServiceCapability.RPC.EXPAND_VOLUME
-        return answer
+        response = csi.NodeGetCapabilitiesResponse()
+        response.capabilities.add().rpc.type = csi.NodeServiceCapability.RPC.STAGE_UNSTAGE_VOLUME
+        response.capabilities.add().rpc.type = csi.NodeServiceCapability.RPC.EXPAND_VOLUME
+        return response
 
     async def NodeExpandVolume(self, request: Any, context: Any) -> csi.NodeExpandVolumeResponse:
         self.received.append(("expand", request))
@@ -96,7 +96,7 @@ class HostPath(NodeServicer, RegistrationServicer):
 
 
 class Sidecars:
-    """Provisions, attaches and grows the volumes of ``NAME``: a directory below ``data`` each."""
+    """Provisions, attaches and expands the volumes of ``NAME``, each a directory under ``data``."""
 
     def __init__(self, client: Client, data: Path) -> None:
         self.client, self.data = client, data
@@ -118,16 +118,16 @@ class Sidecars:
                         await (self._grow(claim) if claim.spec.volumeName else self._provision(claim))
                 for attachment in self.attachments.list():
                     if not attachment.status.attached:
-                        done = meta.copy_of(attachment)
-                        done.status.attached, done.status.attachmentMetadata["device"] = True, "/dev/made-up"
+                        updated = meta.copy_of(attachment)
+                        updated.status.attached, updated.status.attachmentMetadata["device"] = True, "/dev/made-up"
                         with contextlib.suppress(errors.NotFound, errors.Conflict):
-                            await self.client.update_status(done)
+                            await self.client.update_status(updated)
 
     async def _provision(self, claim: core.PersistentVolumeClaim) -> None:
-        marks = claim.metadata.annotations
-        if marks.get(claims.PROVISIONER) != NAME or claims.SELECTED_NODE not in marks:
+        annotations = claim.metadata.annotations
+        if annotations.get(claims.PROVISIONER) != NAME or claims.SELECTED_NODE not in annotations:
             return
-        node = await self.client.get(core.Node, marks[claims.SELECTED_NODE])
+        node = await self.client.get(core.Node, annotations[claims.SELECTED_NODE])
         class_ = await self.client.get(StorageClass, claim.spec.storageClassName)
         handle = f"vol-{claim.metadata.uid}"
         (self.data / handle).mkdir()

@@ -1,4 +1,4 @@
-"""Gives the tests a home and an environment of their own.
+"""Isolates the tests with their own home directory and environment.
 
 The tester's logins, kubeconfigs, proxies and clusters must not change what a test sees, and no test may change them.
 """
@@ -22,7 +22,7 @@ KEPT = re.compile(
 
 
 def enter() -> None:
-    """Replace the environment of this process. The home is removed when it ends."""
+    """Replace the environment of this process. The home directory is removed on exit."""
     home, pid = Path(tempfile.mkdtemp(prefix="knarr-home-")), os.getpid()
     atexit.register(lambda: os.getpid() == pid and shutil.rmtree(home, ignore_errors=True))  # not by a fork
     for name in [name for name in os.environ if not KEPT.fullmatch(name)]:

@@ -1,4 +1,4 @@
-"""Users of a cluster on several machines: they write objects and visit a service until told to stop, and count."""
+"""Clients of a multi-host cluster: they write objects and request a service until stopped, and report the results."""
 
 import json
 import subprocess
@@ -31,7 +31,7 @@ async def main(name, end):
 
 asyncio.run(main(*sys.argv[1:]))
 """
-"""Writes objects until a file exists. Prints the longest time without an acknowledged write, and all of these."""
+"""Writes objects until a file exists. Prints the longest gap between acknowledged writes, and the objects' names."""
 
 VISITOR = """
 import json, socket, sys, time

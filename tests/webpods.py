@@ -33,13 +33,13 @@ kind: Service
 metadata: {name: web}
 spec: {selector: {app: web}, ports: [{port: 80}]}
 """
-"""Each pod answers with PAGE, and at ``/cgi-bin/client`` with the address of who asks."""
+"""Each pod responds with PAGE, and at ``/cgi-bin/client`` with the client's address."""
 
 
 def start_web(directory: Path, ctl: Callable[..., str], page: str = "$NODE") -> None:
-    """Wait until all pods are ready. The manifest is written to ``directory``, the image made on ``ctl``'s machine.
+    """Start the pods and wait until all are ready. Writes the manifest to ``directory``; ``ctl`` builds the image.
 
-    ``page``: what they answer; if not told, the name of their node.
+    ``page`` is the response body, by default the name of the pod's node.
     """
     ctl("image", "from-host", "busybox", "--tag", "web.invalid/busybox:host")
     (directory / "web.yaml").write_text(WEB.replace("PAGE", page))

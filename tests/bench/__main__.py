@@ -1,4 +1,4 @@
-"""``python -m tests.bench``: measure knarr against the real peers, here and now. See README.md."""
+"""``python -m tests.bench``: benchmark knarr against its peers on this host. See README.md."""
 
 import argparse
 import compileall
@@ -7,7 +7,7 @@ import signal
 import sys
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent))  # the tests are no package: name this folder ``bench``
+sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``bench``
 
 from bench import (
     section_controlplane,
@@ -63,28 +63,28 @@ def main() -> None:
     facts = machine()
     print(facts)
     compile_sources()
-    done = [measure(name, options.rounds, options.seconds) for name in options.sections or SECTIONS]
-    print(table(done))
+    sections = [measure(name, options.rounds, options.seconds) for name in options.sections or SECTIONS]
+    print(table(sections))
     if options.markdown is not None:
         flags = f"--rounds {options.rounds} --seconds {options.seconds:g}"
-        options.markdown.write_text(markdown(facts, flags, done))
+        options.markdown.write_text(markdown(facts, flags, sections))
 
 
 def _unwind(number: int, frame: object) -> None:
-    """End by an exception, so that whoever started processes and made directories takes them away."""
+    """Exit through an exception, so that context managers clean up their processes and directories."""
     sys.exit(128 + number)
 
 
 def compile_sources() -> None:
-    """Bytecode beside the sources, as installing a package makes it, even where the environment forbids that: measured
-    is the program, not its compilation at each start (which also leaves memory behind)."""
+    """Write bytecode next to the sources, as an installation does, even if the environment disables that. The goal is
+    to measure the program, not its compilation at every start (which also increases memory usage)."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     for package in PACKAGES:
         compileall.compile_dir(package, quiet=2)
 
 
 def measure(name: str, rounds: int, seconds: float) -> Section:
-    """One section; a skipped one says why."""
+    """Run one section, or record why it was skipped."""
     print(f"measuring: {name} …", file=sys.stderr, flush=True)
     try:
         return SECTIONS[name](rounds, seconds)

@@ -1,4 +1,4 @@
-"""A whole single-node cluster of ours, for the sections that need one: ``ctl up`` in a folder of its own."""
+"""A single-node knarr cluster for the sections that need one: ``ctl up`` in a temporary directory."""
 
 import json
 import subprocess
@@ -11,31 +11,31 @@ from bench.processes import PYTHON, folder, need_root
 from bench.report import Skip
 
 PORT_OFFSET = 21_000
-"""Away from a cluster that somebody runs on the default ports."""
+"""Avoids conflicts with a cluster that is running on the default ports."""
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """A running cluster and how to talk to it."""
+    """A running cluster and its command-line client."""
 
     state: Path
 
     def command(self, *arguments: str) -> list[str]:
-        """The words that run ``ctl`` on it."""
+        """Return the command line that runs ``ctl`` against this cluster."""
         return [PYTHON, "-m", "ctl", "--state-dir", str(self.state), "--config", str(self.state / "config"), *arguments]
 
     def ctl(self, *arguments: str, text: str | None = None) -> str:
-        """Run ``ctl``; its output. Raises Skip when it fails."""
-        done = subprocess.run(self.command(*arguments), input=text, capture_output=True, text=True)
-        if done.returncode:
-            said = (done.stderr or done.stdout).strip().splitlines()
-            raise Skip(f"ctl {' '.join(arguments[:2])} failed: {said[-1] if said else done.returncode}")
-        return done.stdout
+        """Run ``ctl`` and return its output. Raises Skip if it fails."""
+        result = subprocess.run(self.command(*arguments), input=text, capture_output=True, text=True)
+        if result.returncode:
+            lines = (result.stderr or result.stdout).strip().splitlines()
+            raise Skip(f"ctl {' '.join(arguments[:2])} failed: {lines[-1] if lines else result.returncode}")
+        return result.stdout
 
 
 @contextmanager
 def cluster(*flags: str) -> Iterator[Cluster]:
-    """A cluster for the length of the block, ``flags`` go to ``ctl up``. Raises Skip when it does not come up."""
+    """Run a cluster during the block, passing ``flags`` to ``ctl up``. Raises Skip if it does not start."""
     need_root()
     with folder() as path:
         instance = Cluster(path / "state")

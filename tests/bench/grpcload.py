@@ -1,9 +1,9 @@
-"""A load generator for unary gRPC calls, light enough that the server is always the wall.
+"""A load generator for unary gRPC calls, light enough that the server is always the bottleneck.
 
-``grpcio`` spends some 100 µs of Python and C per call, more than etcd spends on a put: the client would be measured.
-This one spends 6 to 10: it writes ready-made frames and of each answer reads only where it ends (HTTP/2, RFC 9113, over
-plain sockets; one process, one thread). A client is a stream: it sends its next request when its last was answered.
-Clients share connections as in real life, at most ``CLIENTS_PER_CONNECTION`` on each.
+``grpcio`` spends about 100 µs in Python and C per call, more than etcd spends on a put, so it would measure the client.
+This generator spends 6 to 10 µs: it writes prebuilt frames and parses only where each response ends (HTTP/2, RFC 9113,
+over plain sockets; one process, one thread). A client is a stream that sends its next request after each response.
+Clients share connections, as real clients do, with at most ``CLIENTS_PER_CONNECTION`` on each.
 """
 
 import select
@@ -25,12 +25,12 @@ WINDOW_DEFAULT = 65_535
 
 
 class CallFailed(Exception):
-    """The server answered with an error, or ended the connection."""
+    """The server responded with an error, or closed the connection."""
 
 
 @dataclass
 class Result:
-    """The result of one load: calls that were answered, over how many seconds, and each one's latency in seconds."""
+    """The result of a load run: the number of completed calls, the duration, and each call's latency in seconds."""
 
     calls: int = 0
     seconds: float = 0.0
@@ -47,7 +47,7 @@ def load(
     result = Result()
     numbers = iter(range(1 << 62))
     count = -(-clients // CLIENTS_PER_CONNECTION)
-    shares = [clients // count + (each < clients % count) for each in range(count)]
+    shares = [clients // count + (index < clients % count) for index in range(count)]
     connections = [Connection(address, method, lambda: request(next(numbers)), share, result) for share in shares]
     epoll = select.epoll()
     by_fd = {connection.sock.fileno(): connection for connection in connections}
@@ -79,7 +79,7 @@ class Connection:
         self._result = result
         self._stream = 1
         self._sent_at: dict[int, float] = {}
-        self._answered: set[int] = set()  # streams whose message has come
+        self._answered: set[int] = set()  # streams whose response message has arrived
         self._window = WINDOW_DEFAULT
         self._received = 0
         self._inbox = b""
@@ -90,11 +90,11 @@ class Connection:
         self.sock.sendall(preface + frame(SETTINGS, 0, 0, settings) + frame(WINDOW_UPDATE, 0, 0, grant))
 
     def start(self) -> None:
-        """Every client sends its first request."""
+        """Send the first request of every client."""
         self._send(self._clients)
 
     def _send(self, clients: int) -> None:
-        """One request each for ``clients`` clients, in one write."""
+        """Send one request for each of ``clients`` clients, in a single write."""
         out = []
         now = time.perf_counter()
         for left in range(clients, 0, -1):
@@ -111,7 +111,7 @@ class Connection:
             self.sock.sendall(b"".join(out))
 
     def receive(self) -> None:
-        """Read what has come; clients that were answered send again."""
+        """Read the available data, and send the next request for each client that received a response."""
         received = self.sock.recv(1 << 18)
         if not received:
             raise CallFailed("the server closed the connection")
@@ -153,8 +153,8 @@ class Connection:
         elif kind == PING and not flags & ACK:
             self.sock.sendall(frame(PING, ACK, 0, payload))
         elif kind == WINDOW_UPDATE:
-            # Those of single streams are counted too: a request is far smaller than a stream's window, and servers that
-            # speak of streams speak of the connection as well, so the mistake is never larger than what is in flight.
+            # Stream-level updates are counted too. A request is far smaller than a stream's window, and servers that
+            # update streams also update the connection, so the error never exceeds the data in flight.
             self._window += int.from_bytes(payload, "big")
         elif kind in (GOAWAY, RST_STREAM):
             raise CallFailed(f"the server gave up: {payload[8:].decode(errors='replace') or payload.hex()}")
@@ -167,7 +167,7 @@ def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
 
 def headers(method: str, authority: str) -> bytes:
     """A header block for a gRPC request, without the dynamic table: literals never indexed (RFC 7541 §6.2.2), so that
-    the same bytes can be sent again and again."""
+    the same bytes can be reused."""
     block = b"\x83\x86"  # :method POST, :scheme http (static table)
     for name, value in (
         (b"\x04", method),  # :path
@@ -202,7 +202,7 @@ class Caller:
         self._stream = 1
         self._headers: dict[str, bytes] = {}
         self._answer = self._inbox = b""
-        # Without a table each block of headers can be read by itself, and need not be.
+        # Without a dynamic table, header blocks are independent of each other, so they can be skipped.
         settings = struct.pack(">HIHI", SETTINGS_HEADER_TABLE_SIZE, 0, SETTINGS_INITIAL_WINDOW_SIZE, WINDOW_MAX)
         grant = struct.pack(">I", WINDOW_MAX - WINDOW_DEFAULT)
         preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -213,11 +213,11 @@ class Caller:
         return self._sock.fileno()
 
     def call(self, method: str, message: bytes) -> bytes:
-        """The answer's message. Raises CallFailed with what the server says, OSError."""
+        """Return the response message. Raises CallFailed with the server's error message, or OSError."""
         self.send(method, message)
-        while (answer := self.receive()) is None:
+        while (response := self.receive()) is None:
             pass
-        return answer
+        return response
 
     def send(self, method: str, message: bytes) -> None:
         """Begin a call. Raises OSError."""
@@ -228,7 +228,7 @@ class Caller:
         self._sock.sendall(frame(HEADERS, END_HEADERS, stream, block) + frame(DATA, END_STREAM, stream, body))
 
     def receive(self) -> bytes | None:
-        """Wait for more of the answer; its message once it is whole. Raises CallFailed, OSError."""
+        """Read more of the response, and return its message once it is complete. Raises CallFailed, OSError."""
         received = self._sock.recv(1 << 18)
         if not received:
             raise CallFailed("the server closed the connection")
@@ -250,7 +250,7 @@ class Caller:
         return self._answer[5:] if ended else None
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self._sock.close()
 
 
@@ -262,7 +262,7 @@ WATCHERS_PER_CONNECTION = 100
 def fan_out(
     address: tuple[str, int], watch: bytes, put: Callable[[int], bytes], watchers: int, seconds: float
 ) -> Result:
-    """Put again and again, each time when all ``watchers`` (one stream each) were told of the put before.
+    """Put repeatedly, each time after all ``watchers`` (one stream each) have received the previous put's event.
 
     ``watch`` is the encoded WatchRequest, ``put(n)`` the n-th PutRequest. ``calls`` are events delivered, ``latencies``
     the times from a put to its last event. Raises CallFailed, OSError.
@@ -272,7 +272,7 @@ def fan_out(
     connections = [_Watching(address, watch, share) for share in shares]
     putting = _Watching(address, b"", 0)
     epoll = select.epoll()
-    by_fd = {each.sock.fileno(): each for each in (*connections, putting)}
+    by_fd = {connection.sock.fileno(): connection for connection in (*connections, putting)}
     for fd in by_fd:
         epoll.register(fd, select.EPOLLIN)
 
@@ -296,8 +296,8 @@ def fan_out(
         result.calls += watchers
         result.latencies.append(time.perf_counter() - sent)
     result.seconds = time.perf_counter() - start
-    for each in by_fd.values():
-        each.sock.close()
+    for connection in by_fd.values():
+        connection.sock.close()
     epoll.close()
     return result
 
@@ -328,7 +328,7 @@ class _Watching:
         )
 
     def receive(self) -> int:
-        """How many messages came. Each is one frame, being small."""
+        """Return the number of messages received. Messages are small, so each is one frame."""
         received = self.sock.recv(1 << 18)
         if not received:
             raise CallFailed("the server closed the connection")

@@ -1,4 +1,4 @@
-"""A tiny image made of the host's own programs, as ``docker save`` writes one: every runtime can load it."""
+"""A tiny image built from the host's own programs, in the format of ``docker save``, which every runtime can load."""
 
 import hashlib
 import io
@@ -13,11 +13,11 @@ REFERENCE = "localhost/bench:1"
 PROGRAMS = ("sleep", "true")
 DIRECTORIES = ("dev", "etc", "proc", "sys", "tmp")
 EMPTY = ("etc/hostname", "etc/hosts", "etc/resolv.conf")
-"""The mount points that images in use have, so that no runtime has to make it."""
+"""The mount points that typical images contain, so that no runtime has to create them."""
 
 
 def write_image(path: Path) -> None:
-    """Write the image to ``path``: /bin/sleep, /bin/true and their libraries; it sleeps when not told otherwise."""
+    """Write the image to ``path``: /bin/sleep, /bin/true and their libraries. Its default command sleeps."""
     layer = io.BytesIO()
     with tarfile.open(fileobj=layer, mode="w") as tar:
         for name in DIRECTORIES:
@@ -49,7 +49,7 @@ def write_image(path: Path) -> None:
 
 
 def unpack(image: Path, root: Path) -> None:
-    """Make a root directory of the image's one layer."""
+    """Unpack the image's only layer into a root directory."""
     with tarfile.open(image) as tar:
         layer = tar.extractfile("layer.tar")
         with tarfile.open(fileobj=layer) as inner:
@@ -58,14 +58,14 @@ def unpack(image: Path, root: Path) -> None:
 
 
 def _files() -> dict[str, Path]:
-    """Path in the image to file of the host."""
+    """Map paths in the image to files on the host."""
     files: dict[str, Path] = {}
     for program in PROGRAMS:
         source = shutil.which(program)
         assert source is not None, program
         files[f"bin/{program}"] = Path(source)
-        listed = subprocess.run(["ldd", source], capture_output=True, text=True, check=True).stdout
-        for library in re.findall(r"(/\S+)\s+\(0x", listed):
+        output = subprocess.run(["ldd", source], capture_output=True, text=True, check=True).stdout
+        for library in re.findall(r"(/\S+)\s+\(0x", output):
             files[library.lstrip("/")] = Path(library)
     return files
 

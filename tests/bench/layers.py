@@ -19,22 +19,22 @@ GZIP_LEVEL = 6
 
 
 def write_large(path: Path, layers: int, bytes_total: int) -> tuple[int, int]:
-    """An image of ``layers`` gzip layers, unpacked ``bytes_total`` or little more. Returns its entries and its
-    compressed bytes. Raises OSError."""
+    """Write an image of ``layers`` gzip layers that unpack to ``bytes_total`` or slightly more. Returns its number of
+    entries and its compressed size. Raises OSError."""
     files = _files()
     written = [_layer(files, bytes_total // layers) for _ in range(layers)]
     write_layout(path, [data for data, _ in written], ["/bin/true"])
-    return sum(count for _, count in written), sum(each.stat().st_size for each in (path / "blobs/sha256").iterdir())
+    return sum(count for _, count in written), sum(blob.stat().st_size for blob in (path / "blobs/sha256").iterdir())
 
 
 def _files() -> Iterator[Path]:
     """Regular files and links of this host, each once, in a fixed order."""
     seen = set()
     for source in SOURCES:
-        for folder, folders, names in os.walk(source):
-            folders.sort()
+        for directory, subdirectories, names in os.walk(source):
+            subdirectories.sort()
             for name in sorted(names):
-                file = Path(folder, name)
+                file = Path(directory, name)
                 st = file.lstat()
                 if file not in seen and st.st_size <= FILE_BYTES_MAX and (file.is_symlink() or file.is_file()):
                     seen.add(file)
@@ -42,19 +42,19 @@ def _files() -> Iterator[Path]:
 
 
 def _layer(files: Iterator[Path], size: int) -> tuple[bytes, int]:
-    buffer, taken, folders, count = io.BytesIO(), 0, set[Path](), 0
+    buffer, total, directories, count = io.BytesIO(), 0, set[Path](), 0
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for file in files:
-            for folder in reversed(file.parents[:-1]):
-                if folder not in folders:
-                    folders.add(folder)
-                    tar.add(folder.resolve(), str(folder).lstrip("/"), recursive=False)
+            for directory in reversed(file.parents[:-1]):
+                if directory not in directories:
+                    directories.add(directory)
+                    tar.add(directory.resolve(), str(directory).lstrip("/"), recursive=False)
                     count += 1
             tar.inodes.clear()  # type: ignore[attr-defined]  # no hard links across layers
             tar.add(file, str(file).lstrip("/"), recursive=False)
             count += 1
-            taken += file.lstat().st_size
-            if taken >= size:
+            total += file.lstat().st_size
+            if total >= size:
                 break
     return buffer.getvalue(), count
 
@@ -69,8 +69,8 @@ def write_base(path: Path) -> None:
             link = tarfile.TarInfo(f"bin/{name}")
             link.type, link.linkname = tarfile.SYMTYPE, "busybox"
             tar.addfile(link)
-        listed = subprocess.run(["ldd", source], capture_output=True, text=True, check=False).stdout
-        for library in re.findall(r"(/\S+)\s+\(0x", listed):
+        output = subprocess.run(["ldd", source], capture_output=True, text=True, check=False).stdout
+        for library in re.findall(r"(/\S+)\s+\(0x", output):
             tar.add(Path(library).resolve(), library.lstrip("/"))
     write_layout(path, [buffer.getvalue()], ["/bin/sh"])
 

@@ -1,4 +1,4 @@
-"""Starting and stopping what is measured: processes, a network namespace, free ports, folders."""
+"""Setup and teardown for benchmarks: processes, network namespaces, free ports and temporary directories."""
 
 import contextlib
 import os
@@ -33,14 +33,14 @@ def need_root() -> None:
 
 @contextlib.contextmanager
 def folder() -> Iterator[Path]:
-    """A temporary folder with a short path, for sockets."""
+    """A temporary directory with a short path, for sockets."""
     with tempfile.TemporaryDirectory(prefix="knarr-bench-", ignore_cleanup_errors=True) as path:
         yield Path(path)
 
 
 @contextlib.contextmanager
 def process(command: Sequence[str], log: Path, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
-    """Run ``command`` for the length of the block, output to ``log``; SIGTERM ends it, SIGKILL if that does not."""
+    """Run ``command`` during the block, with output to ``log``. Stops it with SIGTERM, then SIGKILL if necessary."""
     with log.open("ab") as out:
         child = subprocess.Popen(
             command, stdout=out, stderr=out, stdin=subprocess.DEVNULL, env={**os.environ, **(env or {})}
@@ -58,23 +58,23 @@ def process(command: Sequence[str], log: Path, env: dict[str, str] | None = None
 
 @contextlib.contextmanager
 def network_namespace() -> Iterator[list[str]]:
-    """A fresh network namespace with lo up; yields the words to put before a command to run it there."""
-    holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
+    """Create a network namespace with lo up, and yield the command prefix that enters it."""
+    keeper = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
     try:
-        ours, theirs = Path("/proc/self/ns/net"), Path(f"/proc/{holder.pid}/ns/net")
-        wait_until(lambda: theirs.readlink() != ours.readlink(), "the network namespace")
-        inside = ["nsenter", f"--net={theirs}", "--"]
+        current, namespace = Path("/proc/self/ns/net"), Path(f"/proc/{keeper.pid}/ns/net")
+        wait_until(lambda: namespace.readlink() != current.readlink(), "the network namespace")
+        inside = ["nsenter", f"--net={namespace}", "--"]
         subprocess.run([*inside, "ip", "link", "set", "lo", "up"], check=True)
         yield inside
     finally:
-        holder.kill()
-        holder.wait()
+        keeper.kill()
+        keeper.wait()
 
 
 def wait_until(
     condition: object, what: str, child: subprocess.Popen[bytes] | None = None, log: Path | None = None
 ) -> None:
-    """Wait for a callable to be true. Raises Skip when it is not in time, or ``child`` died."""
+    """Wait until ``condition()`` is true. Raises Skip on timeout, or if ``child`` exits."""
     deadline = time.monotonic() + READY_S
     while True:
         with contextlib.suppress(OSError):
@@ -88,13 +88,13 @@ def wait_until(
 
 
 def answers(address: tuple[str, int]) -> bool:
-    """Whether something accepts connections there."""
+    """Whether a server accepts connections at ``address``."""
     with contextlib.closing(socket.create_connection(address, timeout=1)):
         return True
 
 
 def free_port() -> int:
-    """A TCP port of 127.0.0.1 that nobody holds now."""
+    """Return a TCP port on 127.0.0.1 that is currently unused."""
     with contextlib.closing(socket.socket()) as sock:
         sock.bind(("127.0.0.1", 0))
         port: int = sock.getsockname()[1]
@@ -102,18 +102,18 @@ def free_port() -> int:
 
 
 def naming(path: Path) -> dict[int, str]:
-    """The commands of the processes that name ``path`` in their arguments, and of all their descendants, by pid. Not
-    ourselves, nor what we run for a moment (``ctl``)."""
+    """Return the command lines, by pid, of the processes with ``path`` in their arguments and of their descendants.
+    Excludes this process and its short-lived ``ctl`` commands."""
     commands: dict[int, str] = {}
     parents: dict[int, int] = {}
-    for each in Path("/proc").iterdir():
-        if not each.name.isdigit() or int(each.name) == os.getpid():
+    for entry in Path("/proc").iterdir():
+        if not entry.name.isdigit() or int(entry.name) == os.getpid():
             continue
         try:
-            commands[int(each.name)] = (each / "cmdline").read_text().replace("\0", " ").strip()
-            parents[int(each.name)] = int((each / "stat").read_text().rpartition(")")[2].split()[1])
+            commands[int(entry.name)] = (entry / "cmdline").read_text().replace("\0", " ").strip()
+            parents[int(entry.name)] = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
         except OSError:
-            continue  # it has ended
+            continue  # the process has exited
     pids = {pid for pid, command in commands.items() if str(path) in command and " -m ctl " not in command}
     while more := {pid for pid, parent in parents.items() if parent in pids} - pids:
         pids |= more

@@ -1,4 +1,4 @@
-"""The report of a benchmark: one row per measure, ours beside the peer's, and the machine it was measured on."""
+"""The benchmark report: one row per metric, with knarr next to its peer, and a description of the host."""
 
 import os
 import platform
@@ -10,7 +10,7 @@ from pathlib import Path
 
 @dataclass(frozen=True)
 class Row:
-    """One measure. ``ours`` and ``peer`` are medians over the rounds; None where one could not be measured."""
+    """One metric. ``ours`` and ``peer`` are medians over the rounds, or None if they could not be measured."""
 
     measure: str
     unit: str
@@ -22,7 +22,7 @@ class Row:
 
     @property
     def ratio(self) -> float | None:
-        """How much better we are: above 1 is better than the peer, whichever direction better is."""
+        """The ratio to the peer, oriented so that a value above 1 means that knarr is better."""
         if not self.ours or not self.peer:
             return None
         return self.ours / self.peer if self.higher_is_better else self.peer / self.ours
@@ -30,7 +30,7 @@ class Row:
 
 @dataclass
 class Section:
-    """The rows of one subject; ``skipped`` says why there are none."""
+    """The rows of one topic. If there are none, ``skipped`` holds the reason."""
 
     name: str
     title: str
@@ -40,14 +40,14 @@ class Section:
 
 
 class Skip(Exception):
-    """A section cannot be measured here; the message says why."""
+    """A section cannot be measured on this host; the message gives the reason."""
 
 
 HEADINGS = ("measure", "knarr", "peer", "", "ratio", "note")
 
 
 def table(sections: Sequence[Section]) -> str:
-    """For a terminal."""
+    """Format the sections for a terminal."""
     lines = []
     for section in sections:
         lines += ["", f"{section.title}", f"  {section.facts}" if section.facts else ""]
@@ -63,7 +63,7 @@ def table(sections: Sequence[Section]) -> str:
 
 
 def markdown(machine_then: str, flags: str, sections: Sequence[Section]) -> str:
-    """For docs/benchmarks.md: each section with its machine (``machine`` before the run) and its command."""
+    """Format the sections for docs/benchmarks.md, each with its host (``machine`` before the run) and command."""
     lines = []
     for section in sections:
         lines += [f"## {section.title}", "", f"`python -m tests.bench {section.name} {flags}`: {machine_then}", ""]
@@ -97,7 +97,7 @@ def _cells(row: Row) -> tuple[str, ...]:
 
 
 def number(value: float | None) -> str:
-    """Three significant digits, thousands apart."""
+    """Format with three significant digits and thousands separators."""
     if value is None:
         return "-"
     if value >= 100:
@@ -106,7 +106,7 @@ def number(value: float | None) -> str:
 
 
 def machine() -> str:
-    """The machine in a sentence."""
+    """Describe the host in one sentence."""
     model = next(
         (line.split(":")[1].strip() for line in Path("/proc/cpuinfo").read_text().splitlines() if "model name" in line),
         platform.machine(),
@@ -125,5 +125,5 @@ def quantile(values: Sequence[float], q: float) -> float:
 
 
 def median(values: Sequence[float]) -> float:
-    """statistics.median, under one roof with quantile."""
+    """statistics.median, so that sections can import it together with quantile."""
     return statistics.median(values)

@@ -41,18 +41,18 @@ def _measure(running: Cluster, nodes: int, pods: int) -> list[Row]:
         time.sleep(1)
     spent = _used(running)
     spent.subtract(before)
-    each = {name: used * 1000 / pods for name, used in spent.most_common() if used * 1000 / pods >= 0.05}
-    parts = ", ".join(f"{name.removeprefix('control ')} {used:.1f}" for name, used in each.items())
+    per_pod_ms = {name: used * 1000 / pods for name, used in spent.most_common() if used * 1000 / pods >= 0.05}
+    parts = ", ".join(f"{name.removeprefix('control ')} {used:.1f}" for name, used in per_pod_ms.items())
     sizes = {short(command): pss_mib(pid) for pid, command in naming(running.state).items()}
-    where = f"{nodes:,} nodes, {pods:,} pods"
+    label = f"{nodes:,} nodes, {pods:,} pods"
     return [
-        Row(f"{where}: processor time per pod", "ms", sum(spent.values()) * 1000 / pods, None, "", False, parts),
-        Row(f"{where}: apiserver, PSS", "MiB", sizes.get("control apiserver", 0.0), None, ""),
+        Row(f"{label}: processor time per pod", "ms", sum(spent.values()) * 1000 / pods, None, "", False, parts),
+        Row(f"{label}: apiserver, PSS", "MiB", sizes.get("control apiserver", 0.0), None, ""),
     ]
 
 
 def _used(running: Cluster) -> Counter[str]:
-    """The processor time of each component so far, seconds."""
+    """Return the CPU time that each component has used so far, in seconds."""
     used = Counter[str]()
     for pid, command in naming(running.state).items():
         used[short(command)] += cpu_s(pid)  # type: ignore[assignment]

@@ -18,7 +18,7 @@ OTHERS = {
     "describe": ("describe", "pod", "bench-0000"),
     "apply": ("apply", "-f", "MANIFEST"),
 }
-"""Further commands, of which only the processor time is a row."""
+"""Additional commands, for which only the CPU time is reported."""
 
 
 def run(rounds: int, seconds: float) -> Section:
@@ -44,7 +44,9 @@ def run(rounds: int, seconds: float) -> Section:
             for name, command in commands.items():
                 times[name].append(_once(command))
     for what in OTHERS:
-        ours, theirs = (median([cpu for _, cpu in times.get(f"{who} {what}", [])] or [0]) for who in ("ctl", "kubectl"))
+        ours, theirs = (
+            median([cpu for _, cpu in times.get(f"{client} {what}", [])] or [0]) for client in ("ctl", "kubectl")
+        )
         section.rows.append(_row(f"{what}, CPU, p50", ours, theirs or None))
     for what, label in (("get", "get pods"), ("help", "--help")):
         ours, our_cpu = zip(*times[f"ctl {what}"], strict=True)
@@ -60,9 +62,9 @@ def _row(label: str, ours: float, theirs: float | None) -> Row:
 
 
 def _kubectl() -> str | None:
-    """The one installed beside this Python (the ``test`` extra) before any other."""
-    beside = Path(sys.executable).with_name("kubectl")
-    return str(beside) if beside.exists() else shutil.which("kubectl")
+    """Find kubectl, preferring the one installed next to this Python (the ``test`` extra)."""
+    bundled = Path(sys.executable).with_name("kubectl")
+    return str(bundled) if bundled.exists() else shutil.which("kubectl")
 
 
 def _commands(running: Cluster, kubectl: str | None) -> dict[str, list[str]]:
@@ -71,26 +73,26 @@ def _commands(running: Cluster, kubectl: str | None) -> dict[str, list[str]]:
         config, cache = running.state / "kubeconfig", running.state / "kubectl-cache"
         commands["kubectl get"] = [kubectl, f"--kubeconfig={config}", f"--cache-dir={cache}", "get", "pods"]
         commands["kubectl help"] = [kubectl, "--help"]
-    for name, words in OTHERS.items():
-        words = tuple(str(running.state / "bench.json") if word == "MANIFEST" else word for word in words)
-        commands[f"ctl {name}"] = running.command(*words)
+    for name, args in OTHERS.items():
+        args = tuple(str(running.state / "bench.json") if word == "MANIFEST" else word for word in args)
+        commands[f"ctl {name}"] = running.command(*args)
         if kubectl:
-            commands[f"kubectl {name}"] = [*commands["kubectl get"][:3], *words]
+            commands[f"kubectl {name}"] = [*commands["kubectl get"][:3], *args]
     return commands
 
 
 def _once(command: list[str]) -> tuple[float, float]:
-    """The time that a run takes, and its processor time, in ms."""
+    """Run a command, and return its wall-clock time and CPU time in ms."""
     start, before = time.perf_counter(), _cpu_s()
-    done = subprocess.run(command, capture_output=True, text=True)
-    took = (time.perf_counter() - start) * 1e3, (_cpu_s() - before) * 1e3
-    shown = done.stdout.count("bench-")
-    if done.returncode or (command[-1] == "pods" and shown != PODS):
-        raise Skip(f"{Path(command[0]).name} get pods gave {shown} of {PODS} pods: {done.stderr.strip()}")
-    return took
+    result = subprocess.run(command, capture_output=True, text=True)
+    times = (time.perf_counter() - start) * 1e3, (_cpu_s() - before) * 1e3
+    count = result.stdout.count("bench-")
+    if result.returncode or (command[-1] == "pods" and count != PODS):
+        raise Skip(f"{Path(command[0]).name} get pods gave {count} of {PODS} pods: {result.stderr.strip()}")
+    return times
 
 
 def _cpu_s() -> float:
-    """The processor time of all children that have ended."""
+    """Return the CPU time of all child processes that have exited."""
     used = resource.getrusage(resource.RUSAGE_CHILDREN)
     return used.ru_utime + used.ru_stime

@@ -28,12 +28,12 @@ class Daemon:
     word: str
 
     def run(self, *words: str | Path, **variables: str) -> float:
-        """Run a client's command; its milliseconds. Raises Skip."""
+        """Run a client command and return its duration in ms. Raises Skip."""
         env = {**os.environ, "DOCKER_HOST": f"unix://{self.base}/docker.sock", **variables}
         start = time.perf_counter()
-        done = subprocess.run(words, env=env, cwd=self.base.parent / "project", capture_output=True, text=True)
-        if done.returncode:
-            raise Skip(f"{self.word}: {' '.join(map(str, words))}: {done.stderr.strip()}")
+        result = subprocess.run(words, env=env, cwd=self.base.parent / "project", capture_output=True, text=True)
+        if result.returncode:
+            raise Skip(f"{self.word}: {' '.join(map(str, words))}: {result.stderr.strip()}")
         return (time.perf_counter() - start) * 1e3
 
     def clear(self) -> None:

@@ -1,4 +1,4 @@
-"""How long writes stand still when the leader is killed: three members, default timings, one kill after another."""
+"""How long writes stall when the leader is killed: three members, default timings, repeated kills."""
 
 import asyncio
 import itertools
@@ -21,7 +21,7 @@ GIVE_UP_S = 30.0
 
 
 def run(rounds: int, seconds: float) -> Section:
-    """Measure; ``rounds`` and ``seconds`` change nothing, a gap is as long as it is. Raises Skip."""
+    """Measure. ``rounds`` and ``seconds`` are ignored, since each outage determines its own length. Raises Skip."""
     del rounds, seconds
     need("etcd", "ip", "nft")
     need_root()
@@ -42,7 +42,7 @@ def run(rounds: int, seconds: float) -> Section:
 
 
 async def _gaps(kind: str) -> list[float]:
-    """Seconds of each standstill. Raises Skip if the cluster is not up, or does not come back."""
+    """Return the length of each outage in seconds. Raises Skip if the cluster does not start or does not recover."""
     try:
         with tempfile.TemporaryDirectory(prefix="knarr-bench-") as path:
             async with Cluster(KINDS[kind], 3, Path(path)) as cluster:
@@ -66,7 +66,7 @@ async def _kill_leader(cluster: Cluster) -> float:
 
 
 async def _first_put(cluster: Cluster, members: list[int]) -> float:
-    """When the first of the puts was acknowledged. Raises TimeoutError."""
+    """Return the time at which the first put was acknowledged. Raises TimeoutError."""
     acknowledged = asyncio.get_running_loop().create_future()
 
     async def put(member: int) -> None:

@@ -65,7 +65,7 @@ disabled_plugins = ["io.containerd.snapshotter.v1.aufs", "io.containerd.snapshot
 
 @dataclass
 class Party:
-    """One of those that are measured. Each function does its thing once, from the same state every time."""
+    """A program under test. Each function performs its operation once, always from the same state."""
 
     name: str
     pull: Callable[[], None]
@@ -75,7 +75,7 @@ class Party:
     build: Callable[[bool], None] | None = None
     """With the cache or without."""
     pid: int = 0
-    """The daemon whose memory counts; 0 is none."""
+    """The daemon whose memory is measured, or 0 for none."""
 
 
 def run(rounds: int, seconds: float) -> Section:
@@ -132,8 +132,8 @@ def _timed(samples: Samples, what: str, party: Party) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _peak(pid: int) -> Iterator[list[float]]:
-    """The growth of a process, with those it starts, during the block: the highest PSS less the PSS before it, MiB, in
-    the list at the end."""
+    """Measure the memory growth of a process tree during the block. Afterwards, the yielded list holds the peak PSS
+    minus the initial PSS, in MiB."""
     peak = [0.0]
     if not pid:
         yield peak
@@ -154,16 +154,16 @@ def _peak(pid: int) -> Iterator[list[float]]:
 
 
 def _family_mib(pid: int) -> float:
-    """The PSS of a process and all below it, MiB."""
+    """Return the PSS of a process and its descendants, in MiB."""
     total = 0.0
-    with contextlib.suppress(OSError):  # one that has ended counts nothing
+    with contextlib.suppress(OSError):  # a process that has exited counts as zero
         total = pss_mib(pid)
         for task in Path(f"/proc/{pid}/task").iterdir():
             total += sum(_family_mib(int(child)) for child in (task / "children").read_text().split())
     return total
 
 
-# --- the parties
+# --- the programs under test
 
 
 def _ours(stack: ExitStack, path: Path, inside: list[str], context: Path) -> Party:
@@ -174,13 +174,13 @@ def _ours(stack: ExitStack, path: Path, inside: list[str], context: Path) -> Par
     stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)
     child = stack.enter_context(process(command, base / "log"))
     wait_until(lambda: _cri(base / "sock"), "cri_runtime", child, base / "log")
-    ctl = [*inside, PYTHON, "-m", "ctl", "-r", f"unix://{base}/sock", "image"]  # as the others do, who must
+    ctl = [*inside, PYTHON, "-m", "ctl", "-r", f"unix://{base}/sock", "image"]  # nsenter too, like the peers
     pull, forget = _by_cri(base / "sock", "knarr")
-    own = images_pb2_grpc.ImagesStub(grpc.insecure_channel(f"unix:{base}/sock"))
+    stub = images_pb2_grpc.ImagesStub(grpc.insecure_channel(f"unix:{base}/sock"))
 
     def build(cached: bool) -> None:
         if not cached:
-            own.Prune(images_pb2.PruneRequest())
+            stub.Prune(images_pb2.PruneRequest())
         _run([*ctl, "build", "-q", "-t", BUILT, *([] if cached else ["--no-cache"]), str(context)])
 
     return Party("knarr", pull, forget, lambda: _run([*ctl, "push", "-q", PULLED]), build, child.pid)
@@ -206,8 +206,8 @@ def _tools(path: Path, inside: list[str], context: Path) -> Party:
         _run(["umoci", "unpack", "--image", f"{layout}:latest", str(bundle)])
 
     def forget() -> None:
-        for folder_ in (layout, bundle):
-            shutil.rmtree(folder_, ignore_errors=True)
+        for directory in (layout, bundle):
+            shutil.rmtree(directory, ignore_errors=True)
 
     target = ["--dest-tls-verify=false", f"docker://{PULLED}"]
     return Party(
@@ -230,7 +230,7 @@ def _buildah(path: Path, inside: list[str], context: Path) -> Callable[[bool], N
 
 
 def _by_cri(socket: Path, name: str) -> tuple[Callable[[], None], Callable[[], None]]:
-    """Pull and forget by CRI."""
+    """Return functions that pull and remove the image through CRI."""
     channel = grpc.insecure_channel(f"unix:{socket}", options=[("grpc.default_authority", "localhost")])
     stub = rpc.ImageServiceStub(channel)
     spec = pb.ImageSpec(image=PULLED)
@@ -258,7 +258,7 @@ def _cri(socket: Path) -> bool:
 
 
 def _start_registry(stack: ExitStack, path: Path, inside: list[str]) -> str:
-    """Debian's registry where it is installed, else ours: a third party is the fairer ground."""
+    """Start Debian's registry if it is installed, since a third-party one is fairer; otherwise start knarr's."""
     stock = shutil.which("docker-registry")
     if stock:
         (path / "registry.yml").write_text(STOCK.format(root=path / "registry", address=REGISTRY))
@@ -269,8 +269,8 @@ def _start_registry(stack: ExitStack, path: Path, inside: list[str]) -> str:
     check = [*inside, "skopeo", "list-tags", "--tls-verify=false", f"docker://{REGISTRY}/bench/none"]
 
     def up() -> bool:
-        done = subprocess.run(check, capture_output=True, text=True, check=False)
-        return "connection refused" not in done.stderr
+        result = subprocess.run(check, capture_output=True, text=True, check=False)
+        return "connection refused" not in result.stderr
 
     wait_until(up, "the registry", child, path / "registry.log")
     return "Debian's docker-registry" if stock else "`python -m cri_runtime.registry`"
@@ -287,9 +287,9 @@ def _context(path: Path) -> Path:
 
 
 def _run(command: list[str]) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise Skip(f"{json.dumps(command)} failed: {done.stderr.strip()[-300:]}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise Skip(f"{json.dumps(command)} failed: {result.stderr.strip()[-300:]}")
 
 
 def _rows(samples: Samples) -> list[Row]:

@@ -1,4 +1,4 @@
-"""HTTP by host and path: our ingress server against haproxy in http mode, nginx behind both, wrk before."""
+"""HTTP routing by host and path: knarr's ingress server against haproxy in http mode, between wrk and nginx."""
 
 import json
 from pathlib import Path
@@ -37,7 +37,7 @@ PLAN = {
     "targets": {"web": TARGET},
 }
 
-# The control half's part is played by the process itself.
+# The process sends itself the configuration that the ingress controller would send.
 SERVER = f"""
 import socket, uvloop
 from proxy.ingress.server import serve
@@ -89,7 +89,7 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
                 for who in PORTS if number % 2 == 0 else reversed(PORTS):
                     samples[who].append(_load(inside, who, flags, seconds))
             rate, p99 = (
-                {who: median([each[figure] for each in runs]) for who, runs in samples.items()}
+                {who: median([sample[figure] for sample in runs]) for who, runs in samples.items()}
                 for figure in ("requests", "p99")
             )
             note = f"no proxy: {rate['direct']:,.0f}"

@@ -54,16 +54,16 @@ def run(rounds: int, seconds: float) -> Section:
 
 
 def _join(first: Machine, second: Machine) -> tuple[float, float, float]:
-    """Seconds until the node is Ready and until its pod runs, and the load meanwhile."""
-    words = first.ctl("token", "create").split()
+    """Return the seconds until the node is Ready and until its pod is running, and the load average."""
+    command = first.ctl("token", "create").split()
     pods = ("get", "pods", "--field-selector", f"spec.nodeName={second.name}", "--no-headers", "--watch")
     with first.start("ctl", *pods) as watch:
         assert watch.stdout is not None
-        began = time.monotonic()
-        with second.start(*words) as joining:
+        start = time.monotonic()
+        with second.start(*command) as joining:
             while " Running " not in (line := watch.stdout.readline()):
                 assert line, watch.communicate()
-            running_s = time.monotonic() - began
+            running_s = time.monotonic() - start
             output, errors = joining.communicate()
         assert joining.returncode == 0, errors
         watch.terminate()

@@ -59,10 +59,10 @@ def _measure(path: Path, machines: list[Machine], rounds: int, seconds: float) -
     }
     (path / "big").write_bytes(bytes(BIG_BYTES))
     path.chmod(0o755)  # nginx's worker drops root
-    ways = {"ours": (inside, address), "peer": (outside, server.address)}
+    routes = {"ours": (inside, address), "peer": (outside, server.address)}
     samples: dict[tuple[str, str], list[float]] = {}
     log = path / "log"
-    for who, (_, host) in ways.items():
+    for who, (_, host) in routes.items():
         (path / who).mkdir()
         text = NGINX.format(dir=path).replace(f"{path}/nginx.pid", f"{path}/{who}/nginx.pid")
         (path / f"{who}.conf").write_text(text.replace("127.0.0.1", host))
@@ -71,37 +71,37 @@ def _measure(path: Path, machines: list[Machine], rounds: int, seconds: float) -
         process([*outside[server.name], "nginx", "-c", f"{path}/peer.conf", "-p", str(path)], log) as other,
     ):
         for who, child in (("ours", one), ("peer", other)):
-            enter, host = ways[who]
-            ask = (enter[client.name], f"{host}:{PORT}", ["-c1"], "/", 0.1)
-            wait_until(lambda ask=ask: wrk(*ask), who, child, log)
+            enter, host = routes[who]
+            probe = (enter[client.name], f"{host}:{PORT}", ["-c1"], "/", 0.1)
+            wait_until(lambda ask=probe: wrk(*ask), who, child, log)
         for number in range(rounds):
             for load, _, flags, url in LOADS:
-                for who in ways if number % 2 == 0 else reversed(ways):
-                    enter, host = ways[who]
+                for who in routes if number % 2 == 0 else reversed(routes):
+                    enter, host = routes[who]
                     result = wrk(enter[client.name], f"{host}:{PORT}", flags, url, seconds)
                     samples.setdefault((load, who), []).append(result["bytes" if load == "bulk" else "requests"])
     return samples
 
 
 def _enter(network: str) -> list[str]:
-    """The words to put before a command to run it in a network namespace."""
+    """Return the command prefix that enters a network namespace."""
     for entry in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # the process has exited
             if str((entry / "ns/net").readlink()) == network:
                 return ["nsenter", "--net", "-t", entry.name]
     raise AssertionError(f"no process is in {network}")
 
 
 def _enter_pod(machine: Machine) -> list[str]:
-    """The same for the network of the machine's only pod, which sleeps."""
+    """Return the command prefix that enters the network namespace of the machine's only pod, which runs sleep."""
     for cmdline in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             if cmdline.read_bytes() != b"busybox\0sleep\0001d\0":
                 continue
-            own = (cmdline.parent / "root/etc/hostname").read_text().strip()
+            hostname = (cmdline.parent / "root/etc/hostname").read_text().strip()
         except OSError:
-            continue  # it has ended
-        if own == machine.name:
+            continue  # the process has exited
+        if hostname == machine.name:
             return ["nsenter", "--net", "-t", cmdline.parent.name]
     raise AssertionError(f"the pod on {machine.name} does not run")
 

@@ -1,5 +1,5 @@
-"""Idle memory and processor time of the whole single-node cluster: all its processes, as ``ctl up`` leaves them, and
-what it costs them to explain and to show the cluster."""
+"""Idle memory and CPU time of all processes of a single-node cluster after ``ctl up``, and the additional cost of
+``ctl why``, ``ctl history``, ``ctl tree`` and ``ctl ui``."""
 
 import os
 import subprocess
@@ -19,15 +19,15 @@ IDLE_S = 10.0
 
 
 def pss_mib(pid: int, kind: str = "Pss") -> float:
-    """Proportional set size of a process, MiB: shared pages count in parts. ``Pss_Anon``: without those of files, whose
-    share depends on who else runs on the machine."""
+    """Return the proportional set size of a process in MiB, which divides shared pages among their users. ``Pss_Anon``
+    excludes file-backed pages, whose share depends on the other processes on the host."""
     text = Path(f"/proc/{pid}/smaps_rollup").read_text()
     kib = next(int(line.split()[1]) for line in text.splitlines() if line.startswith(f"{kind}:"))
     return kib / 1024
 
 
 def cpu_s(pid: int) -> float:
-    """Processor time that a process has used, seconds."""
+    """Return the CPU time that a process has used, in seconds."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
@@ -56,10 +56,10 @@ def run(rounds: int, seconds: float) -> Section:
         gateway = own - plain
         for question in (("why", "node/bench"), ("history",), ("tree", "svc/kubernetes")):
             running.ctl(*question)
-        asked = _own_mib(processes)
+        after_queries = _own_mib(processes)
         with _looking(running):
-            watched = _used(processes)
-            shown = _own_mib(processes)
+            cpu_with_ui = _used(processes)
+            with_ui = _own_mib(processes)
     saved = f"{gateway:.0f} of them for the HTTP API: `--no-rest` saves them"
     section.rows.append(Row("all processes, PSS", "MiB", sum(sizes.values()), None, "", False, saved))
     without = f"{plain_s:.1f} with `--no-rest`"
@@ -67,16 +67,18 @@ def run(rounds: int, seconds: float) -> Section:
         Row("processor time of the apiserver, until the node is Ready", "s", took_s, None, "", False, without)
     )
     section.rows.append(Row("processor time when idle", "% of a core", used, None, ""))
-    section.rows.append(Row("more after `ctl why`, `history` and `tree`", "MiB", asked - own, None, ""))
-    section.rows.append(Row("more while `ctl ui --text` shows the cluster", "MiB", shown - asked, None, ""))
-    section.rows.append(Row("processor time meanwhile", "% of a core", watched, None, "", False, "without that of ctl"))
+    section.rows.append(Row("more after `ctl why`, `history` and `tree`", "MiB", after_queries - own, None, ""))
+    section.rows.append(Row("more while `ctl ui --text` shows the cluster", "MiB", with_ui - after_queries, None, ""))
+    section.rows.append(
+        Row("processor time meanwhile", "% of a core", cpu_with_ui, None, "", False, "without that of ctl")
+    )
     for pid, command in processes.items():
         section.rows.append(Row(short(command), "MiB", sizes[pid], None, ""))
     return section
 
 
 def _used(processes: Iterable[int]) -> float:
-    """The processor time that processes use in the next seconds, in percent of a core."""
+    """Measure the CPU usage of processes over the next IDLE_S seconds, in percent of a core."""
     before = {pid: cpu_s(pid) for pid in processes}
     time.sleep(IDLE_S)
     return sum(cpu_s(pid) - before[pid] for pid in before) / IDLE_S * 100
@@ -84,11 +86,11 @@ def _used(processes: Iterable[int]) -> float:
 
 @contextmanager
 def _looking(running: Cluster) -> Iterator[None]:
-    """Have the picture of the cluster on a terminal during the block."""
-    ours, theirs = os.openpty()
-    viewer = subprocess.Popen(running.command("ui", "--text"), stdin=theirs, stdout=theirs, stderr=theirs)
-    os.close(theirs)
-    reader = threading.Thread(target=_drain, args=(ours,), daemon=True)
+    """Run ``ctl ui --text`` on a terminal during the block."""
+    primary, secondary = os.openpty()
+    viewer = subprocess.Popen(running.command("ui", "--text"), stdin=secondary, stdout=secondary, stderr=secondary)
+    os.close(secondary)
+    reader = threading.Thread(target=_drain, args=(primary,), daemon=True)
     reader.start()
     try:
         time.sleep(SETTLE_S)
@@ -97,7 +99,7 @@ def _looking(running: Cluster) -> Iterator[None]:
         viewer.terminate()
         viewer.wait()
         reader.join()
-        os.close(ours)
+        os.close(primary)
 
 
 def _drain(terminal: int) -> None:
@@ -115,7 +117,7 @@ def _own_mib(processes: Iterable[int]) -> float:
 
 
 def short(command: str) -> str:
-    """``python -m control kubelet --server ...`` is ``control kubelet``."""
+    """Shorten ``python -m control kubelet --server ...`` to ``control kubelet``."""
     words = command.split()
     if "-m" not in words:
         return Path(words[-1]).stem if words else "?"

@@ -31,10 +31,10 @@ HELD = 10
 PARALLEL = 16
 AT_ONCE = 48
 TIMES_AT_ONCE = 3
-"""How often, each runtime in its turn: one go is over in half a second, which may be a bad one."""
+"""Repetitions, alternating between runtimes: one burst takes only half a second, so it may be an outlier."""
 REST_S = 0.25
-"""After a pod, so that what its runtime still does, such as deleting devices or making things ahead, is not in the
-other's time."""
+"""The pause after a pod, so that a runtime's background work, such as deleting devices or preparing sandboxes, does not
+affect the next runtime's measurement."""
 CNI_BIN = Path("/usr/lib/cni")
 
 T = TypeVar("T")
@@ -80,13 +80,13 @@ CNI = {
 
 
 class Runtime:
-    """A CRI socket and the calls that make, use and end a pod."""
+    """A CRI socket and the calls that create, use and remove a pod."""
 
     def __init__(self, name: str, socket: Path, handler: str = "", pid: int = 0) -> None:
         self.name = name
         self.handler = handler
         self.pid = pid
-        self.folder = socket.parent  # everything that the daemon starts names it, or descends from what does
+        self.folder = socket.parent  # in the arguments of every process that the daemon starts, or of an ancestor
         self.logs = self.folder / "pod-logs"
         self.channel = grpc.insecure_channel(f"unix:{socket}", options=[("grpc.default_authority", "localhost")])
         self.stub = rpc.RuntimeServiceStub(self.channel)
@@ -98,13 +98,13 @@ class Runtime:
         return _to_its_end(self._calling(self._caller(), name, request))
 
     def start(self) -> tuple[str, str]:
-        """Start a pod; its id and its container's. Raises Skip."""
+        """Start a pod, and return its ID and its container's ID. Raises Skip."""
         return _to_its_end(self._starting(self._caller()))
 
     def start_many(self, count: int, at_once: int) -> tuple[list[tuple[str, float]], list[Skip]]:
-        """Start pods, so many at once; each one's id and how many milliseconds it took, and what went wrong.
+        """Start pods, ``at_once`` at a time. Returns each pod's ID with its startup time in ms, and the errors.
 
-        From one thread: as many threads as clients took a fifth of two processors, which was the runtime's to use.
+        Uses a single thread: a thread per client consumed a fifth of two CPUs, at the expense of the runtime.
         """
         numbers = iter(range(count))
         done: list[tuple[str, float]] = []
@@ -122,9 +122,9 @@ class Runtime:
         callers = [Caller(self._socket) for _ in range(at_once)]
         clients = {caller.fileno(): client(caller) for caller in callers}
         with select.epoll() as waiting:
-            for fd, each in clients.items():
+            for fd, steps in clients.items():
                 waiting.register(fd, select.EPOLLIN)
-                next(each)
+                next(steps)
             while clients:
                 for fd, _ in waiting.poll():
                     if next(clients[fd], "ended"):
@@ -135,23 +135,23 @@ class Runtime:
         return done, failed
 
     def _caller(self) -> Caller:
-        """The thread's own."""
+        """Return the calling thread's connection."""
         if not hasattr(self._own, "caller"):
             self._own.caller = Caller(self._socket)
         caller: Caller = self._own.caller
         return caller
 
     def _calling(self, caller: Caller, name: str, request: Any) -> Generator[None, None, Any]:
-        """A call, which yields before it waits for its socket."""
+        """Perform a call, yielding before each wait on the socket."""
         try:
             caller.send(f"/runtime.v1.RuntimeService/{name}", request.SerializeToString())
-            answer = None
-            while answer is None:
+            response = None
+            while response is None:
                 yield
-                answer = caller.receive()
+                response = caller.receive()
         except (CallFailed, OSError) as err:
             raise Skip(f"{self.name}: {name}: {err}") from err
-        return getattr(pb, name + "Response").FromString(answer)
+        return getattr(pb, name + "Response").FromString(response)
 
     def _starting(self, caller: Caller) -> Generator[None, None, tuple[str, str]]:
         """RunPodSandbox, CreateContainer, StartContainer; the ids of the pod and the container."""
@@ -187,7 +187,7 @@ class Runtime:
         self.call("RemovePodSandbox", pb.RemovePodSandboxRequest(pod_sandbox_id=sandbox))
 
     def answers(self) -> bool:
-        """The daemon is up and its network is ready."""
+        """Whether the daemon is up and its network is ready."""
         try:
             status = self.stub.Status(pb.StatusRequest(), timeout=2).status
         except grpc.RpcError:
@@ -230,7 +230,7 @@ def _measure(samples: Samples, runtimes: list[Runtime], rounds: int) -> None:
     for runtime in runtimes:
         _memory(samples, runtime)
     failed = {runtime.name for _ in range(TIMES_AT_ONCE) for runtime in runtimes if not _parallel(samples, runtime)}
-    for name in failed:  # the table then shows that there is no figure
+    for name in failed:  # the table then shows the figure as missing
         samples["parallel", name] = samples["at once", name] = []
 
 
@@ -242,12 +242,12 @@ def _start_all(stack: ExitStack, path: Path, inside: list[str], image: Path) -> 
     try:
         crun.stop(crun.start()[0])
     except Skip:
-        return runtimes  # some crun releases refuse some cgroup layouts; the table then has no crun
+        return runtimes  # some crun releases reject some cgroup layouts; the table then omits crun
     return [*runtimes, crun]
 
 
 def start_ours(stack: ExitStack, path: Path, inside: list[str], image: Path) -> Runtime:
-    """Our daemon below ``path``, with the image; ended with ``stack``. Raises Skip."""
+    """Start knarr's runtime under ``path`` and load the image. ``stack`` stops it. Raises Skip."""
     base = path / "knarr"
     _in_memory(stack, base / "state")
     command = [PYTHON, "-m", "cri_runtime", "--root", f"{base}/root", "--state", f"{base}/state"]
@@ -262,7 +262,7 @@ def start_ours(stack: ExitStack, path: Path, inside: list[str], image: Path) -> 
 
 
 def _in_memory(stack: ExitStack, state: Path) -> None:
-    """A directory for what need not survive a reboot, as both runtimes have it below /run."""
+    """Mount a tmpfs for state that need not survive a reboot, which both runtimes normally keep under /run."""
     state.mkdir(parents=True)
     subprocess.run(["mount", "-t", "tmpfs", "state", state], check=True)
     stack.callback(subprocess.run, ["umount", "-l", state], check=True)
@@ -293,12 +293,12 @@ def _start_containerd(stack: ExitStack, path: Path, inside: list[str], image: Pa
 
 
 def remove_all(runtime: Runtime) -> None:
-    """End every pod that an interrupted run left."""
+    """Remove every pod that an interrupted run left behind."""
     try:
         for pod in runtime.stub.ListPodSandbox(pb.ListPodSandboxRequest(), timeout=5).items:
             runtime.stop(pod.id)
     except (grpc.RpcError, Skip):
-        pass  # the daemon is gone: its pods are what it says they are
+        pass  # the daemon has exited, so its pods cannot be listed
 
 
 def _round(samples: Samples, runtimes: list[Runtime]) -> None:
@@ -336,22 +336,22 @@ def _memory(samples: Samples, runtime: Runtime) -> None:
 
 
 def _parallel(samples: Samples, runtime: Runtime) -> bool:
-    """Add the rate and each start's time; whether none failed."""
+    """Record the rate and each startup time, and return whether all pods started."""
     time.sleep(4 * REST_S)
     start = time.perf_counter()
-    good, failed = runtime.start_many(AT_ONCE, PARALLEL)
+    started, failed = runtime.start_many(AT_ONCE, PARALLEL)
     rate = AT_ONCE / (time.perf_counter() - start)
     with ThreadPoolExecutor(PARALLEL) as pool:
-        list(pool.map(runtime.stop, [sandbox for sandbox, _ in good]))
+        list(pool.map(runtime.stop, [sandbox for sandbox, _ in started]))
     samples.setdefault(("parallel", runtime.name), []).append(rate)
-    samples.setdefault(("at once", runtime.name), []).extend(took for _, took in good)
+    samples.setdefault(("at once", runtime.name), []).extend(took for _, took in started)
     for error in failed:
         print(f"  not measured: {PARALLEL} pods at once: {error}", file=sys.stderr)
     return not failed
 
 
 def _to_its_end(steps: Generator[None, None, T]) -> T:
-    """The result of ``steps``; its waits block."""
+    """Run ``steps`` to completion with blocking waits, and return its result."""
     while True:
         try:
             next(steps)
@@ -361,16 +361,16 @@ def _to_its_end(steps: Generator[None, None, T]) -> T:
 
 
 def pss_or_none(pid: int) -> float:
-    """MiB; 0 for what has ended."""
+    """Return the PSS in MiB, or 0 if the process has exited."""
     try:
         return pss_mib(pid)
-    except (OSError, StopIteration):  # it has ended, or is a kernel thread
+    except (OSError, StopIteration):  # the process has exited, or is a kernel thread
         return 0.0
 
 
 @dataclass(frozen=True)
 class Bare:
-    """Median ms of the bare tools, without a daemon: what containerd's figures stand on."""
+    """Median times in ms of runc and crun without a daemon: the baseline for containerd's figures."""
 
     run_ms: dict[str, float]
 
@@ -396,10 +396,10 @@ def _run_once(tool: str, bundle: Path, name: str) -> float | None:
     start = time.perf_counter()
     command = [tool, "--root", str(bundle.parent / tool), "run", "--bundle", str(bundle), f"{name}-{uuid.uuid4()}"]
     try:
-        done = subprocess.run(command, capture_output=True)
+        result = subprocess.run(command, capture_output=True)
     except FileNotFoundError:
         return None
-    return (time.perf_counter() - start) * 1e3 if done.returncode == 0 else None
+    return (time.perf_counter() - start) * 1e3 if result.returncode == 0 else None
 
 
 def _rows(samples: Samples, bare: Bare) -> list[Row]:

@@ -95,7 +95,7 @@ MACHINE = (
 
 @contextlib.contextmanager
 def _pod(machine: list[str], address: str) -> Iterator[list[str]]:
-    """A pod's network namespace on the machine's bridge; yields the words to run a command in it."""
+    """Create a pod's network namespace on the host's bridge, and yield the command prefix that enters it."""
     with network_namespace() as inside:
         pid, name = inside[1].split("/")[2], "pod" + address.rpartition(".")[2]
         pair = f"ip link add {name} master knarr0 type veth peer name eth0 netns {pid}"
@@ -146,29 +146,29 @@ def _measure(
 
 
 def _processor_s(*pids: int) -> float:
-    """The processor time of these processes, their children, and all that have ended, such as wrk."""
+    """Return the CPU time of these processes, their children, and this process's exited children, such as wrk."""
     ticks = 0
     for pid in pids:
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        for each in (pid, *children):
-            ticks += sum(map(int, Path(f"/proc/{each}/stat").read_text().rpartition(")")[2].split()[11:13]))
-    ended = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return ticks / os.sysconf("SC_CLK_TCK") + ended.ru_utime + ended.ru_stime
+        for member in (pid, *children):
+            ticks += sum(map(int, Path(f"/proc/{member}/stat").read_text().rpartition(")")[2].split()[11:13]))
+    exited = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return ticks / os.sysconf("SC_CLK_TCK") + exited.ru_utime + exited.ru_stime
 
 
 def wrk(inside: list[str], address: str, flags: list[str], url: str, seconds: float) -> dict[str, float]:
-    """One run of wrk: requests/s, bytes/s, p99 in ms. Raises OSError when nobody answers."""
+    """Run wrk once, and return requests/s, bytes/s and p99 in ms. Raises OSError if the server does not respond."""
     command = [*inside, "wrk", "-t1", f"-d{seconds:g}s" if seconds >= 1 else "-d1s", "--latency", *flags]
-    done = subprocess.run([*command, f"http://{address}{url}"], capture_output=True, text=True)
-    if done.returncode or "Requests/sec" not in done.stdout:
-        raise ConnectionRefusedError(done.stderr.strip())
-    errors = re.search(r"Socket errors: connect (\d+), read (\d+), write (\d+)", done.stdout)
-    if errors and any(int(each) for each in errors.groups()[:1]):
+    result = subprocess.run([*command, f"http://{address}{url}"], capture_output=True, text=True)
+    if result.returncode or "Requests/sec" not in result.stdout:
+        raise ConnectionRefusedError(result.stderr.strip())
+    errors = re.search(r"Socket errors: connect (\d+), read (\d+), write (\d+)", result.stdout)
+    if errors and any(int(count) for count in errors.groups()[:1]):
         raise Skip(f"wrk met errors on {address}: {errors[0]}")
     scale = {"us": 1e-3, "ms": 1, "s": 1e3, "m": 6e4, "B": 1, "KB": 2**10, "MB": 2**20, "GB": 2**30}
-    p99 = re.search(r"99%\s+([\d.]+)(\w+)", done.stdout)
-    rate = re.search(r"Transfer/sec:\s+([\d.]+)(\w+)", done.stdout)
-    requests = re.search(r"Requests/sec:\s+([\d.]+)", done.stdout)
+    p99 = re.search(r"99%\s+([\d.]+)(\w+)", result.stdout)
+    rate = re.search(r"Transfer/sec:\s+([\d.]+)(\w+)", result.stdout)
+    requests = re.search(r"Requests/sec:\s+([\d.]+)", result.stdout)
     assert p99 and rate and requests
     return {
         "requests": float(requests[1]),

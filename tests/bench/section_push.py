@@ -1,4 +1,4 @@
-"""``ctl image push`` of what the registry has already, against ``skopeo copy``: start-up, one question, one line."""
+"""``ctl image push`` of an image that the registry already has, against ``skopeo copy``: mostly startup time."""
 
 import io
 import random
@@ -65,17 +65,17 @@ def run(rounds: int, seconds: float) -> Section:
 
 
 def _alternate(ours: list[str], theirs: list[str], runs: int) -> tuple[list[float], list[float]]:
-    """The milliseconds of each run of each command; the first of each does not count."""
+    """Return the duration in ms of each run of both commands, excluding the first run of each."""
     took = [(_once(ours), _once(theirs)) for _ in range(runs + 1)][1:]
-    return [each for each, _ in took], [each for _, each in took]
+    return [duration for duration, _ in took], [duration for _, duration in took]
 
 
 def _once(command: list[str]) -> float:
     start = time.perf_counter()
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
     took = (time.perf_counter() - start) * 1e3
-    if done.returncode:
-        raise Skip(f"{' '.join(command)} failed: {done.stderr.strip()[-300:]}")
+    if result.returncode:
+        raise Skip(f"{' '.join(command)} failed: {result.stderr.strip()[-300:]}")
     return took
 
 
@@ -89,7 +89,7 @@ def _layer(content: str) -> bytes:
 
 
 def _runtime(stack: ExitStack, path: Path, inside: list[str]) -> list[str]:
-    """A node runtime; returns the words before an image command, which enter the namespace as those of the peer do."""
+    """Start a runtime, and return the prefix for image commands, which enters the namespace just like the peer's."""
     command = [*inside, PYTHON, "-m", "cri_runtime", "--root", f"{path}/root", "--state", f"{path}/state"]
     command += ["--listen", f"unix://{path}/sock", "--bridge", "bench1", "--pod-cidr", "10.198.0.0/24"]
     stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)

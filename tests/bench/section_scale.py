@@ -1,4 +1,4 @@
-"""Three hundred pods on this machine: how lists answer, what a pod costs, how one more comes and goes."""
+"""Three hundred pods on this host: list latency, memory per pod, and the time to start and stop one more."""
 
 import time
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Our store against etcd: puts, linearizable reads and watches, clusters of one and of three, one client program."""
+"""knarr's store against etcd: puts, linearizable reads and watches, with one and three members and the same client."""
 
 import struct
 from contextlib import ExitStack
@@ -25,7 +25,7 @@ PROGRAMS = {"ours": [PYTHON, "-m", "raftstore"], "peer": ["etcd", "--log-level",
 PUT, READ = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range"
 
 Samples = dict[tuple[str, str, str], list[float]]
-"""By measure, by whose, by ``rate`` or ``p99``."""
+"""Keyed by metric, program, and ``rate``, ``p50`` or ``p99``."""
 
 
 @dataclass
@@ -65,13 +65,20 @@ def _members(size: int) -> str:
 
 
 def _start(stack: ExitStack, path: Path, who: str, size: int) -> Cluster:
-    """A cluster of ``size``, serving. Raises Skip."""
+    """Start a cluster of ``size`` members, and wait until it serves requests. Raises Skip."""
     clients, peers = [free_port() for _ in range(size)], [free_port() for _ in range(size)]
-    together = ",".join(f"m{at}=http://127.0.0.1:{port}" for at, port in enumerate(peers))
+    initial_cluster = ",".join(f"m{at}=http://127.0.0.1:{port}" for at, port in enumerate(peers))
     members, logs = [], []
     for at in range(size):
         client, peer = f"http://127.0.0.1:{clients[at]}", f"http://127.0.0.1:{peers[at]}"
-        flags = ["--name", f"m{at}", "--data-dir", str(path / f"{who}-{size}-{at}"), "--initial-cluster", together]
+        flags = [
+            "--name",
+            f"m{at}",
+            "--data-dir",
+            str(path / f"{who}-{size}-{at}"),
+            "--initial-cluster",
+            initial_cluster,
+        ]
         flags += ["--listen-client-urls", client, "--advertise-client-urls", client]
         flags += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
         logs.append(path / f"{who}-{size}-{at}.log")
@@ -85,7 +92,7 @@ def _start(stack: ExitStack, path: Path, who: str, size: int) -> Cluster:
 
 
 def _find_leader(addresses: list[tuple[str, int]], leaders: list[tuple[str, int]]) -> bool:
-    """Put the address of the member that leads into ``leaders``; whether there is one and it takes writes."""
+    """Store the leader's address in ``leaders``, and return whether there is a leader that accepts writes."""
     for host, port in addresses:
         with grpc.insecure_channel(f"{host}:{port}") as channel:
             try:
@@ -176,7 +183,7 @@ def _range(number: int) -> bytes:
 
 def _memory_rows() -> list[Row]:
     """The memory of a fresh member after each of MEMORY_KEYS keys was written once."""
-    taken = {}
+    memory = {}
     for who in PROGRAMS:
         with folder() as path, ExitStack() as stack:
             cluster = _start(stack, path, who, 1)
@@ -184,8 +191,8 @@ def _memory_rows() -> list[Row]:
             while written < MEMORY_KEYS:
                 first = written
                 written += load(cluster.leader, PUT, lambda number, first=first: _nth(first + number), 64, 0.5).calls
-            taken[who] = _pss_mib(cluster.members[0].pid)
-    return [Row(f"memory with {MEMORY_KEYS:,} keys, PSS", "MiB", taken["ours"], taken["peer"], "etcd", False)]
+            memory[who] = _pss_mib(cluster.members[0].pid)
+    return [Row(f"memory with {MEMORY_KEYS:,} keys, PSS", "MiB", memory["ours"], memory["peer"], "etcd", False)]
 
 
 def _nth(number: int) -> bytes:

@@ -1,4 +1,4 @@
-"""``python -m tests.chaos``: one long run on real processes (root). The same seed makes the same schedule."""
+"""``python -m tests.chaos``: one long run on real processes (root). The same seed produces the same schedule."""
 
 import argparse
 import asyncio
@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent))  # the tests are no package: name this folder ``chaos``
+sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``chaos``
 
 from chaos.cluster import KINDS
 from chaos.faults import CHANGES, STATES
@@ -15,7 +15,7 @@ from chaos.run import run
 
 
 def main() -> None:
-    """Run, print what happened; exit 1 if a promise was broken."""
+    """Run and print the report. Exit with status 1 if a guarantee was violated."""
     parser = argparse.ArgumentParser(prog="python -m tests.chaos", description=__doc__)
     parser.add_argument("--store", choices=KINDS, default="knarr", help="what to run as members (%(default)s)")
     parser.add_argument("--members", type=int, default=3, help="how many (%(default)s)")

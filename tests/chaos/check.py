@@ -1,9 +1,9 @@
-"""Does a history keep the store's promises? Each check returns sentences; none means it does.
+"""Checks a history against the store's guarantees. Each check returns a list of violations.
 
-A store with revisions gives away the order in which it claims to have done things, so linearizability needs no search:
-the events of all revisions are one sequential history, each answer must agree with it at the revision it names, and a
-call that began after another had returned must not be earlier in it. ``linearizable_by_search`` does not trust
-revisions at all, and asks the same of each key by the simulation's checker.
+Revisions reveal the order in which the store claims to have applied operations, so linearizability needs no search:
+the events of all revisions form one sequential history, each response must agree with it at the response's revision,
+and a call that began after another had returned must not precede it. ``linearizable_by_search`` does not trust
+revisions at all, and checks each key with the simulation's checker.
 """
 
 from bisect import bisect_right
@@ -16,7 +16,7 @@ OPS_SEARCHED_MAX = 400
 
 
 def violations(history: History) -> list[str]:
-    """Everything that is wrong."""
+    """Run all checks."""
     events, problems = reference(history)
     timeline = Timeline(events)
     problems += watches(history, events)
@@ -52,14 +52,14 @@ class Timeline:
 
 
 def reference(history: History) -> tuple[list[Event], list[str]]:
-    """The events of all revisions, put together from what all watchers saw, and where they contradict or lack one."""
+    """Merge the events that all watchers saw, and report contradictions and missing revisions."""
     merged: dict[int, list[Event]] = {}
     problems = []
     for name, segments in history.watchers.items():
         for segment in segments:
             by_revision: dict[int, list[Event]] = defaultdict(list)
             for event in segment.events:
-                if event not in by_revision[event.revision]:  # repetition is found elsewhere
+                if event not in by_revision[event.revision]:  # duplicates are detected by ``watches``
                     by_revision[event.revision].append(event)
             for revision, events in by_revision.items():
                 if merged.setdefault(revision, events) != events:
@@ -71,15 +71,15 @@ def reference(history: History) -> tuple[list[Event], list[str]]:
 
 
 def watches(history: History, events: list[Event]) -> list[str]:
-    """Each watcher saw all from its start to its last event, in order, once; and no progress ahead of events."""
+    """Each watcher saw every event since its start, in order and once, and progress was never ahead of events."""
     problems = []
     for name, segments in history.watchers.items():
         for segment in segments:
             seen = segment.events
             last = segment.next_revision - 1
-            wanted = [event for event in events if segment.start <= event.revision <= last]
-            if seen != wanted:
-                problems.append(f"watcher {name} from {segment.start}: {_difference(seen, wanted)}")
+            expected = [event for event in events if segment.start <= event.revision <= last]
+            if seen != expected:
+                problems.append(f"watcher {name} from {segment.start}: {_difference(seen, expected)}")
             for count, revision in segment.promises:
                 late = [e for response in segment.responses[count:] for e in response if e.revision <= revision]
                 if late:
@@ -87,19 +87,19 @@ def watches(history: History, events: list[Event]) -> list[str]:
     return problems
 
 
-def _difference(seen: list[Event], wanted: list[Event]) -> str:
+def _difference(seen: list[Event], expected: list[Event]) -> str:
     twice = [event for event, count in Counter(seen).items() if count > 1]
-    lost = [event for event in wanted if event not in set(seen)]
+    lost = [event for event in expected if event not in set(seen)]
     if twice:
         return f"told twice: {twice[:3]}"
     if lost:
         return f"never told, though later ones were: {lost[:3]} ({len(lost)} in all)"
-    first = next((pair for pair in zip(seen, wanted, strict=False) if pair[0] != pair[1]), (seen[-1:], wanted[-1:]))
+    first = next((pair for pair in zip(seen, expected, strict=False) if pair[0] != pair[1]), (seen[-1:], expected[-1:]))
     return f"out of order: {first[0]} where {first[1]} was due"
 
 
 def answers(ops: list[Op], timeline: Timeline) -> list[str]:
-    """Each answer is what the events say of the revision that it names."""
+    """Each response agrees with the events at its revision."""
     problems = []
     for op in ops:
         if op.returned == UNKNOWN:
@@ -137,7 +137,7 @@ def real_time(ops: list[Op]) -> list[str]:
 
 
 def outcomes(ops: list[Op], events: list[Event]) -> list[str]:
-    """Every change has one cause, which had begun; no value is written twice."""
+    """Every change was caused by exactly one invoked operation; no value is written twice."""
     problems = []
     begun = {op.written: op for op in ops if op.written is not None}
     deletions = Counter(op.key for op in ops if op.kind == "delete" and (op.returned == UNKNOWN or op.effective))
@@ -158,7 +158,7 @@ def outcomes(ops: list[Op], events: list[Event]) -> list[str]:
 
 
 def linearizable_by_search(ops: list[Op]) -> list[str]:
-    """The simulation's checker on each key."""
+    """Run the simulation's checker on each key."""
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for op in ops:
         if op.kind == "local":
@@ -170,14 +170,14 @@ def linearizable_by_search(ops: list[Op]) -> list[str]:
             else Operation(op.key, kind, op.written, op.expected, op.invoked)
         )
     return [
-        f"no order explains the {len(mine)} operations on {key}"
-        for key, mine in by_key.items()
-        if len(mine) <= OPS_SEARCHED_MAX and is_linearizable(mine) is False
+        f"no order explains the {len(operations)} operations on {key}"
+        for key, operations in by_key.items()
+        if len(operations) <= OPS_SEARCHED_MAX and is_linearizable(operations) is False
     ]
 
 
 def leases(history: History) -> list[str]:
-    """No lease ended before its time."""
+    """No lease expired early."""
     return [
         f"lease of {life.key} (ttl {life.ttl} s) ended {life.until - life.ended:.3f} s early"
         for life in history.leases.values()
@@ -186,17 +186,17 @@ def leases(history: History) -> list[str]:
 
 
 def members_agree(history: History, timeline: Timeline) -> list[str]:
-    """All members hash alike and hold what the events add up to."""
+    """All members have the same hash, and their data equals the result of applying the events."""
     problems = []
     if len(set(history.hashes.values())) > 1:
         problems.append(f"members hash differently (hash, compacted, revision): {history.hashes}")
-    wanted = {key: value for key in timeline.keys if (value := timeline.at(key, history.revision)) is not None}
+    expected = {key: value for key in timeline.keys if (value := timeline.at(key, history.revision)) is not None}
     for name, data in history.final.items():
-        held = {key: value for key, (value, _) in data.items()}
-        wrong = sorted(key for key in held.keys() | wanted.keys() if held.get(key) != wanted.get(key))
+        actual = {key: value for key, (value, _) in data.items()}
+        wrong = sorted(key for key in actual.keys() | expected.keys() if actual.get(key) != expected.get(key))
         if wrong:
             key = wrong[0]
             problems.append(
-                f"{name} holds {held.get(key)!r} for {key}, the events say {wanted.get(key)!r} ({len(wrong)} keys)"
+                f"{name} holds {actual.get(key)!r} for {key}, the events say {expected.get(key)!r} ({len(wrong)} keys)"
             )
     return problems

@@ -1,4 +1,4 @@
-"""Members as real processes: ours or Debian's etcd, each in its own network namespace on its own disk."""
+"""Members as real processes, knarr's or Debian's etcd, each with its own network namespace and disk."""
 
 import asyncio
 import contextlib
@@ -30,9 +30,9 @@ class Kind:
     name: str
     program: tuple[str, ...]
     uses_c_library: bool
-    """Go programs ask the kernel for the time without the C library, where libfaketime sits."""
+    """Go programs get the time from the kernel directly, bypassing the C library that libfaketime intercepts."""
     has_false_clock: bool = False
-    """Run under libfaketime. It slows a Python server down a lot, so only runs that step clocks do."""
+    """Run under libfaketime. It slows a Python server considerably, so only runs with clock faults use it."""
 
     @property
     def can_step_clocks(self) -> bool:
@@ -59,7 +59,7 @@ class Stubs:
 
 
 class Member:
-    """One slot of the cluster: a namespace, a disk, and at times a process."""
+    """One slot of the cluster: a namespace, a disk, and a process while the member is running."""
 
     def __init__(self, number: int, kind: Kind, network: Network, directory: Path) -> None:
         self.number = number
@@ -71,7 +71,7 @@ class Member:
         self.disk = Disk(directory / f"{self.name}-disk", f"{network.bridge}-{self.name}")
         self.process: subprocess.Popen[bytes] | None = None
         self.id = 0
-        """Member id once the cluster has given one to this slot; 0 before."""
+        """The member ID that the cluster assigned to this slot, or 0 until then."""
         self.initial_cluster = ""
         self.initial_state = "new"
         self._kind = kind
@@ -81,11 +81,11 @@ class Member:
 
     @property
     def is_running(self) -> bool:
-        """Whether its process has not ended."""
+        """Whether the process is running."""
         return self.process is not None and self.process.poll() is None
 
     def start(self) -> None:
-        """Start the process on what is on the disk."""
+        """Start the process with the existing data on the disk."""
         urls = ["--listen-client-urls", self.client_url, "--advertise-client-urls", self.client_url]
         peers = ["--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url]
         cluster = ["--initial-cluster", self.initial_cluster, "--initial-cluster-state", self.initial_state]
@@ -103,13 +103,13 @@ class Member:
             )
 
     def kill(self) -> None:
-        """SIGKILL, and wait until it is gone."""
+        """Send SIGKILL, and wait for the process to exit."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
 
     def terminate(self) -> None:
-        """SIGTERM; SIGKILL if that does not help in time."""
+        """Send SIGTERM, then SIGKILL if the process does not exit in time."""
         if self.process is not None:
             self.process.terminate()
             self.cont()  # a stopped process handles no signal
@@ -131,13 +131,13 @@ class Member:
             self.process.send_signal(signal.SIGCONT)
 
     def step_clock(self, seconds: int) -> None:
-        """Set its wall clock so far off the true time, at once."""
+        """Immediately set the member's wall clock to ``seconds`` off the real time."""
         fresh = self._clock.with_suffix(".new")
         fresh.write_text(f"{seconds:+d}")
         fresh.replace(self._clock)
 
     def wipe(self) -> None:
-        """Forget all it stored; the process must have ended."""
+        """Delete the member's data. The process must have exited."""
         shutil.rmtree(self.disk.path / "data", ignore_errors=True)
 
     def _clock_environment(self) -> dict[str, str]:
@@ -153,7 +153,7 @@ class Member:
 
 
 class Cluster:
-    """Members and what one may want to know of them."""
+    """The members of a cluster, and queries about their state."""
 
     def __init__(self, kind: Kind, size: int, directory: Path) -> None:
         self.kind = kind
@@ -173,9 +173,9 @@ class Cluster:
                 undo.callback(member.kill)
                 self.members.append(member)
             self._undo = undo.pop_all()
-        first = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
+        initial_cluster = ",".join(f"{member.name}={member.peer_url}" for member in self.members)
         for member in self.members:
-            member.initial_cluster = first
+            member.initial_cluster = initial_cluster
             member.start()
         return self
 
@@ -185,13 +185,13 @@ class Cluster:
         self._undo.close()
 
     def stubs(self, number: int) -> Stubs:
-        """The services of a member, whether it runs or not."""
+        """Return the stubs of a member, whether or not it is running."""
         if number not in self._stubs:
             self._stubs[number] = Stubs(open_channel(self.members[number].client_url))
         return self._stubs[number]
 
     async def status(self, number: int) -> pb.StatusResponse | None:
-        """A member's status, if it answers soon."""
+        """Return a member's status, or None if it does not respond within a second."""
         with contextlib.suppress(grpc.aio.AioRpcError):
             return await self.stubs(number).maintenance.Status(pb.StatusRequest(), timeout=1)
         return None
@@ -206,7 +206,7 @@ class Cluster:
         return best[1]
 
     async def wait_ready(self, deadline_s: float = READY_S) -> None:
-        """Until every member answers a linearizable read. Raises TimeoutError naming those that do not."""
+        """Wait until every member serves a linearizable read. Raises TimeoutError naming those that do not."""
         waiting = set(range(len(self.members)))
         read = pb.RangeRequest(key=b"ready")
         try:

@@ -1,7 +1,7 @@
-"""A disk per member: an ext4 in a file, which can be made full, and slow by the throttle of cgroup v1's blkio.
+"""A disk per member: an ext4 image that can be filled up, or throttled with the blkio controller of cgroup v1.
 
-The file system has no journal, so that every write is made by the process that waits for it and the throttle holds it.
-Where the kernel has no such throttle, ``can_be_slow`` is false and the fault is left out of the schedule.
+The file system has no journal, so every write is issued by the process that waits for it, and is therefore throttled.
+If the kernel does not support throttling, ``can_be_slow`` is false and the fault is omitted from the schedule.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ RESERVE_BYTES = 16 << 10
 
 
 class Disk:
-    """``path`` is where it is mounted, ``cgroup`` where its user must run for ``slow`` to matter."""
+    """A disk mounted at ``path``. ``slow`` affects only processes that run in ``cgroup``."""
 
     def __init__(self, path: Path, name: str) -> None:
         self.path = path
@@ -34,7 +34,7 @@ class Disk:
         return self.cgroup is not None
 
     def mount(self) -> None:
-        """Make it, empty."""
+        """Create and mount an empty file system."""
         self.path.mkdir()
         with self._image.open("wb") as image:
             image.truncate(SIZE_MB << 20)
@@ -50,7 +50,7 @@ class Disk:
                 cgroup.rmdir()
 
     def unmount(self) -> None:
-        """Remove it; nobody may use it any more."""
+        """Remove the disk, which must no longer be in use."""
         run("umount", "-l", str(self.path))
         self._image.unlink()
         if self.cgroup is not None:
@@ -58,32 +58,32 @@ class Disk:
             while True:
                 try:
                     return self.cgroup.rmdir()
-                except OSError:  # the process that was killed is still leaving
+                except OSError:  # the killed process is still exiting
                     if time.monotonic() > deadline:
                         raise
                     time.sleep(0.05)
 
     def slow(self, writes_per_second: int) -> None:
-        """At most so many writes a second; 0 lifts the limit."""
+        """Limit the writes per second; 0 removes the limit."""
         if self.cgroup is not None:
             (self.cgroup / "blkio.throttle.write_iops_device").write_text(f"{self._device} {writes_per_second}")
 
     def fill(self) -> None:
-        """Leave no room."""
+        """Use up all free space."""
         with (self.path / "ballast").open("ab") as file, contextlib.suppress(OSError):
-            while room := shutil.disk_usage(self.path).free:
-                os.posix_fallocate(file.fileno(), file.seek(0, os.SEEK_END), max(room // 2, 4096))
+            while free := shutil.disk_usage(self.path).free:
+                os.posix_fallocate(file.fileno(), file.seek(0, os.SEEK_END), max(free // 2, 4096))
                 file.seek(0, os.SEEK_END)
 
     def empty(self) -> None:
-        """Leave the room there is."""
+        """Release the space that ``fill`` used."""
         (self.path / "ballast").unlink(missing_ok=True)
 
 
 def is_available() -> str:
-    """Empty, or what is missing for a disk of this kind."""
-    missing = [word for word in ("mkfs.ext4", "losetup", "mount") if shutil.which(word) is None]
+    """Return what this host lacks for such a disk, or an empty string."""
+    missing = [program for program in ("mkfs.ext4", "losetup", "mount") if shutil.which(program) is None]
     if missing:
         return ", ".join(missing)
-    done = subprocess.run(["losetup", "-f"], capture_output=True, text=True, check=False)
-    return "" if done.returncode == 0 else f"a loop device: {done.stderr.strip()}"
+    result = subprocess.run(["losetup", "-f"], capture_output=True, text=True, check=False)
+    return "" if result.returncode == 0 else f"a loop device: {result.stderr.strip()}"

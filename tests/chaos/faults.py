@@ -1,4 +1,4 @@
-"""The faults, their times and their lengths: a schedule made from a seed alone, and how each line of it is done."""
+"""Fault schedules, derived from a seed alone, and the injection of each fault."""
 
 import asyncio
 import random
@@ -11,97 +11,97 @@ from chaos.cluster import Cluster, Member
 from protos.etcd import rpc_pb2 as pb
 
 LEADER = -1
-"""In a schedule: whoever leads when the fault begins."""
+"""As a target in a schedule: the member that is the leader when the fault begins."""
 CLOCK_STEPS_S = (-3600, -5, 5, 3600)
 
 
 @dataclass(frozen=True)
 class Fault:
-    """One line of a schedule."""
+    """One entry of a schedule."""
 
     kind: str
     targets: tuple[int, ...]
     after: float
-    """When it begins, in seconds since the storm did."""
+    """The start time, in seconds since the start of the storm."""
     seconds: float
     amount: int = 0
 
 
 @dataclass(frozen=True)
 class Storm:
-    """Faults that overlap, and how long all is well after the last."""
+    """Overlapping faults, and the length of the fault-free period after the last one."""
 
     faults: list[Fault]
     calm: float
 
 
 STATES = ["kill", "restart", "stop", "partition", "one-way", "loss", "slow link", "slow disk", "full disk", "clock"]
-"""The faults that last for a time. A member that was ended by ``kill`` or ``restart`` comes back to all the others."""
+"""Faults with a duration. A member stopped by ``kill`` or ``restart`` restarts while other faults are still active."""
 CHANGES = ["replace", "learner", "move leader"]
-"""The changes of the membership: done once, in whatever state the rest is."""
+"""Membership changes: performed once, regardless of the other active faults."""
 STORM_FAULTS_MAX = 4
 
 
 def schedule(seed: int, size: int, seconds: float, kinds: list[str]) -> list[Storm]:
-    """Storms for about so many seconds. Each kind comes once before any comes twice."""
-    dice = random.Random(seed)
+    """Generate storms for about ``seconds``. Each kind of fault occurs once before any is repeated."""
+    rng = random.Random(seed)
     storms: list[Storm] = []
     bag: list[str] = []
     while seconds > 0:
         faults = []
-        for _ in range(dice.randint(1, STORM_FAULTS_MAX)):
-            bag = bag or dice.sample(kinds, len(kinds))
-            faults.append(_fault(bag.pop(), dice, size))
-        storms.append(Storm(faults, calm=dice.uniform(0.5, 2.5)))
+        for _ in range(rng.randint(1, STORM_FAULTS_MAX)):
+            bag = bag or rng.sample(kinds, len(kinds))
+            faults.append(_fault(bag.pop(), rng, size))
+        storms.append(Storm(faults, calm=rng.uniform(0.5, 2.5)))
         seconds -= max(fault.after + fault.seconds for fault in faults) + storms[-1].calm
     return storms
 
 
-def _fault(kind: str, dice: random.Random, size: int) -> Fault:
-    many = dice.randint(1, size) if kind in ("kill", "stop", "clock", "slow disk") and dice.random() < 0.3 else 1
-    targets = tuple(dice.sample(range(size), many)) if many > 1 or dice.random() < 0.5 else (LEADER,)
+def _fault(kind: str, rng: random.Random, size: int) -> Fault:
+    count = rng.randint(1, size) if kind in ("kill", "stop", "clock", "slow disk") and rng.random() < 0.3 else 1
+    targets = tuple(rng.sample(range(size), count)) if count > 1 or rng.random() < 0.5 else (LEADER,)
     amount = {
-        "loss": dice.randint(5, 40),
-        "slow link": dice.choice([64, 256]),
-        "slow disk": dice.choice([10, 50]),
-        "clock": dice.choice(CLOCK_STEPS_S),
+        "loss": rng.randint(5, 40),
+        "slow link": rng.choice([64, 256]),
+        "slow disk": rng.choice([10, 50]),
+        "clock": rng.choice(CLOCK_STEPS_S),
     }.get(kind, 0)
-    return Fault(kind, targets, dice.uniform(0, 3), dice.uniform(1, 5), amount)
+    return Fault(kind, targets, rng.uniform(0, 3), rng.uniform(1, 5), amount)
 
 
 class Faults:
-    """Lets them happen. After each beginning and end, everything is made as the faults then in force want it."""
+    """Injects faults. Whenever a fault begins or ends, the cluster is reconciled with the set of active faults."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._in_force: list[tuple[Fault, list[int]]] = []
         self._replaced: int | None = None
-        """The member that is being replaced, whose process is nobody else's business."""
+        """The member that is being replaced. Other faults must not touch its process."""
         self._replacing = asyncio.Lock()
         self._changing = asyncio.Lock()
 
     async def suffer(self, fault: Fault, tell: Callable[[list[int]], None]) -> None:
-        """Let it begin, ``tell`` whom it struck, and let it end. Raises TimeoutError for a change that was not done."""
+        """Inject a fault, pass its targets to ``tell``, then revert it. Raises TimeoutError if a change times out."""
         await asyncio.sleep(fault.after)
         leader = await self._cluster.leader() if LEADER in fault.targets else None
-        struck = sorted({(leader or 0) if target == LEADER else target for target in fault.targets})
-        tell(struck)
+        targets = sorted({(leader or 0) if target == LEADER else target for target in fault.targets})
+        tell(targets)
         if fault.kind == "move leader":
             await self._move_leader()
         elif fault.kind in CHANGES:
-            await self._replace(struck[0], by_learner=fault.kind == "learner")
+            await self._replace(targets[0], by_learner=fault.kind == "learner")
         else:
-            self._in_force.append((fault, struck))
+            self._in_force.append((fault, targets))
             await self._apply()
             await asyncio.sleep(fault.seconds)
-            self._in_force.remove((fault, struck))
+            self._in_force.remove((fault, targets))
             await self._apply()
 
     async def _apply(self) -> None:
         async with self._changing:
             self._cluster.network.lose(self._losses())
             for number, member in enumerate(self._cluster.members):
-                state = {fault.kind: fault.amount for fault, struck in self._in_force if number in struck}
+                state = {fault.kind: fault.amount for fault, targets in self._in_force if number in targets}
                 self._cluster.network.slow(number, state.get("slow link", 0))
                 member.disk.slow(state.get("slow disk", 0))
                 await asyncio.to_thread(member.disk.fill if "full disk" in state else member.disk.empty)
@@ -110,11 +110,11 @@ class Faults:
                     await asyncio.to_thread(_run, member, state)
 
     def _losses(self) -> dict[tuple[int, int], int]:
-        """Percent of the packets from one member to another that are to be lost."""
+        """Return the packet loss in percent, by sender and receiver."""
         losses: dict[tuple[int, int], int] = {}
-        for fault, struck in self._in_force:
-            others = [n for n in range(len(self._cluster.members)) if n not in struck]
-            into = [(other, target) for other in others for target in struck]
+        for fault, targets in self._in_force:
+            others = [n for n in range(len(self._cluster.members)) if n not in targets]
+            into = [(other, target) for other in others for target in targets]
             out = [(target, other) for other, target in into]
             pairs = {
                 "partition": into + out,
@@ -138,8 +138,8 @@ class Faults:
                 raise
 
     async def _replace(self, number: int, by_learner: bool = False) -> None:
-        """Remove a member and let an empty one join in its place, first as a learner perhaps. Raises TimeoutError."""
-        async with self._replacing:  # one after another
+        """Replace a member with an empty one, which optionally joins as a learner. Raises TimeoutError."""
+        async with self._replacing:  # one at a time
             self._replaced = number
             try:
                 await self._replace_process(number, by_learner)
@@ -150,36 +150,36 @@ class Faults:
         member = self._cluster.members[number]
         others = [n for n in range(len(self._cluster.members)) if n != number]
         async with asyncio.timeout(60):
-            while (listed := await self._listed(others, member.peer_url)) is not None:
-                await self._change(others, "MemberRemove", pb.MemberRemoveRequest(ID=listed.ID))
+            while (entry := await self._listed(others, member.peer_url)) is not None:
+                await self._change(others, "MemberRemove", pb.MemberRemoveRequest(ID=entry.ID))
             await asyncio.to_thread(member.kill)
             await asyncio.to_thread(member.wipe)
-            while (listed := await self._listed(others, member.peer_url)) is None:
+            while (entry := await self._listed(others, member.peer_url)) is None:
                 request = pb.MemberAddRequest(peerURLs=[member.peer_url], isLearner=by_learner)
                 await self._change(others, "MemberAdd", request)
-            member.id, member.initial_state = listed.ID, "existing"
+            member.id, member.initial_state = entry.ID, "existing"
             while await self._cluster.status(number) is None:
-                if not member.is_running:  # it ends if it can ask nobody who belongs to the cluster
+                if not member.is_running:  # it exits if it cannot reach any member of the cluster
                     await asyncio.to_thread(member.start)
                 await asyncio.sleep(0.2)
-            while (listed := await self._listed(others, member.peer_url)) is not None and listed.isLearner:
-                await self._change(others, "MemberPromote", pb.MemberPromoteRequest(ID=listed.ID))
+            while (entry := await self._listed(others, member.peer_url)) is not None and entry.isLearner:
+                await self._change(others, "MemberPromote", pb.MemberPromoteRequest(ID=entry.ID))
 
     async def _listed(self, members: list[int], peer_url: str) -> pb.Member | None:
-        """The member at that URL as a majority knows it; None if there is none."""
+        """Return the member with this URL according to a majority, or None if there is none."""
         while True:
             for number in members:
                 try:
                     stubs = self._cluster.stubs(number)
                     await stubs.kv.Range(pb.RangeRequest(key=b"up to date"), timeout=2)
-                    listed = await stubs.cluster.MemberList(pb.MemberListRequest(linearizable=True), timeout=2)
+                    response = await stubs.cluster.MemberList(pb.MemberListRequest(linearizable=True), timeout=2)
                 except grpc.aio.AioRpcError:
                     continue
-                return next((each for each in listed.members if peer_url in each.peerURLs), None)
+                return next((member for member in response.members if peer_url in member.peerURLs), None)
             await asyncio.sleep(0.2)
 
     async def _change(self, members: list[int], method: str, request: object) -> None:
-        """Ask once; whether it was done is seen in the list."""
+        """Request a membership change. The caller checks the member list for the outcome."""
         for number in members:
             try:
                 await getattr(self._cluster.stubs(number).cluster, method)(request, timeout=5)
@@ -191,7 +191,7 @@ class Faults:
 
 
 def _run(member: Member, state: dict[str, int]) -> None:
-    """Let the process run, stand still, or be gone."""
+    """Run, pause or stop the process, as the active faults require."""
     if "kill" in state:
         member.kill()
     elif "restart" in state:

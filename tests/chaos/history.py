@@ -12,20 +12,20 @@ class Op:
 
     client: int
     kind: str
-    """``put``, ``delete``, ``cas``, ``get``, or ``local`` (a serializable read: true once, maybe not now)."""
+    """``put``, ``delete``, ``cas``, ``get``, or ``local`` (a serializable read, which may be stale)."""
     key: str
     invoked: float
     written: str | None = None
     expected: str | None = None
     member: int = -1
     returned: float = UNKNOWN
-    """UNKNOWN when the call failed: it may have taken effect, may yet, or never."""
+    """UNKNOWN if the call failed: it may have taken effect, may still do so, or may never."""
     revision: int = 0
-    """The header's: at which the call took effect."""
+    """The revision in the response header, at which the call took effect."""
     result: str | None = None
     """The value that ``get`` and ``local`` read, or that ``cas`` found."""
     effective: bool = True
-    """Whether a write made a revision: a delete of a missing key and a lost ``cas`` make none."""
+    """Whether a write created a revision. Deleting a missing key and a failed ``cas`` do not."""
 
     @property
     def is_write(self) -> bool:
@@ -34,7 +34,7 @@ class Op:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One change as a watch told it; ``value`` None is a deletion."""
+    """One change as reported by a watch. A ``value`` of None is a deletion."""
 
     revision: int
     key: str
@@ -43,12 +43,12 @@ class Event:
 
 @dataclass(slots=True)
 class Segment:
-    """One uninterrupted view of a watcher, resumed as often as needed: from ``start`` on nothing may be missing."""
+    """A watcher's continuous view, resumed as often as needed. No event from ``start`` on may be missing."""
 
     start: int
     responses: list[list[Event]] = field(default_factory=list)
     promises: list[tuple[int, int]] = field(default_factory=list)
-    """(number of responses before it, revision) of each progress notification: all up to there was told."""
+    """(number of preceding responses, revision) of each progress notification: all events up to it were delivered."""
 
     @property
     def events(self) -> list[Event]:
@@ -61,14 +61,14 @@ class Segment:
 
 @dataclass(slots=True)
 class LeaseLife:
-    """A lease with one key: it must not end before ``until``."""
+    """A lease with one key. It must not expire before ``until``."""
 
     key: str
     ttl: int
     until: float
-    """The last renewal that was acknowledged, counted from before it was sent, plus the TTL."""
+    """The time just before the last acknowledged renewal was sent, plus the TTL."""
     ended: float = UNKNOWN
-    """When a client first knew of its end."""
+    """When a client first observed that the lease had expired."""
 
 
 @dataclass
@@ -84,4 +84,4 @@ class History:
     final: dict[str, dict[str, Any]] = field(default_factory=dict)
     """member -> {key: (value, mod_revision)}, read locally after the run."""
     revision: int = 1
-    """The last one, after the run."""
+    """The last revision, after the run."""

@@ -1,7 +1,7 @@
-"""Clients that record what they did: on registers, on leases, and watchers of it all.
+"""Clients that use registers, leases and watches, and record their operations.
 
-A call that fails is an outcome nobody knows; it is never retried, so each operation happens at most once. Each client
-asks a random member, so stale and deposed members are asked too.
+A failed call has an unknown outcome. It is never retried, so each operation happens at most once. Each request goes
+to a random member, so stale and deposed members receive requests too.
 """
 
 import asyncio
@@ -27,12 +27,12 @@ PROGRESS_S = 1.0
 QUIET_S = 15.0
 LEASE_CLIENTS = 4
 KEPT_S = 4.0
-"""How old history is, at least, when it is compacted: watchers that are away for longer must list again."""
+"""The minimum age of compacted history. Watchers that are disconnected for longer must list again."""
 EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 
 class Load:
-    """All clients of one run. ``stop`` ends the writers; watchers go on until they are cancelled."""
+    """All clients of one run. ``stopping`` stops the writers; watchers continue until they are cancelled."""
 
     def __init__(
         self, cluster: Cluster, seed: int, clients: int = 6, lying_reads: bool = False, compacts: bool = True
@@ -43,7 +43,7 @@ class Load:
         self._seed = seed
         self._clients = clients
         self._lying_reads = lying_reads
-        """Read locally and record it as linearizable: what the checks must find."""
+        """Read locally but record the read as linearizable: a violation that the checks must find."""
         self._compacts = compacts
         self.kept_house: Counter[str] = Counter()
         """The counts of the operator's completed tasks."""
@@ -62,7 +62,7 @@ class Load:
             tasks.create_task(self._keep_house())
 
     async def watch(self) -> None:
-        """Run the watchers until cancelled: one bound to each member, one that wanders."""
+        """Run the watchers until cancelled: one pinned to each member, and one that switches between members."""
         async with asyncio.TaskGroup() as tasks:
             for number in range(len(self._cluster.members)):
                 tasks.create_task(self._watch(f"w{number}", [number]))
@@ -71,14 +71,14 @@ class Load:
     # Registers
 
     async def _use_registers(self, client: int) -> None:
-        dice = random.Random(f"{self._seed} client {client}")
+        rng = random.Random(f"{self._seed} client {client}")
         values = (f"{client}.{number}" for number in itertools.count())
         known: dict[str, str | None] = {}
         while not self.stopping.is_set():
             era = int((time.monotonic() - self._began) / KEY_LIFE_S)
-            key = f"c/{era}/{dice.randrange(KEYS_AT_ONCE)}"
-            kind = dice.choices(["put", "get", "cas", "delete", "local"], [4, 5, 4, 1, 1])[0]
-            op = Op(client, kind, key, 0, member=dice.choice(self._alive))
+            key = f"c/{era}/{rng.randrange(KEYS_AT_ONCE)}"
+            kind = rng.choices(["put", "get", "cas", "delete", "local"], [4, 5, 4, 1, 1])[0]
+            op = Op(client, kind, key, 0, member=rng.choice(self._alive))
             if kind in ("put", "cas"):
                 op.written = next(values)
             if kind == "cas":
@@ -87,7 +87,7 @@ class Load:
             await self.perform(op)
             if op.returned < float("inf"):
                 known[key] = op.written if op.is_write and op.effective else op.result
-            await asyncio.sleep(dice.uniform(*PAUSE_S))
+            await asyncio.sleep(rng.uniform(*PAUSE_S))
 
     async def perform(self, op: Op) -> None:
         """Make the call that ``op`` describes and record its outcome in it."""
@@ -96,41 +96,41 @@ class Load:
         try:
             if op.kind in ("get", "local"):
                 local = op.kind == "local" or self._lying_reads
-                got = await kv.Range(pb.RangeRequest(key=key, serializable=local), timeout=TIMEOUT_S)
-                op.result = got.kvs[0].value.decode() if got.kvs else None
+                response = await kv.Range(pb.RangeRequest(key=key, serializable=local), timeout=TIMEOUT_S)
+                op.result = response.kvs[0].value.decode() if response.kvs else None
             elif op.kind == "put":
                 assert op.written is not None
-                got = await kv.Put(pb.PutRequest(key=key, value=op.written.encode()), timeout=TIMEOUT_S)
+                response = await kv.Put(pb.PutRequest(key=key, value=op.written.encode()), timeout=TIMEOUT_S)
             elif op.kind == "delete":
-                got = await kv.DeleteRange(pb.DeleteRangeRequest(key=key), timeout=TIMEOUT_S)
-                op.effective = got.deleted > 0
+                response = await kv.DeleteRange(pb.DeleteRangeRequest(key=key), timeout=TIMEOUT_S)
+                op.effective = response.deleted > 0
             else:
-                got = await kv.Txn(_cas(op), timeout=TIMEOUT_S)
-                op.effective = got.succeeded
-                kvs = got.responses[0].response_range.kvs if not got.succeeded else []
-                op.result = op.expected if got.succeeded else kvs[0].value.decode() if kvs else None
+                response = await kv.Txn(_cas(op), timeout=TIMEOUT_S)
+                op.effective = response.succeeded
+                kvs = response.responses[0].response_range.kvs if not response.succeeded else []
+                op.result = op.expected if response.succeeded else kvs[0].value.decode() if kvs else None
         except grpc.aio.AioRpcError:
             return
-        op.revision = got.header.revision
+        op.revision = response.header.revision
         op.returned = time.monotonic()
 
     # Leases
 
     async def _use_leases(self, client: int) -> None:
-        dice = random.Random(f"{self._seed} lease {client}")
+        rng = random.Random(f"{self._seed} lease {client}")
         for number in itertools.count():
             if self.stopping.is_set():
                 return
-            await self._one_lease(f"l/{client}/{number}", dice)
-            await asyncio.sleep(dice.uniform(0.1, 0.5))
+            await self._one_lease(f"l/{client}/{number}", rng)
+            await asyncio.sleep(rng.uniform(0.1, 0.5))
 
     async def _one_lease(self, key: str, dice: random.Random) -> None:
-        """Grant, attach a key, renew some times; then leave it to its end."""
-        began = time.monotonic()
+        """Grant a lease, attach a key, renew it a few times, then let it expire."""
+        start = time.monotonic()
         stubs = self._cluster.stubs(dice.choice(self._alive))
         try:
             lease = await stubs.lease.LeaseGrant(pb.LeaseGrantRequest(TTL=dice.choice([2, 3, 4])), timeout=TIMEOUT_S)
-            life = self.history.leases[key] = LeaseLife(key, lease.TTL, began + lease.TTL)
+            life = self.history.leases[key] = LeaseLife(key, lease.TTL, start + lease.TTL)
             await stubs.kv.Put(pb.PutRequest(key=key.encode(), value=b"1", lease=lease.ID), timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             if error.details() == "etcdserver: requested lease not found":
@@ -138,20 +138,20 @@ class Load:
             return
         for _ in range(dice.randrange(6)):
             await asyncio.sleep(life.ttl * dice.uniform(0.2, 0.5))
-            began = time.monotonic()
-            left = await self._renew(dice.choice(self._alive), lease.ID)
-            if left is not None and left <= 0:
+            start = time.monotonic()
+            ttl = await self._renew(dice.choice(self._alive), lease.ID)
+            if ttl is not None and ttl <= 0:
                 self._lease_ended(key)
                 return
-            if left is not None:
-                life.until = max(life.until, began + left)
+            if ttl is not None:
+                life.until = max(life.until, start + ttl)
 
     async def _renew(self, member: int, lease: int) -> int | None:
         call = self._cluster.stubs(member).lease.LeaseKeepAlive(timeout=TIMEOUT_S)
         try:
             await call.write(pb.LeaseKeepAliveRequest(ID=lease))
-            answer = await call.read()
-            return answer.TTL if answer is not grpc.aio.EOF else None
+            response = await call.read()
+            return response.TTL if response is not grpc.aio.EOF else None
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
             return None
         finally:
@@ -165,17 +165,17 @@ class Load:
     # The operator
 
     async def _keep_house(self) -> None:
-        """Compact, defragment, take snapshots and compare hashes all the time, whatever else goes wrong."""
-        dice = random.Random(f"{self._seed} house")
+        """Continuously compact, defragment, take snapshots and compute hashes, regardless of faults."""
+        rng = random.Random(f"{self._seed} house")
         tasks = [self._defragment, self._save_snapshot, self._hash, *([self._compact] if self._compacts else [])]
         while not self.stopping.is_set():
-            for task in dice.sample(tasks, len(tasks)):
+            for task in rng.sample(tasks, len(tasks)):
                 with contextlib.suppress(grpc.aio.AioRpcError):
-                    await task(dice.choice(self._alive))
-                await asyncio.sleep(dice.uniform(0.1, 0.6))
+                    await task(rng.choice(self._alive))
+                await asyncio.sleep(rng.uniform(0.1, 0.6))
 
     async def _compact(self, number: int) -> None:
-        """Forget what was over ``KEPT_S`` ago, each time but the first: then nothing is known to be so old."""
+        """Compact the history that is older than ``KEPT_S``, once a revision is known to be that old."""
         kv, now = self._cluster.stubs(number).kv, time.monotonic()
         revision = (await kv.Range(pb.RangeRequest(key=b"revision"), timeout=TIMEOUT_S)).header.revision
         self._seen.append((now, revision))
@@ -200,12 +200,12 @@ class Load:
 
     async def _watch(self, name: str, members: list[int]) -> None:
         """Follow everything from the first revision, resuming after the last event as clients do."""
-        dice = random.Random(f"{self._seed} watcher {name}")
+        rng = random.Random(f"{self._seed} watcher {name}")
         segments = self.history.watchers[name] = [Segment(start=2)]
         while True:
             segment = segments[-1]
             try:
-                async for response in self._stream(dice.choice(members), segment.next_revision):
+                async for response in self._stream(rng.choice(members), segment.next_revision):
                     if response.compact_revision:
                         segments.append(Segment(start=response.compact_revision))
                         break
@@ -217,19 +217,19 @@ class Load:
             await asyncio.sleep(0.2)
 
     async def _stream(self, member: int, start: int) -> AsyncIterator[pb.WatchResponse]:
-        """The responses of one watch stream; progress is asked for when it is quiet, and too long a silence ends it."""
+        """Yield the responses of one watch stream, requesting progress regularly. A long silence ends the stream."""
         call = self._cluster.stubs(member).watch.Watch(metadata=(("hasleader", "true"),))
         created = pb.WatchCreateRequest(start_revision=start, **EVERYTHING)
         try:
             async with asyncio.timeout(QUIET_S) as silence:
                 await call.write(pb.WatchRequest(create_request=created))
-                asking = asyncio.create_task(_ask_for_progress(call))
+                progress_task = asyncio.create_task(_ask_for_progress(call))
                 try:
                     while (response := await call.read()) is not grpc.aio.EOF:
                         silence.reschedule(asyncio.get_running_loop().time() + QUIET_S)
                         yield response
                 finally:
-                    asking.cancel()
+                    progress_task.cancel()
         finally:
             call.cancel()
 

@@ -1,7 +1,7 @@
-"""A bridge of our own with one network namespace per member, and what can go wrong between them.
+"""A private bridge with one network namespace per member, and the network faults between them.
 
-Messages are dropped where they arrive, by nftables in the namespace of the receiver, so that each direction of each
-pair can be cut alone. The test reaches the members over the bridge; nothing here cuts that.
+Packets are dropped on arrival, by nftables in the receiver's namespace, so that each direction of each pair can be
+cut independently. The test reaches the members over the bridge, and that path is never cut.
 """
 
 import ipaddress
@@ -13,7 +13,7 @@ from types import TracebackType
 
 
 def run(*words: str, stdin: str = "") -> str:
-    """Run a program. Raises CalledProcessError with its words on stderr kept."""
+    """Run a program and return its output. Raises CalledProcessError, which includes its stderr."""
     return subprocess.run(words, input=stdin, check=True, capture_output=True, text=True).stdout
 
 
@@ -47,11 +47,11 @@ class Network:
         return str(self._subnet[10 + member])
 
     def inside(self, member: int) -> list[str]:
-        """The words to put before a command to run it in the member's namespace."""
+        """Return the command prefix that enters the member's namespace."""
         return ["nsenter", f"--net=/run/netns/{self._namespace(member)}"]
 
     def lose(self, percents: dict[tuple[int, int], int]) -> None:
-        """Lose so many percent of the packets from one member to another, from now on; of other pairs none."""
+        """Set the packet loss in percent, by sender and receiver. Other pairs lose no packets."""
         for receiver in range(self.size):
             rules = [
                 f"ip saddr {self.address(sender)} {'' if percent == 100 else f'numgen random mod 100 < {percent} '}drop"
@@ -63,9 +63,9 @@ class Network:
             run(*self.inside(receiver), "nft", "-f", "-", stdin=table)
 
     def slow(self, member: int, kilobits: int) -> None:
-        """Send what the member sends at this rate only, first come first served: a queue, so delays of up to 2 s.
+        """Limit the rate of the member's outgoing traffic with a FIFO queue, which causes delays of up to 2 s.
 
-        0 lifts the limit.
+        0 removes the limit.
         """
         if self._kilobits.get(member, 0) == kilobits:
             return
@@ -84,21 +84,21 @@ class Network:
         run("ip", "netns", "add", name)
         undo.callback(run, "ip", "netns", "del", name)
         run("ip", "link", "add", outside, "type", "veth", "peer", "name", "eth0", "netns", name)
-        undo.callback(run, "ip", "link", "del", outside)  # at once; the kernel takes its time over a namespace's own
+        undo.callback(run, "ip", "link", "del", outside)  # now: the kernel deletes a namespace's links lazily
         run("ip", "link", "set", outside, "master", self.bridge, "up")
-        for words in (
+        for args in (
             ["link", "set", "lo", "up"],
             ["link", "set", "eth0", "up"],
             ["addr", "add", f"{self.address(member)}/24", "dev", "eth0"],
         ):
-            run(*self.inside(member), "ip", *words)
+            run(*self.inside(member), "ip", *args)
 
 
 def _free_subnet() -> ipaddress.IPv4Network:
-    taken = Path("/proc/net/route").read_text()
+    routes = Path("/proc/net/route").read_text()
     for third in range(os.getpid() % 200, 256):
         subnet = ipaddress.IPv4Network(f"10.213.{third}.0/24")
         little_endian = subnet.network_address.packed[::-1].hex().upper()
-        if little_endian not in taken:
+        if little_endian not in routes:
             return subnet
     raise RuntimeError("no subnet of 10.213.0.0/16 is free")

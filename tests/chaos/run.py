@@ -1,4 +1,4 @@
-"""One run: a cluster, load, faults by schedule, then peace, and what the history says."""
+"""One run: start a cluster, inject scheduled faults under load, let the cluster settle, and check the history."""
 
 import asyncio
 import contextlib
@@ -50,14 +50,14 @@ async def run(
     compacts: bool = True,
     puts: int = 0,
 ) -> Report:
-    """Run the chaos that ``seed`` decides on fresh members of ``kind``; their logs stay in ``directory``. Without
-    ``faults`` all that are possible happen, but for steps of the clock. After the schedule, the load goes on until so
-    many ``puts`` are done: how many are done in a given time tells of the machine."""
-    usual = [fault for fault in [*STATES, *CHANGES] if fault != "clock"]
-    chosen = [fault for fault in faults or usual if _possible(fault, kind, size)]
+    """Run the schedule for ``seed`` on new members of ``kind``; their logs stay in ``directory``. Without ``faults``,
+    all possible faults except clock jumps are injected. After the schedule, the load continues until ``puts`` puts
+    have succeeded, because the number that succeed in a fixed time depends on the host."""
+    defaults = [fault for fault in [*STATES, *CHANGES] if fault != "clock"]
+    chosen = [fault for fault in faults or defaults if _possible(fault, kind, size)]
     members = replace(KINDS[kind], has_false_clock="clock" in chosen)
     report = Report(f"chaos on {size} x {kind}, seed {seed}, {seconds:g} s", directory)
-    began = time.monotonic()
+    start = time.monotonic()
     async with Cluster(members, size, directory) as cluster:
         await cluster.wait_ready()
         if not cluster.members[0].disk.can_be_slow:
@@ -65,12 +65,12 @@ async def run(
         load = Load(cluster, seed, compacts=compacts)
         watching = asyncio.create_task(load.watch())
         writing = asyncio.create_task(load.write())
-        doing = Faults(cluster)
+        injector = Faults(cluster)
         try:
             for storm in schedule(seed, size, seconds, chosen):
                 async with asyncio.TaskGroup() as tasks:
                     for fault in storm.faults:
-                        tasks.create_task(_suffer(doing, fault, report, began))
+                        tasks.create_task(_suffer(injector, fault, report, start))
                 await asyncio.sleep(storm.calm)
             try:
                 await _until(f"{puts} puts", lambda: _has_done(load.history, puts))
@@ -92,10 +92,10 @@ async def run(
 
 
 async def _suffer(faults: Faults, fault: Fault, report: Report, began: float) -> None:
-    """Let a fault happen, and report it."""
+    """Inject a fault, and add it to the report."""
 
-    def tell(struck: list[int]) -> None:
-        names = " ".join(f"m{number}" for number in struck)
+    def tell(targets: list[int]) -> None:
+        names = " ".join(f"m{number}" for number in targets)
         at, length = time.monotonic() - began, "" if fault.kind in CHANGES else f", {fault.seconds:.1f} s"
         report.happened.append(f"{at:6.1f} s  {fault.kind} {fault.amount or ''} {names}{length}")
         report.counts[fault.kind] += 1
@@ -113,7 +113,7 @@ def _possible(fault: str, kind: str, size: int) -> bool:
 
 
 async def _settle(cluster: Cluster, history: History) -> None:
-    """Peace: all answer, leases run out, all at one revision, watchers have caught up; then look at each member."""
+    """Wait until all members respond, leases expire, revisions match and watchers catch up, then read each member."""
     for number, member in enumerate(cluster.members):
         with contextlib.suppress(grpc.aio.AioRpcError):  # a full disk leaves etcd's alarm
             alarm = pb.AlarmRequest(action=pb.AlarmRequest.DEACTIVATE, memberID=member.id, alarm=pb.NOSPACE)
@@ -132,7 +132,7 @@ async def _settle(cluster: Cluster, history: History) -> None:
 
 
 async def _until(what: str, condition: Callable[[], Awaitable[bool]]) -> None:
-    """Wait for it. Raises TimeoutError saying what was waited for."""
+    """Wait for a condition. Raises TimeoutError with the description ``what``."""
     deadline = time.monotonic() + SETTLE_S
     while not await condition():
         if time.monotonic() > deadline:

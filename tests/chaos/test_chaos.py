@@ -1,6 +1,6 @@
-"""Short runs of chaos on real processes. Long ones: ``python -m tests.chaos --seconds 600 --seed 7``.
+"""Short chaos runs on real processes. For a long run: ``python -m tests.chaos --seconds 600 --seed 7``.
 
-The seeds are those of dense schedules, in which each kind of fault comes in the first seconds.
+The seeds produce dense schedules, in which each kind of fault occurs in the first few seconds.
 """
 
 import asyncio
@@ -18,13 +18,13 @@ from chaos.run import run
 
 from protos.etcd import rpc_pb2 as pb
 
-# One after another: several clusters at once would compete for subnets, loop devices and the cores that elections need.
+# Sequential: concurrent clusters would compete for subnets, loop devices and the CPU time that elections need.
 pytestmark = [pytest.mark.root, pytest.mark.timeout(300), pytest.mark.xdist_group("chaos")]
 
 
 @pytest.fixture(autouse=True)
 def needed() -> None:
-    missing = [word for word in ("ip", "nft", "nsenter") if shutil.which(word) is None]
+    missing = [program for program in ("ip", "nft", "nsenter") if shutil.which(program) is None]
     if missing or is_available():
         pytest.skip(f"missing: {' '.join(missing)} {is_available()}")
 
@@ -34,7 +34,7 @@ def need_etcd() -> None:
         pytest.skip("etcd (Debian package etcd-server) is not installed")
 
 
-def test_a_seed_makes_one_schedule_with_every_kind_and_some_at_once() -> None:
+def test_a_schedule_is_deterministic_has_every_fault_kind_and_overlaps_faults() -> None:
     storms = schedule(7, 3, 100, STATES)
     assert storms == schedule(7, 3, 100, STATES) != schedule(8, 3, 100, STATES)
     assert {fault.kind for storm in storms for fault in storm.faults} == set(STATES)
@@ -43,26 +43,26 @@ def test_a_seed_makes_one_schedule_with_every_kind_and_some_at_once() -> None:
     )
 
 
-async def test_one_member_of_ours_keeps_its_promises(tmp_path: Path) -> None:
+async def test_a_single_member_keeps_its_guarantees(tmp_path: Path) -> None:
     report = await run("knarr", 1, seed=101, seconds=4, directory=tmp_path)
     assert not report.wrong, report
     assert all(report.counts[fault] for fault in ("kill", "restart", "stop", "full disk")), report
 
 
-async def test_three_members_of_ours_keep_their_promises(tmp_path: Path) -> None:
+async def test_three_members_keep_their_guarantees(tmp_path: Path) -> None:
     faults = ["kill", "stop", "partition", "one-way", "loss"]
     report = await run("knarr", 3, seed=110, seconds=6, directory=tmp_path, faults=faults, puts=50)
     assert not report.wrong, report
     assert all(report.counts[fault] for fault in faults), report
 
 
-async def test_reads_under_a_lease_keep_their_promises(tmp_path: Path) -> None:
+async def test_lease_reads_keep_their_guarantees(tmp_path: Path) -> None:
     report = await run("knarr-lease-reads", 3, seed=134, seconds=3, directory=tmp_path, faults=["stop", "partition"])
     assert not report.wrong, report
 
 
-async def test_a_lease_ends_while_its_leader_stands_still(tmp_path: Path) -> None:
-    """Stopped and cut off it hears nothing of its successor when it goes on: only the clock keeps it from reading."""
+async def test_a_leader_lease_expires_while_the_leader_is_paused(tmp_path: Path) -> None:
+    """A paused and partitioned leader resumes unaware of its successor: only the clock prevents a stale read."""
     async with Cluster(KINDS["knarr-lease-reads"], 3, tmp_path) as cluster:
         await cluster.wait_ready()
         old = await cluster.leader()
@@ -82,19 +82,19 @@ async def test_a_lease_ends_while_its_leader_stands_still(tmp_path: Path) -> Non
                 await load.perform(second)
         stale = Op(1, "get", "c/0", 0, member=old)
         reading = asyncio.create_task(load.perform(stale))
-        await cluster.stubs(others[0]).maintenance.Status(pb.StatusRequest())  # by now the read has left
+        await cluster.stubs(others[0]).maintenance.Status(pb.StatusRequest())  # by now the read has been sent
         cluster.members[old].cont()
         await reading
         assert stale.revision == 0, "a leader read under a lease that was over"
 
 
-async def test_members_of_ours_come_as_learners_while_others_die(tmp_path: Path) -> None:
+async def test_members_join_as_learners_while_others_are_killed(tmp_path: Path) -> None:
     report = await run("knarr", 3, seed=9, seconds=3, directory=tmp_path, faults=["learner", "kill"])
     assert not report.wrong, report
     assert report.counts["learner"] and (report.counts["defragment"] or report.counts["compact"])
 
 
-async def test_steps_of_the_clock_change_nothing(tmp_path: Path) -> None:
+async def test_clock_jumps_violate_no_guarantee(tmp_path: Path) -> None:
     if not KINDS["knarr"].can_step_clocks:
         pytest.skip("libfaketime (Debian package faketime) is not installed")
     report = await run("knarr", 3, seed=167, seconds=3, directory=tmp_path, faults=["clock"])
@@ -102,16 +102,16 @@ async def test_steps_of_the_clock_change_nothing(tmp_path: Path) -> None:
     assert report.counts["clock"]
 
 
-async def test_the_harness_holds_on_three_members_of_etcd(tmp_path: Path) -> None:
-    """Without compaction: etcd 3.4.23 then loses deletions to watchers (etcd-io/etcd#18089), and is caught."""
+async def test_three_etcd_members_pass_the_checks(tmp_path: Path) -> None:
+    """Compaction is off: with it, etcd 3.4.23 drops delete events (etcd-io/etcd#18089), which the checks detect."""
     need_etcd()
     faults = ["kill", "partition", "one-way"]
     report = await run("etcd", 3, seed=192, seconds=3, directory=tmp_path, faults=faults, compacts=False, puts=50)
     assert not report.wrong, report
 
 
-async def test_reads_that_only_pretend_to_be_linearizable_are_caught(tmp_path: Path) -> None:
-    """A member that is cut off answers local reads from its past; recorded as linearizable, they must not pass."""
+async def test_stale_reads_recorded_as_linearizable_are_detected(tmp_path: Path) -> None:
+    """A partitioned member serves stale local reads. Recorded as linearizable, they must fail the checks."""
     need_etcd()
     async with Cluster(KINDS["etcd"], 3, tmp_path) as cluster:
         await cluster.wait_ready()
@@ -125,7 +125,7 @@ async def test_reads_that_only_pretend_to_be_linearizable_are_caught(tmp_path: P
         cluster.network.lose(dict.fromkeys([(0, 2), (2, 0), (1, 2), (2, 1)], 100))
         second = Op(0, "put", "c/0", 0, written="new")
         async with asyncio.timeout(30):
-            while second.revision == 0:  # the one cut off may have led
+            while second.revision == 0:  # the partitioned member may have been the leader
                 second.member = 1 - second.member if second.member >= 0 else 0
                 second.written = f"new {second.invoked}"
                 await load.perform(second)

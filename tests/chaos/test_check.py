@@ -1,4 +1,4 @@
-"""The checks find each kind of broken promise in a history that is otherwise sound."""
+"""The checks detect each kind of violation in an otherwise valid history."""
 
 import copy
 from collections.abc import Callable
@@ -8,8 +8,8 @@ from chaos.check import violations
 from chaos.history import Event, History, LeaseLife, Op, Segment
 
 
-def sound() -> History:
-    """Two clients, one key, three writes, one deletion by the end of a lease; all told to one watcher."""
+def valid_history() -> History:
+    """Two clients, one key, three writes, and one deletion by lease expiry. The watchers received every event."""
     ops = [
         Op(0, "put", "c/0", 0.0, written="a", returned=1.0, revision=2),
         Op(1, "get", "c/0", 1.5, returned=1.8, revision=2, result="a"),
@@ -37,8 +37,8 @@ def sound() -> History:
     )
 
 
-def test_a_sound_history_is_sound() -> None:
-    assert violations(sound()) == []
+def test_a_valid_history_has_no_violations() -> None:
+    assert violations(valid_history()) == []
 
 
 def stale_read(history: History) -> None:
@@ -84,7 +84,7 @@ def event_lost(history: History) -> None:
     history.watchers["w1"][0].responses.pop(1)
 
 
-def event_told_twice(history: History) -> None:
+def event_delivered_twice(history: History) -> None:
     history.watchers["w1"][0].responses.append([Event(6, "c/0", "c")])
 
 
@@ -129,7 +129,7 @@ def different_data(history: History) -> None:
         (value_from_nowhere, "a value that nobody wrote"),
         (deletion_from_nowhere, "a deletion that nobody asked for"),
         (event_lost, "never told"),
-        (event_told_twice, "told twice"),
+        (event_delivered_twice, "told twice"),
         (events_out_of_order, "out of order"),
         (watchers_differ, "to one watcher"),
         (event_lost_by_all, "no watcher ever saw 1 revisions"),
@@ -138,16 +138,16 @@ def different_data(history: History) -> None:
         (different_hashes, "members hash differently"),
         (different_data, "m1 holds 'b' for c/0"),
     ],
-    ids=lambda each: each.__name__ if callable(each) else "",
+    ids=lambda value: value.__name__ if callable(value) else "",
 )
-def test_a_broken_promise_is_found(spoil: Callable[[History], None], sentence: str) -> None:
-    history = sound()
+def test_a_violation_is_detected(spoil: Callable[[History], None], sentence: str) -> None:
+    history = valid_history()
     spoil(history)
     assert any(sentence in problem for problem in violations(history)), violations(history)
 
 
 @pytest.mark.parametrize("spoil", [stale_read, wrong_value, both_won])
 def test_the_search_needs_no_revisions(spoil: Callable[[History], None]) -> None:
-    history = sound()
+    history = valid_history()
     spoil(history)
     assert any("no order explains" in problem for problem in violations(history))

@@ -1,11 +1,11 @@
-"""Pure: the first file system of a guest, in the kernel's "newc" format (Documentation/driver-api/early-userspace)."""
+"""Builds a guest's initramfs in the kernel's "newc" format (Documentation/driver-api/early-userspace). No I/O."""
 
 import stat
 from collections.abc import Mapping
 
 
 def pack(files: Mapping[str, tuple[int, bytes]]) -> bytes:
-    """An archive of ``files``: path to (mode, content). Directories above them come by themselves."""
+    """Archive ``files``, which maps paths to (mode, content). Parent directories are added automatically."""
     entries: dict[str, tuple[int, bytes]] = {}
     for path, entry in files.items():
         parts = path.split("/")

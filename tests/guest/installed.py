@@ -1,4 +1,4 @@
-"""The root of a guest that boots as a machine of its own: Debian's packages installed over this machine's files."""
+"""The root file system of a guest that boots with systemd: Debian's packages, installed on top of the host's files."""
 
 import hashlib
 import shutil
@@ -12,15 +12,15 @@ PACKAGES = ("systemd-sysv", "udev", "dbus", "systemd-resolved", "docker.io", "uf
 
 
 def prepare_machine() -> Parts:
-    """Parts whose tree has :data:`PACKAGES` too; made again when this machine's packages change. Raises NoGuest."""
+    """Return parts that include :data:`PACKAGES`, rebuilt when the host's packages change. Raises NoGuest."""
     parts = prepare()
     recipe = (HERE / "install.sh").read_bytes() + Path("/var/lib/dpkg/status").read_bytes()
-    folder = CACHE / "installed"
-    tree = folder / hashlib.sha256(f"{LAYOUT} {PACKAGES}".encode() + recipe).hexdigest()[:16]
+    directory = CACHE / "installed"
+    tree = directory / hashlib.sha256(f"{LAYOUT} {PACKAGES}".encode() + recipe).hexdigest()[:16]
     if not tree.exists():
-        shutil.rmtree(folder, ignore_errors=True)
-        _install(folder / "new", parts.tree)
-        (folder / "new").rename(tree)
+        shutil.rmtree(directory, ignore_errors=True)
+        _install(directory / "new", parts.tree)
+        (directory / "new").rename(tree)
     return Parts(parts.kernel, tree, boots_systemd=True)
 
 

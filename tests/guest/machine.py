@@ -1,8 +1,8 @@
 """One guest from power-on to power-off.
 
-Its root is this machine's root, read-only and shared by virtiofs, under a writable layer on a scratch disk; between
-them lie the guest's kernel modules and what else :class:`Parts` brings. So every program, library and checkout of this
-machine is at its usual path.
+Its root is the host's root, shared read-only by virtiofs, under a writable layer on a scratch disk. Between the two
+are the guest's kernel modules and the other files of :class:`Parts`. So every program, library and checkout of the
+host is at its usual path.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ KERNEL_ARGUMENTS = (
 
 
 def to_stdout(data: bytes) -> None:
-    """Where output goes unless told otherwise."""
+    """The default destination of a command's output."""
     os.write(1, data)
 
 
@@ -45,13 +45,13 @@ class Cable:
 
 
 class Guest(contextlib.AbstractContextManager["Guest"]):
-    """A guest that is on. What it wrote to its disk outlives a reboot, and goes with this object.
+    """A running guest. Data on its disk survives a reboot, and is removed when the context exits.
 
     Args:
-        parts: what it is made of.
-        shared: directories that may lie on other file systems than this machine's root.
-        seconds: after this the guest is stopped, boots included.
-        cable: leads out of the guest, if there is one.
+        parts: the kernel and additional files.
+        shared: directories that may be on other file systems than the host's root.
+        seconds: the time limit after which the guest is stopped, including boots.
+        cable: an optional network link out of the guest.
     Raises:
         NoGuest, GuestDied: also from every method.
     """
@@ -90,22 +90,22 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
     def reboot(self) -> None:
         """Shut down as ``systemctl reboot`` does, and boot again. For guests with systemd."""
         with self._explained():
-            with contextlib.suppress(GuestDied):  # it may be off before it has told the command's status
+            with contextlib.suppress(GuestDied):  # the guest may power off before it reports the command's status
                 self._session.run(["systemctl", "reboot", "--no-block"], "/", {}, lambda data: None)
             self._session.wait_for_end()
         self._boot.close()
         self._session = self._start()
 
     def _start(self) -> Session:
-        folder = Path(self._boot.enter_context(tempfile.TemporaryDirectory(prefix="boot-", dir=self._folder)))
+        directory = Path(self._boot.enter_context(tempfile.TemporaryDirectory(prefix="boot-", dir=self._folder)))
         shares = {
-            "host": _share(self._boot, folder, "host", Path("/"), self._shared),
-            "tree": _share(self._boot, folder, "tree", self._parts.tree, ()),
+            "host": _share(self._boot, directory, "host", Path("/"), self._shared),
+            "tree": _share(self._boot, directory, "tree", self._parts.tree, ()),
         }
         listener = self._boot.enter_context(socket.socket(socket.AF_UNIX))
-        listener.bind(str(folder / "agent"))
+        listener.bind(str(directory / "agent"))
         listener.listen(1)
-        command = _qemu(self._parts, self._folder, folder, shares, self._cable is not None)
+        command = _qemu(self._parts, self._folder, directory, shares, self._cable is not None)
         if self._cable is not None:
             command = ["nsenter", f"--net={self._cable.namespace}", *command, *_card(self._cable)]
         qemu = _start(self._boot, command, self._folder / "qemu.log")
@@ -132,20 +132,20 @@ def _accept(listener: socket.socket, qemu: "subprocess.Popen[bytes]", deadline: 
     raise GuestDied("qemu did not start in time")
 
 
-def _qemu(parts: Parts, disks: Path, folder: Path, shares: Mapping[str, Path], is_connected: bool) -> list[str]:
-    # Emulated processors wait much for each other: a whole boot or cluster is faster on one.
+def _qemu(parts: Parts, disks: Path, directory: Path, shares: Mapping[str, Path], is_connected: bool) -> list[str]:
+    # Emulated CPUs spend much time waiting for each other: a full boot or cluster is faster on one.
     accelerator = (
         ["-accel", "kvm", "-cpu", "host"] if _kvm() else ["-accel", "tcg,thread=multi", "-cpu", "max,la57=off"]
     )
-    processors = "1" if (parts.boots_systemd or is_connected) and not _kvm() else "2"
+    cpus = "1" if (parts.boots_systemd or is_connected) and not _kvm() else "2"
     command = [
         *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot", "-machine", "q35"),
-        *(*accelerator, "-smp", processors, "-m", "2048"),
+        *(*accelerator, "-smp", cpus, "-m", "2048"),
         *("-object", "memory-backend-memfd,id=memory,size=2048M,share=on", "-numa", "node,memdev=memory"),
         *("-kernel", str(parts.kernel), "-initrd", str(disks / "initramfs"), "-append", KERNEL_ARGUMENTS),
         *("-chardev", f"file,id=console,path={disks}/console", "-serial", "chardev:console"),
         *("-device", "virtio-rng-pci", "-device", "virtio-serial-pci"),
-        *("-chardev", f"socket,id=agent,path={folder}/agent", "-device", "virtserialport,chardev=agent,name=agent"),
+        *("-chardev", f"socket,id=agent,path={directory}/agent", "-device", "virtserialport,chardev=agent,name=agent"),
     ]
     for name in ("scratch", "swap"):
         command += ["-drive", f"if=none,id={name},file={disks}/{name},format=raw,cache=unsafe,discard=unmap"]
@@ -162,7 +162,7 @@ def _card(cable: Cable) -> list[str]:
 
 
 def _kvm() -> bool:
-    """Whether to run the guest in hardware. Only when asked: nested in an emulation, /dev/kvm is there and fails."""
+    """Whether to use KVM. Only on request, because under nested emulation /dev/kvm exists but fails."""
     return os.environ.get("KNARR_GUEST_KVM") == "1" and os.access("/dev/kvm", os.R_OK | os.W_OK)
 
 
@@ -184,7 +184,7 @@ def _initramfs(parts: Parts, shared: Sequence[Path]) -> bytes:
 
 
 def _compile() -> None:
-    """Compile the checkout's modules here, where it takes seconds and not minutes."""
+    """Compile the checkout's modules on the host, where it takes seconds instead of minutes."""
     subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", r"/\.", str(ROOT)], check=False)
 
 
@@ -195,9 +195,9 @@ def _make_disk(path: Path, size: int) -> None:
     subprocess.run(["mkfs.ext4", "-q", "-F", "-m", "0", "-O", "^has_journal", str(path)], check=True)
 
 
-def _share(stack: contextlib.ExitStack, folder: Path, tag: str, source: Path, more: Sequence[Path]) -> Path:
-    """Start a virtiofsd for ``source``, read-only whatever the guest does; returns its socket."""
-    root, path = folder / f"{tag}-root", folder / f"{tag}-socket"
+def _share(stack: contextlib.ExitStack, directory: Path, tag: str, source: Path, more: Sequence[Path]) -> Path:
+    """Start a virtiofsd that shares ``source`` read-only, enforced by the host, and return its socket."""
+    root, path = directory / f"{tag}-root", directory / f"{tag}-socket"
     root.mkdir()
     steps = []
     for place, target in [(source, root), *((place, Path(f"{root}{place}")) for place in more)]:
@@ -214,17 +214,17 @@ def _share(stack: contextlib.ExitStack, folder: Path, tag: str, source: Path, mo
         "-c",
         f"{mounts}ulimit -n $(ulimit -Hn); exec {serve}",
     ]
-    daemon = _start(stack, command, folder / f"{tag}.log")
+    daemon = _start(stack, command, directory / f"{tag}.log")
     deadline = time.monotonic() + 60
     while not path.exists():
         if daemon.poll() is not None or time.monotonic() > deadline:
-            raise NoGuest(f"virtiofsd does not start here: {_tail(folder / f'{tag}.log')}")
+            raise NoGuest(f"virtiofsd does not start here: {_tail(directory / f'{tag}.log')}")
         time.sleep(0.02)
     return path
 
 
 def _start(stack: contextlib.ExitStack, command: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
-    """A process that ends with us, or before."""
+    """Start a process that does not outlive this one."""
     with log.open("wb") as output:
         process = subprocess.Popen(
             ["setpriv", "--pdeathsig", "KILL", *command], stdin=subprocess.DEVNULL, stdout=output, stderr=output

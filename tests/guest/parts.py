@@ -1,4 +1,4 @@
-"""The parts of a guest that this machine may not have: a kernel and a few programs, from Debian's packages.
+"""The parts of a guest that the host may lack: a kernel and a few programs, from Debian's packages.
 
 Nothing is installed: the packages are fetched with apt and unpacked below ``.cache/guest``, once.
 """
@@ -18,15 +18,15 @@ CACHE = Path(__file__).parents[2] / ".cache" / "guest"
 KERNEL = "linux-image-cloud-amd64"
 PROGRAMS = ("busybox-static", "apparmor")
 AT_BOOT = ("virtio_pci", "virtio_blk", "virtio_console", "virtiofs", "overlay")
-"""Modules without which the root file system is out of reach."""
+"""The modules that are needed to mount the root file system."""
 
 
 LAYOUT = 3
-"""The version of the cache; another number makes it again."""
+"""The version of the cache layout. Changing it rebuilds the cache."""
 
 
 class NoGuest(Exception):
-    """A guest cannot be made on this machine; the text says what is missing."""
+    """A guest cannot be created on this host; the message names what is missing."""
 
 
 @dataclass(frozen=True)
@@ -36,7 +36,7 @@ class Parts:
     kernel: Path
     """A bzImage."""
     tree: Path
-    """The files that are laid over this machine's root: ``usr/bin/busybox``, ``usr/sbin/apparmor_parser``, the
+    """The files that are overlaid on the host's root: ``usr/bin/busybox``, ``usr/sbin/apparmor_parser``, the
     modules."""
     boots_systemd: bool = False
     """Whether the guest's process 1 is systemd; else it is a shell that runs our commands."""
@@ -47,7 +47,7 @@ class Parts:
         return self.tree / "usr/bin/busybox"
 
     def boot_modules(self) -> list[Path]:
-        """The files of :data:`AT_BOOT` and of all they need, in the order of loading."""
+        """Return the files of :data:`AT_BOOT` and their dependencies, in load order."""
         modules = next((self.tree / "usr/lib/modules").iterdir())
         needs: dict[str, list[str]] = {}
         for line in (modules / "modules.dep").read_text().splitlines():
@@ -77,7 +77,7 @@ def virtiofsd() -> Path:
 
 
 def prepare() -> Parts:
-    """The parts, made when they are not there yet. Raises NoGuest."""
+    """Return the parts, building them if necessary. Raises NoGuest."""
     _check_machine()
     complete = CACHE / f"complete-{LAYOUT}"
     if not complete.exists():
@@ -111,28 +111,28 @@ def _build() -> None:
         shutil.rmtree(CACHE / "unpacked", ignore_errors=True)
 
 
-def _download(folder: Path) -> str:
-    """Fetch the packages; returns the name of the newest kernel's."""
+def _download(directory: Path) -> str:
+    """Download the packages, and return the name of the newest kernel package."""
     try:
         kernel = _newest_kernel()
-        _run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=folder)
+        _run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=directory)
     except NoGuest:  # apt's lists are old, or there are none
         _run("apt-get", "update", "-qq")
         kernel = _newest_kernel()
-        _run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=folder)
+        _run("apt-get", "download", "-qq", kernel, *PROGRAMS, cwd=directory)
     return kernel
 
 
 def _newest_kernel() -> str:
-    described = _run("apt-cache", "show", "--no-all-versions", KERNEL)
-    match = re.search(r"^Depends: (linux-image-[\w.+-]+)", described, re.MULTILINE)
+    description = _run("apt-cache", "show", "--no-all-versions", KERNEL)
+    match = re.search(r"^Depends: (linux-image-[\w.+-]+)", description, re.MULTILINE)
     if match is None:
         raise NoGuest(f"apt's {KERNEL} names no kernel")
     return match[1]
 
 
 def _arrange(unpacked: Path, tree: Path, version: str) -> None:
-    """Bring what is needed into ``tree``, below ``usr`` and ``etc`` only: there it fits over any merged root."""
+    """Move the required files into ``tree``, only under ``usr`` and ``etc``, to fit any merged-/usr root."""
     modules = tree / "usr/lib/modules" / version
     modules.parent.mkdir(parents=True)
     (next(unpacked.glob("boot/vmlinuz-*"))).rename(CACHE / "vmlinuz")
@@ -145,15 +145,15 @@ def _arrange(unpacked: Path, tree: Path, version: str) -> None:
         target.parent.mkdir(parents=True, exist_ok=True)
         next(unpacked.glob(f"**/{program}")).rename(target)
     # The files that profiles include, the parser's settings, and a file that those name.
-    for folder in ("etc/apparmor.d", "etc/apparmor", "usr/share/apparmor-features"):
-        (tree / folder).parent.mkdir(parents=True, exist_ok=True)
-        (unpacked / folder).rename(tree / folder)
+    for directory in ("etc/apparmor.d", "etc/apparmor", "usr/share/apparmor-features"):
+        (tree / directory).parent.mkdir(parents=True, exist_ok=True)
+        (unpacked / directory).rename(tree / directory)
     (tree / "usr/sbin/modprobe").symlink_to("/usr/bin/busybox")
     _depmod(tree, version)
 
 
 def _depmod(tree: Path, version: str) -> None:
-    """Which module needs which; busybox's depmod wants a root with ``lib``."""
+    """Generate the module dependencies. busybox's depmod requires a root with ``lib``."""
     (tree / "lib").symlink_to("usr/lib")
     try:
         _run(str(tree / "usr/bin/busybox"), "depmod", "-b", str(tree), version)
@@ -163,7 +163,7 @@ def _depmod(tree: Path, version: str) -> None:
 
 def _run(*command: str, cwd: Path | None = None) -> str:
     environment = {**with_proxies(), "LC_ALL": "C"}
-    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        raise NoGuest(f"{' '.join(command[:3])} failed: {(done.stderr or done.stdout).strip()[-400:]}")
-    return done.stdout
+    result = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise NoGuest(f"{' '.join(command[:3])} failed: {(result.stderr or result.stdout).strip()[-400:]}")
+    return result.stdout

@@ -1,4 +1,4 @@
-"""The host's end of ``agent.sh``: commands go in as lines, their output comes back, then their exit status."""
+"""The host side of ``agent.sh``: sends commands as lines, and receives their output followed by their exit status."""
 
 import base64
 import secrets
@@ -10,11 +10,11 @@ from collections.abc import Callable, Mapping, Sequence
 
 
 class GuestDied(Exception):
-    """The guest ended or did not answer in time; the text has the end of its console."""
+    """The guest exited or did not respond in time; the message includes the end of its console output."""
 
 
 class Session:
-    """One connection to the agent of a guest, from its greeting to the end of the guest."""
+    """One connection to a guest's agent, from its greeting until the guest powers off."""
 
     def __init__(self, port: socket.socket, deadline: float) -> None:
         self._port = port
@@ -24,7 +24,7 @@ class Session:
     def run(
         self, command: Sequence[str], cwd: str, environment: Mapping[str, str], write: Callable[[bytes], object]
     ) -> int:
-        """Run ``command`` to its end; ``write`` gets its output as it comes. Returns the exit status."""
+        """Run ``command`` to completion, streaming its output to ``write``. Returns the exit status."""
         mark = secrets.token_hex(8)
         exports = "".join(f"export {name}={shlex.quote(value)}\n" for name, value in environment.items())
         script = f"{exports}cd {shlex.quote(cwd)} || exit 126\nexec {shlex.join(command)}\n"
@@ -40,18 +40,18 @@ class Session:
             pass
 
     def _take_until(self, mark: bytes, write: Callable[[bytes], object]) -> None:
-        """Pass on what comes before ``mark``. What may be a part of the mark is held back until more has come."""
-        held = b""
-        while mark not in held:
-            kept = next((size for size in range(len(mark) - 1, 0, -1) if held.endswith(mark[:size])), 0)
-            if len(held) > kept:
-                write(held[: len(held) - kept])
-            held = held[len(held) - kept :]
+        """Forward the data before ``mark``. A possible prefix of the mark is buffered until more data arrives."""
+        buffer = b""
+        while mark not in buffer:
+            partial = next((size for size in range(len(mark) - 1, 0, -1) if buffer.endswith(mark[:size])), 0)
+            if len(buffer) > partial:
+                write(buffer[: len(buffer) - partial])
+            buffer = buffer[len(buffer) - partial :]
             received = self._receive()
             if not received:
                 raise GuestDied("the guest ended before its command did")
-            held += received
-        before, _, after = held.partition(mark)
+            buffer += received
+        before, _, after = buffer.partition(mark)
         if before:
             write(before)
         self._early = after

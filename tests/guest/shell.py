@@ -1,4 +1,4 @@
-"""A user at the keyboard of a guest."""
+"""Runs shell commands in a guest, as a user would."""
 
 import sys
 from pathlib import Path
@@ -7,11 +7,11 @@ from guest.machine import Guest
 
 PATH = f"{Path(sys.prefix)}/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 STATE = "ctl status; tail -n 15 /var/lib/knarr/logs/*.log; free -m; dmesg | grep -i 'out of memory\\|oom' | tail"
-"""Prints what the cluster and the machine are doing, after a step that failed."""
+"""Prints the state of the cluster and the guest after a failed step."""
 
 
 def fetch(address: str) -> str:
-    """The command that prints what a web server has."""
+    """Return the command that prints a web server's index page."""
     return f"busybox timeout 60 busybox wget -qO- http://{address}/index.html"
 
 
@@ -22,7 +22,7 @@ class Shell:
         self.guest = guest
 
     def tries(self, script: str) -> tuple[int, str]:
-        """The exit status of a shell's script and what it printed."""
+        """Run a shell script, and return its exit status and output."""
         output: list[bytes] = []
         environment = {"PATH": PATH, "KNARR_TEST_PATIENCE": "30"}
         status = self.guest.run(["sh", "-c", script], Path("/root"), environment, output.append)
@@ -39,9 +39,9 @@ class Shell:
         return text
 
     def waits_for(self, script: str, seconds: int = 600) -> str:
-        """The output of a script once it works; it is tried again until then, and what failed attempts say is dropped.
+        """Retry a script until it succeeds, and return its output. The stderr of the attempts is discarded.
 
-        The pauses are twice as long as the attempts: the machine is slow, and does something else than attempts, too.
+        Each pause is twice as long as the attempt, because the guest is slow and has other work to do.
         """
         pause = "now=$(date +%s); [ $now -lt $end ] || exit 1; sleep $((2 + 2 * (now - began)))"
         attempt = f"began=$(date +%s); (exec 2>/dev/null; {script}; exit)"

@@ -1,4 +1,4 @@
-"""A machine with another kernel, Debian's, joins a cluster of this machine's: ``make test-kernels``.
+"""A guest with a different kernel, Debian's, joins a cluster that runs on the host's kernel: ``make test-kernels``.
 
 The steps build on each other.
 """
@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 SHARED = tuple(dict.fromkeys((ROOT, Path(sys.prefix), Path(sys.base_prefix))))
 SECONDS = 7200
 ADDRESS = f"{NETWORK}.30"
-"""The guest's, on the link."""
+"""The guest's address on the link."""
 
 pytestmark = [
     pytest.mark.root,
@@ -46,12 +46,12 @@ metadata: {name: web-%(node)s}
 spec: {selector: {app: web-%(node)s}, ports: [{port: 80}]}
 ---
 """
-"""A pod on a node, and a service that leads to it alone."""
+"""A pod on a node, and a service that selects only this pod."""
 
 
 @pytest.fixture(scope="module")
 def machines() -> Iterator[tuple[Machine, Shell]]:
-    """A machine with this one's kernel, and a guest, on one link."""
+    """A machine with the host's kernel, and a guest, on one link."""
     try:
         parts = prepare()
     except NoGuest as err:
@@ -68,7 +68,7 @@ def machines() -> Iterator[tuple[Machine, Shell]]:
 
 
 def left_behind(guest: Shell) -> str:
-    """The traces that a cluster could leave on a machine."""
+    """List everything that a cluster could leave behind on a machine."""
     network = "ip -o link | cut -d: -f2; ip route; ip rule; nft list tables; ls /run/netns"
     files = "cut -d' ' -f2 /proc/mounts; find /sys/fs/cgroup -type d; ls /var/lib /run"
     return guest.types(f"{network}; {files}; pgrep -fl [k]narr; true")
@@ -82,15 +82,17 @@ def test_a_machine_with_another_kernel_joins(machines: tuple[Machine, Shell]) ->
     assert len(kernels) == 2 and os.uname().release in kernels and len({*kernels}) == 2, kernels
 
 
-def test_its_pods_have_the_images_of_others_and_are_reached_through_services(machines: tuple[Machine, Shell]) -> None:
+def test_its_pods_get_images_from_other_nodes_and_are_reachable_through_services(
+    machines: tuple[Machine, Shell],
+) -> None:
     a, guest = machines
     a.ctl("image", "from-host", "busybox", "--tag", "busybox:host")
-    folder = a.state_dir / "web"
-    folder.mkdir(exist_ok=True)
-    (folder / "Dockerfile").write_text(DOCKERFILE)
-    a.ctl("image", "build", "-t", "web:v1", str(folder))
-    (folder / "web.yaml").write_text("".join(WEB % {"node": node} for node in ("a", "guest")))
-    a.ctl("apply", "-f", str(folder / "web.yaml"))
+    directory = a.state_dir / "web"
+    directory.mkdir(exist_ok=True)
+    (directory / "Dockerfile").write_text(DOCKERFILE)
+    a.ctl("image", "build", "-t", "web:v1", str(directory))
+    (directory / "web.yaml").write_text("".join(WEB % {"node": node} for node in ("a", "guest")))
+    a.ctl("apply", "-f", str(directory / "web.yaml"))
     a.ctl("wait", "--for=condition=Ready", "pod/web-a", "pod/web-guest", "--timeout=590s")
     addresses = a.ctl("get", "services", "web-a", "web-guest", "-o", "jsonpath={.items[*].spec.clusterIP}").split()
     for node, address in zip(("a", "guest"), addresses, strict=True):
@@ -99,7 +101,7 @@ def test_its_pods_have_the_images_of_others_and_are_reached_through_services(mac
         assert a.ctl("exec", "web-guest", "--", "busybox", "sh", "-c", fetch(f"web-{node}")) == f"the page of {node}\n"
 
 
-def test_nothing_is_left_of_it(machines: tuple[Machine, Shell]) -> None:
+def test_leaving_the_cluster_leaves_nothing_behind(machines: tuple[Machine, Shell]) -> None:
     a, guest = machines
     assert "removed all files of node guest" in guest.types("ctl leave")
     left = left_behind(guest)

@@ -1,7 +1,7 @@
 """A user's first day on a machine that has Docker, a firewall and systemd-resolved already: ``make test-machine``.
 
-The steps build on each other. The cable of the machine leads to a network namespace, "world": another machine, with the
-name server and a web server.
+The steps build on each other. The machine is linked to the network namespace "world", which acts as another machine
+with a DNS server and a web server.
 """
 
 import os
@@ -19,7 +19,7 @@ from guest.shell import Shell, fetch
 ROOT = Path(__file__).parents[2]
 SHARED = tuple(dict.fromkeys((ROOT, Path(sys.prefix), Path(sys.base_prefix))))
 ADDRESS = "198.51.100.2"
-"""The machine's, on its cable."""
+"""The machine's address on its link."""
 SECONDS = 5400
 
 pytestmark = [
@@ -29,7 +29,7 @@ pytestmark = [
 ]
 
 SERVICE, PUBLISHED = f"{ADDRESS}:30080", f"{ADDRESS}:8088"
-"""Where other machines find the service's node port, and the container's."""
+"""The addresses at which other machines reach the service's node port and the container's published port."""
 
 DOCKERFILE = """\
 FROM busybox:host
@@ -59,7 +59,7 @@ class Machine(Shell):
     """The guest."""
 
     rules: tuple[str, ...] = ()
-    """Its packet filters before there was a cluster."""
+    """The packet filter rules before the cluster was started."""
 
 
 @pytest.fixture(scope="module")
@@ -80,10 +80,10 @@ def from_the_world(address: str) -> str:
 
 def filters(machine: Machine) -> tuple[str, ...]:
     """The rules, without those of ufw's own chains: after a reboot, it has some more."""
-    return tuple(sorted(each for each in machine.types("iptables -S").splitlines() if not re.match("-[AN] ufw-", each)))
+    return tuple(sorted(rule for rule in machine.types("iptables -S").splitlines() if not re.match("-[AN] ufw-", rule)))
 
 
-def test_the_machine_is_as_people_have_them(machine: Machine) -> None:
+def test_the_machine_has_docker_a_firewall_and_systemd_resolved(machine: Machine) -> None:
     rules = filters(machine)
     assert {"-P FORWARD DROP", "-P INPUT DROP", "-N DOCKER-USER"} <= set(rules)
     machine.rules = rules
@@ -95,20 +95,20 @@ def test_the_machine_is_as_people_have_them(machine: Machine) -> None:
     assert status != 0, "the firewall lets everybody in"
 
 
-def test_a_build_asks_the_world(machine: Machine) -> None:
+def test_a_build_reaches_an_external_server(machine: Machine) -> None:
     machine.types("ctl image from-host busybox --tag busybox:host")
     machine.types(f"mkdir -p web && cat >web/Dockerfile <<'END'\n{DOCKERFILE}END\n")
     machine.types("ctl image build -t web:v1 web")
 
 
-def test_a_published_port_answers_here_and_to_other_machines(machine: Machine) -> None:
+def test_a_published_port_is_reachable_locally_and_from_other_machines(machine: Machine) -> None:
     machine.types("ctl container run -d --name web --restart always -p 8088:8080 web:v1")
     assert machine.waits_for(fetch("127.0.0.1:8088")) == GREETING
     assert machine.waits_for(from_the_world(PUBLISHED)) == GREETING
     assert machine.types(f"ctl container exec web {fetch('world.example')}") == GREETING
 
 
-def test_a_service_answers_here_and_to_other_machines(machine: Machine) -> None:
+def test_a_service_is_reachable_locally_and_from_other_machines(machine: Machine) -> None:
     machine.types("ctl up --boot")
     machine.types(f"ctl apply -f - <<'END'\n{MANIFEST}END\n")
     machine.types("ctl rollout status deployment/web --timeout=900s")
@@ -117,13 +117,13 @@ def test_a_service_answers_here_and_to_other_machines(machine: Machine) -> None:
     assert machine.waits_for(from_the_world(SERVICE)) == GREETING
 
 
-def test_pods_reach_services_and_the_world_by_name(machine: Machine) -> None:
+def test_pods_reach_services_and_external_hosts_by_name(machine: Machine) -> None:
     assert machine.types(f"ctl exec deployment/web -- {fetch('web:8080')}") == GREETING
     assert machine.types(f"ctl exec deployment/web -- {fetch('world.example')}") == GREETING
 
 
 @pytest.mark.parametrize("reload", ["ufw reload", "systemctl restart docker"])
-def test_a_reload_of_the_filters_cuts_nobody_off(machine: Machine, reload: str) -> None:
+def test_connectivity_survives_a_firewall_reload(machine: Machine, reload: str) -> None:
     machine.types(reload)
     assert machine.waits_for(from_the_world(SERVICE)) == GREETING
     assert machine.waits_for(from_the_world(PUBLISHED)) == GREETING

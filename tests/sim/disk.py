@@ -1,7 +1,7 @@
-"""A member's disk: the store's own log on files in memory, and the machine's last checkpoint.
+"""A member's disk: the store's real WAL on in-memory files, and the state machine's last checkpoint.
 
-A batch is confirmed when it is synchronised. A crash keeps all that was confirmed, and of a batch under way nothing,
-a torn part, or all of it; or the new segment that it was to begin, without it.
+A batch is confirmed when it is synced. A crash preserves every confirmed batch. Of a batch in flight, it preserves
+nothing, a torn part, or everything; or only the new segment that the batch was going to start.
 """
 
 import random
@@ -28,7 +28,7 @@ class Disk:
 
     def __init__(self) -> None:
         self.checkpoint: Any = None
-        """The machine's state; replaced atomically."""
+        """The state machine's state; replaced atomically."""
         self._under_way: Batch | None = None
         self._begin_log(1, HardState())
 
@@ -37,51 +37,51 @@ class Disk:
         self._wal = Wal(self._files, _DIRECTORY, _OWNER, _SEGMENT_BYTES, first_index, hard_state)
 
     def begin(self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None = None) -> None:
-        """Start to write a batch, if there is anything in it."""
-        anything = entries or hard_state is not None or log_start is not None
-        self._under_way = (hard_state, entries, log_start) if anything else None
+        """Start writing a batch, unless it is empty."""
+        has_content = entries or hard_state is not None or log_start is not None
+        self._under_way = (hard_state, entries, log_start) if has_content else None
 
     def confirm(self) -> None:
-        """The batch is synchronised."""
+        """Sync the batch in flight."""
         if self._under_way is not None:
             self._wal.append(*self._under_way)
         self._under_way = None
 
     def trim(self, index: Index) -> None:
-        """All up to ``index`` is in the checkpoint."""
+        """Discard the log up to ``index``, which the checkpoint covers."""
         self._wal.trim(index)
 
     def crash(self, dice: random.Random) -> str:
-        """Lose power; says what became of the batch under way."""
+        """Simulate a power failure, and return what happened to the batch in flight."""
         if self._under_way is None:
             return "idle"
         before = len(self._segments())
         self._files.works = dice.choice([0, 0, 1, 2, 3])  # the last three matter to a batch that begins a segment
         try:
             self.confirm()
-            became = "kept"
+            outcome = "kept"
         except StorageError:
-            became = "lost"
+            outcome = "lost"
         self._under_way = None
         last = self._segments()[-1]
         written, durable = bytes(last.data), last.durable
         self._files.lose_power(dice, _SECTOR_BYTES)
         if last.durable != durable:
-            became = "kept" if last.durable == written else "torn"
-        return became if len(self._segments()) == before else became + " behind a new segment"
+            outcome = "kept" if last.durable == written else "torn"
+        return outcome if len(self._segments()) == before else outcome + " behind a new segment"
 
     def _segments(self) -> list[MemoryFile]:
         return [file for path, file in sorted(self._files.files.items()) if path.suffix == ".wal"]
 
     def lose_last(self, count: int) -> None:
-        """A disk that lied: the last entries were never there."""
+        """Drop the last entries, like a disk that reported a sync without performing it."""
         state, entries = self.recover()
-        kept = entries[:-count]
-        self._begin_log(kept[0].index, state._replace(commit=min(state.commit, kept[-1].index)))
-        self._wal.append(None, kept)
+        remaining = entries[:-count]
+        self._begin_log(remaining[0].index, state._replace(commit=min(state.commit, remaining[-1].index)))
+        self._wal.append(None, remaining)
 
     def recover(self) -> Recovered:
-        """Read all back and cut off what is torn."""
+        """Read the log back, and truncate a torn tail."""
         self._wal = Wal(self._files, _DIRECTORY, _OWNER, _SEGMENT_BYTES)
         recovered = self._wal.recovered
         stored = self.checkpoint.index if self.checkpoint else 0

@@ -1,6 +1,6 @@
 """The invariants that must hold after every step: Raft Figure 3, and one vote per term.
 
-Each property is checked against what was ever seen of it anywhere, so that a step costs only what it changed.
+Each property is checked against everything observed so far on any member, so a step costs only what it changed.
 """
 
 from typing import Any
@@ -12,7 +12,7 @@ from raftstore.raft.types import Entry
 
 
 class Facts:
-    """All that was ever true in one run."""
+    """Everything that has been observed in one run."""
 
     def __init__(self) -> None:
         self.leaders: dict[int, int] = {}
@@ -27,11 +27,11 @@ class Facts:
         self._committed: dict[int, int] = {}
 
     def restarted(self, node: Node) -> None:
-        """A member begins anew from its disk."""
+        """Record that a member has restarted from its disk."""
         self._committed[node.id] = node.log.applied
 
     def observe(self, node: Node) -> None:
-        """A member has taken a step."""
+        """Check a member after it has taken a step."""
         if node.role is Role.LEADER and self.leaders.get(node.term) != node.id:
             self._new_leader(node)
         if node.log.committed > self._committed[node.id]:
@@ -65,15 +65,15 @@ class Facts:
             check(first == known, "log matching", member=node.id, index=entry.index, term=entry.term)
 
     def voted(self, message: MsgVoteResp) -> None:
-        """One vote per member and term, whatever crashes lie between (Raft §5.2)."""
+        """One vote per member and term, even across crashes (Raft §5.2)."""
         if message.granted and not message.pre:
             first = self._votes.setdefault((message.sender, message.term), message.to)
             check(first == message.to, "one vote per term", member=message.sender, term=message.term)
 
     def applied(self, member: int, entry: Entry, state: Any) -> None:
-        """State machine safety: all apply the same entries, and are the same after each."""
-        mine = (entry.term, entry.data, entry.kind)
-        first = self._applied.setdefault(entry.index, mine)
-        check(first == mine, "state machine safety: same entry", member=member, index=entry.index)
-        same = self._states.setdefault(entry.index, state)
-        check(same == state, "state machine safety: same state", member=member, index=entry.index)
+        """State machine safety: all members apply the same entries, and have the same state after each."""
+        current = (entry.term, entry.data, entry.kind)
+        first = self._applied.setdefault(entry.index, current)
+        check(first == current, "state machine safety: same entry", member=member, index=entry.index)
+        expected = self._states.setdefault(entry.index, state)
+        check(expected == state, "state machine safety: same state", member=member, index=entry.index)

@@ -1,7 +1,7 @@
-"""Leases in virtual time: one member's clock for them, and the clients who hold them to their word.
+"""Leases in virtual time: a member's lease clock, and clients that verify that no lease expires early.
 
 As in ``raftstore/member.py``: grants and revocations go through the log; only the leader times leases (with the store's
-own ``Deadlines``); a renewal is answered after a quorum has confirmed the leader; a new leader begins every TTL anew.
+own ``Deadlines``); a renewal is acknowledged after a quorum has confirmed the leader; a new leader restarts every TTL.
 """
 
 from typing import TYPE_CHECKING
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Clock:
-    """A member's handling of leases. Ids are the TTLs too: ``lease_<number>_<ttl>``."""
+    """A member's lease timers. A lease's ID includes its TTL: ``lease_<number>_<ttl>``."""
 
     def __init__(self, member: "Member") -> None:
         self._member = member
@@ -29,24 +29,24 @@ class Clock:
         """Whether this member times the leases, as the leader."""
 
     def begin(self) -> None:
-        """The entry by which this leader begins its term is applied."""
+        """Start timing leases, once the first entry of this leader's term is applied."""
         self.runs = True
         for lease in sorted(self._member.state_machine.leases):
             self.renew(lease)
 
     def has(self, lease: str) -> bool:
-        """Whether it lives and is not about to be revoked."""
+        """Whether the lease exists and has not expired."""
         if not self.runs or lease not in self._member.state_machine.leases:
             return False
         return self._deadlines.remaining_s(hash_of(lease), self._member.world.now) > 0
 
     def renew(self, lease: str) -> None:
-        """It lives for its whole TTL from now."""
+        """Restart the lease's TTL."""
         self._names[hash_of(lease)] = lease
         self._deadlines.renew(hash_of(lease), ttl_of(lease), self._member.world.now)
 
     def tick(self) -> None:
-        """Notice that another leads; revoke what is over."""
+        """Detect a loss of leadership, and revoke expired leases."""
         if self.runs and self._member.node.role is not Role.LEADER:
             self.stop()
         for id in self._deadlines.expired(self._member.world.now):
@@ -54,12 +54,12 @@ class Clock:
                 self.revoke(self._names[id])
 
     def stop(self) -> None:
-        """This member leads no more."""
+        """Stop timing leases, because this member is no longer the leader."""
         self.runs = False
         self._deadlines.clear()
 
     def revoke(self, lease: str) -> None:
-        """Propose it in the own term, or not at all: a new leader may have renewed it since."""
+        """Propose the revocation only as the leader: a new leader may have renewed the lease in the meantime."""
         node = self._member.node
         if node.role is Role.LEADER:
             self._member.note("revokes", lease)
@@ -70,7 +70,7 @@ class Clock:
 
 
 class Holders:
-    """Clients that take leases and renew them; and what was promised to them."""
+    """Clients that acquire and renew leases, and the expiry times that they were guaranteed."""
 
     def __init__(self, world: "World") -> None:
         self._world = world
@@ -78,20 +78,20 @@ class Holders:
         self._granted = 0
 
     def act(self) -> None:
-        """Take a lease, or renew one."""
-        world, dice = self._world, self._world.dice
-        world.later(dice.random() * world.plan.lease_ticks, self.act)
+        """Acquire a lease, or renew one."""
+        world, rng = self._world, self._world.dice
+        world.later(rng.random() * world.plan.lease_ticks, self.act)
         members = [m for m in world.members.values() if m.alive and m.node.role is Role.LEADER]
         if not members:
             return
-        member = dice.choice(members)  # also one that is stalled: it reads the request when it goes on
+        member = rng.choice(members)  # possibly a stalled one, which reads the request when it resumes
         held = sorted(member.state_machine.leases)
         if len(held) < 3:
             self._granted += 1
-            lease = f"lease_{self._granted}_{dice.choice([15, 30])}"
+            lease = f"lease_{self._granted}_{rng.choice([15, 30])}"
             member.later(0, self._grant, member, lease)
         else:
-            member.later(0, self._ask, member, Operation(dice.choice(held), "renew", invoked=world.now))
+            member.later(0, self._ask, member, Operation(rng.choice(held), "renew", invoked=world.now))
 
     def _grant(self, member: "Member", lease: str) -> None:
         try:
@@ -105,23 +105,23 @@ class Holders:
         member.read(operation)
 
     def renewed(self, operation: Operation) -> None:
-        """A member has answered that the lease lives on, counted from when it was asked."""
+        """Record an acknowledged renewal. The TTL counts from the time of the request."""
         self._world.counts["lease renewed"] += 1
         lease = operation.key
         self._until[lease] = max(self._until.get(lease, 0), operation.invoked + ttl_of(lease))
 
     def revoked(self, lease: str) -> None:
-        """A revocation is applied somewhere."""
+        """Check a revocation that a member has applied."""
         self._world.counts["lease revoked"] += 1
         now, until = self._world.now, self._until.pop(lease, 0)
         check(now >= until, "a lease lives as long as it was promised", lease=lease, now=now, until=until)
 
 
 def ttl_of(lease: str) -> float:
-    """In ticks."""
+    """Return the lease's TTL in ticks."""
     return float(lease.rsplit("_", 1)[1])
 
 
 def hash_of(lease: str) -> int:
-    """Its number."""
+    """Return the lease's number."""
     return int(lease.split("_")[1])

@@ -1,8 +1,8 @@
-"""Is a history of one register linearizable? The search of Wing and Gong with Lowe's memory of states seen.
+"""A linearizability checker for one register: the search of Wing and Gong, with Lowe's cache of visited states.
 
-An operation takes effect at one instant between its invocation and its return. We look for an order of all of them
-that agrees with those intervals and with a register. An operation whose outcome nobody learnt may take effect at any
-time after its invocation, or never.
+An operation takes effect at one instant between its invocation and its return. The checker searches for an order of all
+operations that is consistent with those intervals and with a register. An operation with an unknown outcome may take
+effect at any time after its invocation, or never.
 """
 
 from dataclasses import dataclass
@@ -44,14 +44,14 @@ class Operation:
 
 
 def is_linearizable(operations: list[Operation], states_max: int = 50_000) -> bool | None:
-    """Whether an order exists; None if the search was given up."""
+    """Whether an order exists; None if the search exceeded ``states_max``."""
     operations = sorted(_relevant(operations), key=lambda op: op.invoked)
-    must = sum(1 << at for at, op in enumerate(operations) if op.returned != NEVER)
+    required = sum(1 << at for at, op in enumerate(operations) if op.returned != NEVER)
     seen: set[tuple[int, Any]] = set()
     stack: list[tuple[int, Any]] = [(0, None)]
     while stack:
         done, value = stack.pop()
-        if done & must == must:
+        if done & required == required:
             return True
         if (done, value) in seen:
             continue
@@ -63,7 +63,7 @@ def is_linearizable(operations: list[Operation], states_max: int = 50_000) -> bo
 
 
 def _successors(operations: list[Operation], done: int, value: Any) -> list[tuple[int, Any]]:
-    """The states after each operation that may be the next: none that is left returned before it was invoked."""
+    """Return the state after each possible next operation: one invoked before any remaining one returned."""
     successors = []
     horizon = NEVER
     for at in range((~done & done + 1).bit_length() - 1, len(operations)):
@@ -75,16 +75,16 @@ def _successors(operations: list[Operation], done: int, value: Any) -> list[tupl
         horizon = min(horizon, op.returned)
         fits, after = op.apply(value)
         if fits and op.only_looked:
-            return [(done | 1 << at, value)]  # if there is an order, there is one that begins so
+            return [(done | 1 << at, value)]  # if any order exists, one starts with this operation
         if fits:
             successors.append((op.returned, at, after))
-    # Earlier returns are tried first (the stack reverses): in a sound history they mostly are the answer.
+    # Earlier returns are tried first (the stack reverses the list): in a valid history they usually succeed.
     successors.sort(key=lambda step: -step[0])
     return [(done | 1 << at, after) for _, at, after in successors]
 
 
 def _relevant(operations: list[Operation]) -> list[Operation]:
-    """Leave out what proves nothing: reads without result, and lost writes that nobody ever saw."""
+    """Omit operations that prove nothing: reads without a result, and unacknowledged writes that no client saw."""
     observed = {op.result for op in operations if op.returned != NEVER and op.kind != "put"}
     observed |= {op.expected for op in operations if op.kind == "cas"}
     return [op for op in operations if op.returned != NEVER or (op.kind != "get" and op.written in observed)]

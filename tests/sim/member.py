@@ -29,13 +29,13 @@ class StateMachine:
     values: dict[str, str] = field(default_factory=dict)
     leases: set[str] = field(default_factory=set)
     digest: int = 0
-    """The digest of all that was ever applied."""
+    """The digest of all entries applied so far."""
 
     def copy(self) -> "StateMachine":
         return replace(self, values=dict(self.values), leases=set(self.leases))
 
     def apply(self, entry: Entry) -> str | None:
-        """Carry out a command; returns the value that was there before."""
+        """Execute a command, and return the previous value."""
         self.index, self.term = entry.index, entry.term
         self.digest = hash((self.digest, entry.index, entry.term, len(entry.data)))
         if entry.kind is not EntryKind.COMMAND or not entry.data:
@@ -59,7 +59,7 @@ class Read:
 
 
 class Member:
-    """A process that can be killed, and its disk, which stays."""
+    """A process that can be killed, and its persistent disk."""
 
     def __init__(self, world: "World", id: int, settings: dict[str, Any]) -> None:
         self.world = world
@@ -67,7 +67,7 @@ class Member:
         self.settings = settings
         self.disk = Disk()
         self.life = 0
-        """Counts restarts; what was planned in an earlier life does not happen."""
+        """The incarnation number. Actions scheduled in an earlier incarnation are dropped."""
         self.alive = False
         self.stalled = False
         self.speed = 1.0
@@ -82,18 +82,18 @@ class Member:
         self._reads: list[Read] = []
         self._snapshots: dict[int, StateMachine] = {}
 
-    # -- life ----------------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Begin from what the disk holds."""
+        """Start from the state on the disk."""
         self.life += 1
         self.alive, self.stalled, self._writing = True, False, False
         state, entries = self.disk.recover()
         self.state_machine = self.disk.checkpoint.copy() if self.disk.checkpoint else StateMachine()
         log = RaftLog.recover((self.state_machine.index, self.state_machine.term), entries, state.commit)
-        dice, ticks = self.world.dice, self.settings["election_ticks"]
+        rng, ticks = self.world.dice, self.settings["election_ticks"]
         config = Config(
-            self.id, spread_ticks=lambda: dice.randrange(ticks), snapshot=self._make_snapshot, **self.settings
+            self.id, spread_ticks=lambda: rng.randrange(ticks), snapshot=self._make_snapshot, **self.settings
         )
         self.node = Node(config, log, state, self.state_machine.conf_state)
         self.clock = Clock(self)
@@ -103,27 +103,27 @@ class Member:
         self.pump()
 
     def kill(self) -> None:
-        """Lose everything but what the disk has, and maybe what it was about to have."""
-        what = self.disk.crash(self.world.dice)
-        self.world.counts["crash, batch " + what] += 1
-        self.note("is killed, batch under way is", what)
+        """Lose all state except the disk's, and possibly the batch in flight."""
+        outcome = self.disk.crash(self.world.dice)
+        self.world.counts["crash, batch " + outcome] += 1
+        self.note("is killed, batch under way is", outcome)
         self.alive = False
         self.life += 1
-        for forgotten in (self._inbox, self._writes, self._asked, self._reads, self._snapshots):
-            forgotten.clear()
+        for collection in (self._inbox, self._writes, self._asked, self._reads, self._snapshots):
+            collection.clear()
 
     def note(self, what: str, about: Any = "") -> None:
         self.world.trace.note(self.world.now, self.id, what, about)
 
     def later(self, delay: float, action: Any, *args: Any) -> None:
-        """Do something then, unless this life has ended."""
+        """Schedule an action, which is dropped if the member is killed first."""
         self.world.later(delay, self._in_life, self.life, action, args)
 
     def _in_life(self, life: int, action: Any, args: tuple[Any, ...]) -> None:
         if life != self.life:
             return
         if self.stalled:
-            self.later(1.0, action, *args)  # the process is stopped: it all happens when it goes on
+            self.later(1.0, action, *args)  # the process is paused: everything is deferred until it resumes
         else:
             action(*args)
 
@@ -138,7 +138,7 @@ class Member:
         self.pump()
 
     def receive(self, message: Message) -> None:
-        """A message arrives at this machine; nobody may be there."""
+        """Deliver a message, unless the member is down."""
         if self.alive:
             self.later(0, self._step, message)
 
@@ -152,10 +152,10 @@ class Member:
                 self.world.counts["elected"] += 1
         self.pump()
 
-    # -- the order of Node ---------------------------------------------------------------------------------------
+    # -- the Ready loop ------------------------------------------------------------------------------------------
 
     def pump(self) -> None:
-        """Carry out what is ready until the disk has to be waited for."""
+        """Process Ready batches until one has to wait for the disk."""
         node = self.node
         self.world.facts.observe(node)
         while not self._writing and node.has_ready():
@@ -229,7 +229,7 @@ class Member:
             self.world.holders.revoked(entry.data.decode().split(" ")[1])
 
     def checkpoint(self, keep: int) -> None:
-        """Store the state machine, and forget the log before it but for ``keep`` entries."""
+        """Store the state machine, and compact the log before it except for ``keep`` entries."""
         self.disk.checkpoint = self.state_machine.copy()
         self.disk.trim(self.state_machine.index)
         self.node.log.compact(min(self.state_machine.index, self.node.log.applied) - keep)
@@ -259,7 +259,7 @@ class Member:
         self.pump()
 
     def receive_snapshot(self, message: MsgSnap, data: StateMachine) -> None:
-        """A snapshot has arrived whole."""
+        """Deliver a complete snapshot."""
         if self.alive:
             self._snapshots[data.index] = data
             self.later(0, self._step, message)
@@ -276,7 +276,7 @@ class Member:
     # -- clients -------------------------------------------------------------------------------------------------
 
     def write(self, operation: Operation) -> bool:
-        """Propose a put or cas; False if it surely does not happen."""
+        """Propose a put or cas. Returns False if it definitely will not take effect."""
         command = f"{operation.kind} {operation.key} {operation.written} {operation.expected or ''}"
         try:
             if not self.node.propose([command.encode()]):
@@ -289,7 +289,7 @@ class Member:
         return True
 
     def read(self, operation: Operation) -> bool:
-        """Ask for a linearizable read; False if nobody can be asked."""
+        """Request a linearizable read. Returns False if there is no leader."""
         self.world.reads += 1
         context = self.world.reads
         try:
@@ -324,7 +324,7 @@ class Member:
         self._reads = waiting
 
     def _renew(self, operation: Operation) -> None:
-        """A quorum has confirmed that this member led when it was asked."""
+        """Renew a lease after a quorum has confirmed that this member was the leader at the time of the request."""
         if self.clock.has(operation.key):
             self.clock.renew(operation.key)
             self.note("renews", operation.key)

@@ -1,6 +1,6 @@
-"""Bugs to plant in the core, one at a time, to see that the simulation notices.
+"""Bugs to inject into the core, one at a time, to verify that the simulation detects them.
 
-Each is what somebody could write in good faith, or forget. ``plant`` undoes itself.
+Each is a plausible mistake or omission. ``plant`` reverts the injection on exit.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -68,7 +68,7 @@ def promise_early(node: Node) -> Ready:
 
 
 def always_up_to_date(log: RaftLog, last_index: Index, last_term: int) -> bool:
-    """Votes for anybody, however old his log."""
+    """Votes for any candidate, however outdated its log is."""
     return True
 
 
@@ -78,7 +78,7 @@ def newer_if_longer(log: RaftLog, last_index: Index, last_term: int) -> bool:
 
 
 def read_without_quorum(leader: Leader) -> Index | None:
-    """Answers reads because it believes that it leads."""
+    """Serves reads without confirming that it is still the leader."""
     return leader.core.log.committed
 
 
@@ -88,13 +88,13 @@ def read_before_first_commit(leader: Leader, member: int, context: int) -> None:
 
 
 def pre_vote_is_election(candidate: PreCandidate) -> None:
-    """Leads as soon as the pre-vote is won."""
+    """Becomes the leader as soon as it wins the pre-vote."""
     candidate.core.term += 1
     candidate.core.become_leader()
 
 
 def vote_twice(node: Node, m: MsgVote) -> None:
-    """Does not look whether it has voted in this term."""
+    """Does not check whether it has already voted in this term."""
     granted = node.log.is_up_to_date(m.last_index, m.last_term)
     node.send(MsgVoteResp(m.sender, node.id, m.term if granted else node.term, granted, m.pre))
     if granted and not m.pre:
@@ -110,12 +110,12 @@ _maybe_append = RaftLog.maybe_append
 
 
 def heartbeat_commits_all(leader: Leader) -> None:
-    """Tells followers of commitment beyond what they are known to have."""
+    """Sends followers a commit index beyond the entries that they are known to have."""
     core, round = leader.core, leader.reads.begin_round(leader._ticks)
     for id, progress in leader.progress.items():
-        progress.match, kept = core.log.last_index, progress.match
+        progress.match, original = core.log.last_index, progress.match
         core.send(MsgHeartbeat(id, core.id, core.term, min(progress.match, core.log.committed), round))
-        progress.match = kept
+        progress.match = original
     leader._confirm_reads()
 
 
@@ -125,28 +125,28 @@ def change_many_at_once(change: ConfChange, conf: ConfState, changed: ConfState)
 
 
 def learners_count(quorum: JointQuorum, match: dict[int, int]) -> int:
-    """Counts everybody who acknowledges."""
+    """Counts every member that acknowledges, including learners."""
     return committed_index(list(match), match) if quorum.incoming else 0
 
 
 def changes_overlap(leader: Leader, change: ConfChange, pending: Index) -> None:
-    """Begins a change of members while another is not applied."""
+    """Starts a membership change before the previous one is applied."""
     if change.changes:
         change.apply_to(leader.core.conf_state)
 
 
 def keep_old_members(follower: Follower, m: MsgSnap) -> None:
     """Installs a snapshot without its membership."""
-    kept = follower.core.conf_state
+    original = follower.core.conf_state
     _on_snapshot(follower, m)
-    follower.core.use_conf_state(kept)
+    follower.core.use_conf_state(original)
 
 
 _on_snapshot = Follower.on_snapshot
 
 
 def lease_for_ever(leader: Leader) -> bool:
-    """A lease that never ends."""
+    """A leader lease that never expires."""
     return leader.core.config.read_option.value == "lease"
 
 
@@ -159,14 +159,14 @@ _meet_higher_term = Node._meet_higher_term
 
 
 def revoke_through_anybody(clock: Clock) -> None:
-    """Has what is over by its own clock revoked by an ordinary proposal, which finds its way to a new leader."""
+    """Revokes locally expired leases with an ordinary proposal, which is forwarded to a new leader."""
     for id in clock._deadlines.expired(clock._member.world.now):
         with suppress(NoLeader, ProposalDropped):
             clock._member.node.propose([f"revoke {clock._names[id]} - ".encode()])
 
 
 def keep_the_clock(clock: Clock) -> None:
-    """Goes on timing leases when another leads."""
+    """Keeps timing leases after losing leadership."""
 
 
 MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
@@ -195,12 +195,12 @@ MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
         (Clock, "tick", revoke_through_anybody, "stalls", 0),
     ]
 }
-"""By name: what to replace, by what, the kind of run that should notice, and a seed that is near one that does."""
+"""By name: what to replace, the replacement, the kind of run that should detect it, and a seed near one that does."""
 
 
 @contextmanager
 def plant(name: str) -> Iterator[None]:
-    """The core with one bug, for the length of the block."""
+    """Inject one bug into the core for the duration of the block."""
     owner, attribute, mutation, _, _ = MUTATIONS[name]
     replacement: Any = property(mutation) if isinstance(vars(owner)[attribute], property) else mutation
     if isinstance(vars(owner)[attribute], classmethod):

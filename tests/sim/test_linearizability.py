@@ -1,4 +1,4 @@
-"""The judge of histories, judged on histories of which the verdict is known."""
+"""Tests of the linearizability checker, on histories with a known verdict."""
 
 import pytest
 from sim.linearizability import NEVER, Operation, is_linearizable
@@ -32,13 +32,13 @@ def cas(expected: str, value: str, result: str | None, invoked: float, returned:
         ([put("a", 1, 2), cas("a", "b", "a", 3, 4), get("b", 5, 6)], True),
         ([put("a", 1, 2), cas("x", "b", "a", 3, 4), get("b", 5, 6)], False),
         ([put("a", 1, 2), cas("a", "b", "a", 3, 4), cas("a", "c", "a", 5, 6)], False),
-        ([put(None, 1, 4), put("a", 2, 3), get(None, 5, 6)], True),  # a deletion, first of what was not there
+        ([put(None, 1, 4), put("a", 2, 3), get(None, 5, 6)], True),  # a deletion, invoked while the key is absent
     ],
 )
 def test_verdict(history: list[Operation], verdict: bool) -> None:
     assert is_linearizable(history) is verdict
 
 
-def test_search_is_given_up() -> None:
+def test_search_gives_up_at_the_state_limit() -> None:
     history = [put(str(n), n, 1000 + n) for n in range(20)] + [get("never", 2000, 2001)]
     assert is_linearizable(history, states_max=100) is None

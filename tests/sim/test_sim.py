@@ -1,4 +1,4 @@
-"""The simulated cluster keeps Raft's promises, and the simulation would notice if it did not."""
+"""The simulated cluster keeps Raft's guarantees, and the simulation would detect a violation."""
 
 from collections import Counter
 
@@ -12,10 +12,10 @@ from raftstore.raft.node import Role
 SEEDS = 80
 GROUPS = 8
 MUTANT_SEEDS_MAX = 400
-HAPPENED: Counter[str] = Counter()
+EVENT_COUNTS: Counter[str] = Counter()
 
-# Kinds of events without which a run of all seeds has proved nothing about them.
-MUST_HAPPEN = [
+# Events that must occur in at least one seed; otherwise the runs prove nothing about them.
+REQUIRED_EVENTS = [
     "message lost",
     "message duplicated",
     "message delayed for long",
@@ -51,27 +51,27 @@ MUST_HAPPEN = [
 ]
 
 
-@pytest.mark.timeout(600)  # all of it is work, which takes long when others work, too
+@pytest.mark.timeout(600)  # CPU-bound, so it takes long on a loaded host
 @pytest.mark.xdist_group("sim")
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS // GROUPS))
 def test_cluster_is_safe_and_makes_progress(first: int) -> None:
     for seed in range(first, first + SEEDS // GROUPS):
-        HAPPENED.update(World(seed).run().counts)
+        EVENT_COUNTS.update(World(seed).run().counts)
 
 
 @pytest.mark.xdist_group("sim")
 def test_every_kind_of_event_has_happened() -> None:
-    if not HAPPENED:
+    if not EVENT_COUNTS:
         pytest.skip("the seeds were not run")
-    assert [kind for kind in MUST_HAPPEN if not HAPPENED[kind]] == []
-    assert HAPPENED["history too hard to check"] < SEEDS / 5
+    assert [kind for kind in REQUIRED_EVENTS if not EVENT_COUNTS[kind]] == []
+    assert EVENT_COUNTS["history too hard to check"] < SEEDS / 5
 
 
-def test_leases_live_as_long_as_promised_while_leaders_stall() -> None:
-    happened: Counter[str] = Counter()
+def test_leases_do_not_expire_early_while_leaders_stall() -> None:
+    counts: Counter[str] = Counter()
     for seed in range(10):
-        happened.update(World(seed, kind="stalls").run().counts)
-    assert all(happened[what] > 50 for what in ("stalled", "lease renewed", "lease revoked"))
+        counts.update(World(seed, kind="stalls").run().counts)
+    assert all(counts[event] > 50 for event in ("stalled", "lease renewed", "lease revoked"))
 
 
 def test_a_seed_replays_exactly() -> None:
@@ -80,14 +80,14 @@ def test_a_seed_replays_exactly() -> None:
     assert first.counts == second.counts
 
 
-def test_disk_that_lied_is_noticed() -> None:
+def test_loss_of_synced_entries_is_detected() -> None:
     world = World(1, kind="calm")
     world.begin()
     world.until(60)
-    liar = next(member for member in world.members.values() if member.node.role is Role.FOLLOWER)
-    liar.kill()
-    liar.disk.lose_last(2)
-    liar.start()
+    follower = next(member for member in world.members.values() if member.node.role is Role.FOLLOWER)
+    follower.kill()
+    follower.disk.lose_last(2)
+    follower.start()
     with pytest.raises(InvariantBroken, match="the disk lost entries"):
         world.until(80)
 

@@ -1,4 +1,4 @@
-"""The trace of a run, readable, and cheap as long as nobody reads it."""
+"""A human-readable trace of a run, which is cheap until it is printed."""
 
 from collections import deque
 from typing import Any
@@ -7,13 +7,13 @@ from raftstore.raft.message import Message
 
 
 class Trace:
-    """The last events of a run; text is made only when it is read."""
+    """The last events of a run, formatted only on demand."""
 
     def __init__(self, length: int) -> None:
         self._events: deque[tuple[float, int, str, Any]] = deque(maxlen=length)
 
     def note(self, time: float, member: int, what: str, about: Any = "") -> None:
-        """``member`` (0: the world) did or suffered ``what``. ``about`` must not change afterwards."""
+        """Record the event ``what`` for ``member`` (0 for the world). ``about`` must not change afterwards."""
         self._events.append((time, member, what, about))
 
     def __str__(self) -> str:
@@ -23,7 +23,7 @@ class Trace:
 
 
 def render(about: Any) -> str:
-    """A message as its fields by name; anything else as it is."""
+    """Format a message as its named fields, and anything else with ``str``."""
     if not isinstance(about, Message):
         return str(about)
     names = [name for cls in type(about).__mro__ for name in getattr(cls, "__slots__", ())]

@@ -1,7 +1,7 @@
-"""One run: a cluster, its clients, its operator and its misfortunes in virtual time, all from one seed.
+"""One run: a cluster, its clients, its operator and its faults in virtual time, all derived from one seed.
 
-First everything goes wrong as planned for ``CHAOS_TICKS``; then everything is healed and the cluster must make
-progress. Safety is checked after every step, histories at the end. Time is in ticks.
+Faults are injected as planned for ``CHAOS_TICKS``; then everything is healed and the cluster must make progress.
+Safety is checked after every step, and histories at the end. Time is in ticks.
 """
 
 import heapq
@@ -32,14 +32,14 @@ MEMBERS_MAX = 7
 
 
 class Failure(AssertionError):
-    """A run broke a promise. The text has the seed, how to replay it, and what led there."""
+    """A run violated a guarantee. The message includes the seed, the replay command, and the preceding events."""
 
 
 class World:
-    """See the module."""
+    """The state and the event queue of one run."""
 
     def __init__(self, seed: int, trace_length: int = 60, kind: str = "") -> None:
-        """``kind``: one of ``faults.KINDS``, or any."""
+        """``kind`` is one of ``faults.KINDS``, or empty for a random plan."""
         self.seed = seed
         self.dice = random.Random(seed)
         self.plan: Plan = draw(self.dice, kind)
@@ -62,12 +62,12 @@ class World:
     # -- time ----------------------------------------------------------------------------------------------------
 
     def later(self, delay: float, action: Callable[..., None], *args: Any) -> None:
-        """Do something after ``delay`` ticks."""
+        """Schedule an action after ``delay`` ticks."""
         self._order += 1
         heapq.heappush(self._agenda, (self.now + delay, self._order, action, args))
 
     def run(self) -> "World":
-        """Live through it. Raises Failure."""
+        """Run the simulation to completion. Raises Failure."""
         try:
             self.begin()
             self.until(CHAOS_TICKS)
@@ -84,14 +84,14 @@ class World:
         return self
 
     def until(self, end: float, enough: Callable[[], bool] = lambda: False) -> None:
-        """Live until ``end``, or until there is ``enough``."""
+        """Advance the time to ``end``, or until ``enough`` returns true."""
         agenda = self._agenda
-        look = self.now
+        next_check = self.now
         while agenda and agenda[0][0] <= end:
             self.now, _, action, args = heapq.heappop(agenda)
             action(*args)
-            if self.now >= look:
-                look = self.now + 5
+            if self.now >= next_check:
+                next_check = self.now + 5
                 if enough():
                     return
         self.now = max(self.now, end)
@@ -99,11 +99,11 @@ class World:
     # -- the cluster ---------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Bring the first members up, and let clients and misfortune loose."""
-        first = range(1, self.plan.members + 1)
-        for id in first:
+        """Start the initial members, the clients and fault injection."""
+        initial = range(1, self.plan.members + 1)
+        for id in initial:
             member = self._new_member(id)
-            member.disk.begin(*bootstrap(first))
+            member.disk.begin(*bootstrap(initial))
             member.disk.confirm()
             member.start()
         self._network.weather = self.plan.weather
@@ -135,7 +135,7 @@ class World:
         return self._chaos and self.dice.random() < (chance or self.plan.disk_failure)
 
     def crash(self, member: Member) -> None:
-        """Kill it, and start it again some time later."""
+        """Kill a member, and restart it some time later."""
         member.kill()
         life = member.life
         self.later(self.dice.random() * self.plan.down_ticks, self._restart, member, life)
@@ -146,20 +146,20 @@ class World:
 
     @property
     def membership(self) -> ConfState:
-        """The latest that anybody has applied."""
+        """The latest membership that any member has applied."""
         latest = max(self.members.values(), key=lambda member: member.state_machine.index)
         assert latest.state_machine.conf_state is not None or latest.state_machine.index == 0
         return latest.state_machine.conf_state or ConfState(frozenset(range(1, self.plan.members + 1)))
 
-    # -- misfortune ----------------------------------------------------------------------------------------------
+    # -- faults --------------------------------------------------------------------------------------------------
 
     def _misfortune(self) -> None:
         if not self._chaos:
             return
         self.later(1, self._misfortune)
-        dice, plan = self.dice, self.plan
-        everybody = [self.members[id] for id in sorted(self.members)]
-        for chance, misfortune in (
+        rng, plan = self.dice, self.plan
+        members = [self.members[id] for id in sorted(self.members)]
+        for chance, inject in (
             (plan.crash, self._crash_one),
             (plan.partition, self._partition),
             (plan.stall, self._stall),
@@ -168,18 +168,18 @@ class World:
             (plan.checkpoint, self._checkpoint),
             (plan.skew / 50, self._skew),
         ):
-            if dice.random() < chance:
-                leader = self._leader() if dice.random() < plan.at_leader else None
-                misfortune(leader or dice.choice(everybody))
+            if rng.random() < chance:
+                leader = self._leader() if rng.random() < plan.at_leader else None
+                inject(leader or rng.choice(members))
 
     def _crash_one(self, member: Member) -> None:
         if member.alive:
             self.crash(member)
 
     def _partition(self, member: Member) -> None:
-        ids, dice = sorted(self.members), self.dice
-        kind = dice.choice(["isolated", "deaf", "mute", "split", "one way", "bridged"])
-        dice.shuffle(ids)
+        ids, rng = sorted(self.members), self.dice
+        kind = rng.choice(["isolated", "deaf", "mute", "split", "one way", "bridged"])
+        rng.shuffle(ids)
         half = len(ids) // 2
         if kind in ("isolated", "deaf"):
             self._network.cut(ids, [member.id])
@@ -194,7 +194,7 @@ class World:
             self._network.cut(ids[half + 1 :], ids[:half])
         self.counts["partition: " + kind] += 1
         self.trace.note(self.now, member.id, "partition:", f"{kind} {ids}")
-        self.later(dice.random() * self.plan.partition_ticks, self._network.heal)
+        self.later(rng.random() * self.plan.partition_ticks, self._network.heal)
 
     def _stall(self, member: Member) -> None:
         if member.alive and not member.stalled:
@@ -220,8 +220,8 @@ class World:
     # -- the operator --------------------------------------------------------------------------------------------
 
     def _leader(self) -> Member | None:
-        leads = [m for m in self.members.values() if m.alive and not m.stalled and m.node.role is Role.LEADER]
-        return self.dice.choice(leads) if leads else None
+        leaders = [m for m in self.members.values() if m.alive and not m.stalled and m.node.role is Role.LEADER]
+        return self.dice.choice(leaders) if leaders else None
 
     def _transfer(self, member: Member) -> None:
         leader = self._leader()
@@ -237,62 +237,62 @@ class World:
         leader.pump()
 
     def _change_members(self, member: Member) -> None:
-        asked = self._leader() or member
-        if not asked.alive or asked.stalled:
+        proposer = self._leader() or member
+        if not proposer.alive or proposer.stalled:
             return
         change = self._draw_change()
-        asked.note("is asked for", change)
+        proposer.note("is asked for", change)
         try:
-            asked.node.propose_conf_change(change)
+            proposer.node.propose_conf_change(change)
             self.counts["membership change proposed"] += 1
         except (ConfChangeRefused, ProposalDropped, NoLeader) as err:
             self.counts[f"membership change {type(err).__name__}"] += 1
-        asked.pump()
+        proposer.pump()
 
     def _draw_change(self) -> ConfChange:
-        now, dice = self.membership, self.dice
-        if now.joint and not now.auto_leave:
+        current, rng = self.membership, self.dice
+        if current.joint and not current.auto_leave:
             return ConfChange.leave()
-        voters, learners = sorted(now.voters), sorted(now.learners)
+        voters, learners = sorted(current.voters), sorted(current.learners)
         changes = []
-        for _ in range(dice.choice([1, 1, 2, 3])):
-            kind = dice.choice(["add", "add learner", "promote", "demote", "remove"])
+        for _ in range(rng.choice([1, 1, 2, 3])):
+            kind = rng.choice(["add", "add learner", "promote", "demote", "remove"])
             if kind in ("add", "add learner") and len(self.members) < MEMBERS_MAX:
                 id = max(self.members) + 1
                 self._new_member(id).start()
                 changes.append(Change(ChangeType.ADD_VOTER if kind == "add" else ChangeType.ADD_LEARNER, id))
             elif kind == "promote" and learners:
-                changes.append(Change(ChangeType.ADD_VOTER, dice.choice(learners)))
+                changes.append(Change(ChangeType.ADD_VOTER, rng.choice(learners)))
             elif kind == "demote" and len(voters) > 2:
-                changes.append(Change(ChangeType.ADD_LEARNER, dice.choice(voters)))
+                changes.append(Change(ChangeType.ADD_LEARNER, rng.choice(voters)))
             elif len(voters) > 1:
-                changes.append(Change(ChangeType.REMOVE, voters.pop(dice.randrange(len(voters)))))
+                changes.append(Change(ChangeType.REMOVE, voters.pop(rng.randrange(len(voters)))))
         if not changes:
-            changes = [Change(ChangeType.ADD_VOTER, dice.choice(sorted(now.voters)))]
-        return ConfChange(tuple(changes), dice.choice(list(Transition)))
+            changes = [Change(ChangeType.ADD_VOTER, rng.choice(sorted(current.voters)))]
+        return ConfChange(tuple(changes), rng.choice(list(Transition)))
 
     # -- clients -------------------------------------------------------------------------------------------------
 
     def _act(self, client: int) -> None:
-        """One operation of a client; the next one when it has its answer or is tired of waiting."""
+        """Perform one operation of a client. The next one follows after the response or a timeout."""
         if not self._chaos:
             return
-        dice = self.dice
-        member = self.members[dice.choice(sorted(self.members))]
-        if dice.random() < self.plan.at_leader:
+        rng = self.dice
+        member = self.members[rng.choice(sorted(self.members))]
+        if rng.random() < self.plan.at_leader:
             member = self._leader() or member
         if not member.alive or member.stalled:
-            self.later(dice.random() * 10, self._act, client)
+            self.later(rng.random() * 10, self._act, client)
             return
         operation = self._draw_operation()
         accepted = member.read(operation) if operation.kind == "get" else member.write(operation)
         if accepted:
             self.history.append(operation)
-        if accepted and operation.returned == float("inf") and dice.random() >= self.plan.impatience:
+        if accepted and operation.returned == float("inf") and rng.random() >= self.plan.impatience:
             self._waits_for[client] = operation
-            self.later(dice.random() * 40, self._give_up, client, operation)
+            self.later(rng.random() * 40, self._give_up, client, operation)
         else:
-            self.later(dice.random() * self.plan.think_ticks, self._act, client)
+            self.later(rng.random() * self.plan.think_ticks, self._act, client)
 
     def _give_up(self, client: int, operation: Operation) -> None:
         if self._waits_for.get(client) is operation:
@@ -300,8 +300,8 @@ class World:
             self._act(client)
 
     def _draw_operation(self) -> Operation:
-        dice = self.dice
-        key, kind = dice.choice(KEYS), dice.choice(["put", "put", "cas", "get", "get"])
+        rng = self.dice
+        key, kind = rng.choice(KEYS), rng.choice(["put", "put", "cas", "get", "get"])
         self._instant += 1
         operation = Operation(key, kind, invoked=self._instant)
         if kind != "get":
@@ -309,11 +309,11 @@ class World:
             operation.written = str(self._written)
         if kind == "cas":
             seen = [op.written for op in self.history[-8:] if op.key == key and op.written]
-            operation.expected = dice.choice(seen) if seen else str(self._written)
+            operation.expected = rng.choice(seen) if seen else str(self._written)
         return operation
 
     def answer(self, operation: Operation, result: Any) -> None:
-        """A member answers a client."""
+        """Deliver a member's response to the client."""
         if operation.returned == float("inf"):
             self._instant += 1
             operation.returned, operation.result = self._instant, result
@@ -339,7 +339,7 @@ class World:
     # -- healing -------------------------------------------------------------------------------------------------
 
     def _heal(self) -> None:
-        """End all misfortune: everybody is up, everything arrives, clocks agree."""
+        """End all faults: all members are up, all messages arrive, and clocks run at the same speed."""
         self._chaos = False
         self.trace.note(self.now, 0, "everything is healed")
         self._network.heal()
@@ -354,7 +354,7 @@ class World:
         self.later(40, self._propose_last)
 
     def _propose_last(self) -> None:
-        """One more write, after all that is still on its way; repeated until it is applied everywhere."""
+        """Propose a final write after everything in flight, and repeat until every member has applied it."""
         leader = self._leader()
         if leader is not None and not self._has_settled():
             if (

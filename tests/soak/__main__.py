@@ -1,4 +1,4 @@
-"""``python -m tests.soak``: a cluster on three machines that fail (root). The same seed makes the same faults."""
+"""``python -m tests.soak``: a cluster on three failing machines (root). The same seed produces the same faults."""
 
 import argparse
 import asyncio
@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent))  # the tests are no package: name this folder ``soak``
+sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``soak``
 
 from soak import faults, growth, load
 from soak.load import NAMESPACE, REPLICAS, Promises
@@ -24,7 +24,7 @@ SETTLES_S = 240.0
 
 
 async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> list[str]:
-    """One run. Prints its figures, and returns what is wrong."""
+    """Perform one run, print its figures, and return the violations."""
     promises, samples, end = Promises(), growth.new_samples(), asyncio.Event()
     async with cluster.client() as client, asyncio.TaskGroup() as clients:
         address = await load.deploy(client)
@@ -37,20 +37,22 @@ async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> 
         for once, every_s in work.items():
             clients.create_task(load.repeat(once, every_s, end))
         clients.create_task(growth.watch(cluster.layout, samples, end))
-        began = time.monotonic()
+        start = time.monotonic()
         try:
-            happened = await faults.trouble(cluster, client, promises, random.Random(seed), began + seconds, kinds)
+            injected = await faults.trouble(cluster, client, promises, random.Random(seed), start + seconds, kinds)
         finally:
             end.set()
-    _print(happened, promises, samples, time.monotonic() - began)
+    _print(injected, promises, samples, time.monotonic() - start)
     return [*promises.wrong, *await check(cluster, promises), *growth.grown(samples)]
 
 
 def _print(happened: list[faults.Fault], promises: Promises, samples: growth.Samples, took_s: float) -> None:
     print(f"\n{took_s:.0f} s, times in seconds:\n")
     print(render(faults.HEADER, [*faults.rows(happened, promises)]))
-    calm = [good for at, good in promises.requests if not any(each.began <= at <= each.whole for each in happened)]
-    print(f"requests without a fault: {calm.count(False)} of {len(calm)} failed")
+    fault_free = [
+        good for at, good in promises.requests if not any(fault.began <= at <= fault.whole for fault in happened)
+    ]
+    print(f"requests without a fault: {fault_free.count(False)} of {len(fault_free)} failed")
     writes = [good for _, good in promises.writes]
     print(f"writes: {writes.count(True)} acknowledged, {writes.count(False)} refused or without an answer")
     print(f"{promises.rollouts} rollouts, {promises.jobs} jobs\n")
@@ -60,45 +62,49 @@ def _print(happened: list[faults.Fault], promises: Promises, samples: growth.Sam
 
 
 async def check(cluster: Cluster, promises: Promises) -> list[str]:
-    """The promises that are broken, and the objects that exist twice."""
-    wrong = []
+    """Return the violated guarantees, including duplicate objects and addresses."""
+    violations = []
     for machine in "abc":
         stored = cluster.ctl("get", "configmaps", "-l", "soak", "-o", "name", machine=machine).split()
         names = {name.partition("/")[2] for name in stored}
-        wrong += [f"{name} is lost on {machine}" for name in promises.there if name not in names]
-        wrong += [f"{name} is back on {machine}" for name in promises.gone & names]
-        wrong += [f"{machine} lists an object twice"] if len(names) < len(stored) else []
+        violations += [f"{name} is lost on {machine}" for name in promises.there if name not in names]
+        violations += [f"{name} is back on {machine}" for name in promises.gone & names]
+        violations += [f"{machine} lists an object twice"] if len(names) < len(stored) else []
     async with cluster.client() as client:
-        wrong += await _settled(client)
+        violations += await _settled(client)
         pods = [pod for pod in (await client.list(core.Pod)).items if pod.status.phase == "Running"]
         services = (await client.list(core.Service)).items
         nodes = (await client.list(core.Node)).items
-        given = {
+        allocated = {
             "pod address": [pod.status.podIP for pod in pods if not pod.spec.hostNetwork],
-            "service address": [each.spec.clusterIP for each in services if each.spec.clusterIP not in ("", "None")],
+            "service address": [
+                service.spec.clusterIP for service in services if service.spec.clusterIP not in ("", "None")
+            ],
             "range of pods": [node.spec.podCIDR for node in nodes],
         }
-        for what, all_ in given.items():
-            wrong += [f"{what} {each} was given {count} times" for each, count in Counter(all_).items() if count > 1]
-    return wrong
+        for what, values in allocated.items():
+            violations += [
+                f"{what} {value} was given {count} times" for value, count in Counter(values).items() if count > 1
+            ]
+    return violations
 
 
 async def _settled(client: Client) -> list[str]:
     """Wait until the deployment has its pods, and no others."""
-    end = time.monotonic() + SETTLES_S
+    deadline = time.monotonic() + SETTLES_S
     while True:
-        every = (await client.list(core.Pod, NAMESPACE, label_selector="soak=web")).items
-        pods = [pod for pod in every if pod.status.phase != "Failed"]  # those that a full disk has evicted stay
+        all_pods = (await client.list(core.Pod, NAMESPACE, label_selector="soak=web")).items
+        pods = [pod for pod in all_pods if pod.status.phase != "Failed"]  # pods evicted by disk pressure remain listed
         deployment = await client.get(apps.Deployment, "web", NAMESPACE)
         if len(pods) == REPLICAS == deployment.status.availableReplicas:
             return []
-        if time.monotonic() > end:
+        if time.monotonic() > deadline:
             return [f"the deployment has {len(pods)} pods, {deployment.status.availableReplicas} available"]
         await asyncio.sleep(1)
 
 
 def main() -> None:
-    """Run, print what happened; exit 1 if a promise was broken."""
+    """Run and print the report. Exit with status 1 if a guarantee was violated."""
     parser = argparse.ArgumentParser(prog="python -m tests.soak", description=__doc__)
     parser.add_argument("--seconds", type=float, default=3600, help="length of the run (%(default)s)")
     parser.add_argument("--seed", type=int, default=0, help="decides the faults (%(default)s)")
@@ -107,11 +113,13 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up too
     with faults.with_small_disk() as cluster:
         cluster.ctl("image", "from-host", "busybox", "--tag", load.IMAGE)
-        wrong = asyncio.run(run(cluster, options.seconds, options.seed, options.fault or [*faults.LASTS_S]))
-    for each in wrong[:20]:
-        print("WRONG:", each)
-    print("nothing lost, nothing doubled, nothing grew" if not wrong else f"{len(wrong)} promises were broken")
-    sys.exit(bool(wrong))
+        violations = asyncio.run(run(cluster, options.seconds, options.seed, options.fault or [*faults.LASTS_S]))
+    for violation in violations[:20]:
+        print("WRONG:", violation)
+    print(
+        "nothing lost, nothing doubled, nothing grew" if not violations else f"{len(violations)} promises were broken"
+    )
+    sys.exit(bool(violations))
 
 
 if __name__ == "__main__":

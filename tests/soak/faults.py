@@ -29,14 +29,14 @@ LASTS_S = {
     "fill": (20.0, 60.0),
     "replace": (20.0, 60.0),
 }
-"""All faults, and how long they last. After 40 s, a silent node counts as lost, and its pods go elsewhere."""
+"""All faults and their durations. After 40 s, a silent node is considered unreachable, and its pods are replaced."""
 SMALL, DISK = "c", "size=1g"
 """The machine whose disk can be filled, and the option for its size. The disk is in memory."""
 VICTIMS = {"kill": "bc", "replace": "bc", "fill": SMALL}
-"""The machines of the faults that spare some. The processes of a live as long as the run."""
+"""The possible targets of faults that exclude some machines. The processes on machine a live as long as the run."""
 PEACE_S, RECOVERY_S = 15.0, 240.0
 LEADER = 0.5
-"""How often the machine with the store's leader is chosen on purpose."""
+"""The probability of deliberately targeting the machine with the store's leader."""
 
 
 @dataclass(frozen=True)
@@ -56,19 +56,19 @@ HEADER = ("FAULT", "TIMES", "NO WRITE FOR", "REQUESTS FAILED", "NO ANSWER FOR", 
 
 
 def rows(happened: Iterable[Fault], promises: Promises) -> Iterator[tuple[str, ...]]:
-    """The worst that the clients noticed of each kind of fault."""
+    """Yield the worst impact on clients for each kind of fault."""
     kinds = defaultdict[str, list[Fault]](list)
     for fault in happened:
         kinds[fault.what + (", the leader" if fault.led else "")].append(fault)
     for kind, faults in sorted(kinds.items()):
-        tried = [good for at, good in promises.requests if any(each.began <= at <= each.whole for each in faults)]
+        outcomes = [good for at, good in promises.requests if any(fault.began <= at <= fault.whole for fault in faults)]
         yield (
             kind,
             str(len(faults)),
-            f"{max(longest_gap(promises.writes, each.began, each.whole) for each in faults):.1f}",
-            f"{tried.count(False)} of {len(tried)}",
-            f"{max(longest_gap(promises.requests, each.began, each.whole) for each in faults):.1f}",
-            f"{max(each.whole - each.ended for each in faults):.0f}",
+            f"{max(longest_gap(promises.writes, fault.began, fault.whole) for fault in faults):.1f}",
+            f"{outcomes.count(False)} of {len(outcomes)}",
+            f"{max(longest_gap(promises.requests, fault.began, fault.whole) for fault in faults):.1f}",
+            f"{max(fault.whole - fault.ended for fault in faults):.0f}",
         )
 
 
@@ -102,12 +102,12 @@ def longest_gap(times: Times | Iterable[tuple[float, bool]], begin: float, end: 
 async def trouble(
     cluster: Cluster, client: Client, promises: Promises, chance: random.Random, until: float, kinds: Sequence[str]
 ) -> list[Fault]:
-    """One fault after the other, until the end of the run, or until the cluster does not recover."""
-    happened: list[Fault] = []
-    left: list[str] = []
+    """Inject one fault after another, until the run ends or the cluster fails to recover."""
+    injected: list[Fault] = []
+    remaining: list[str] = []
     while time.monotonic() < until:
-        left = left or chance.sample(kinds, len(kinds))
-        what, leading = left.pop(), await asyncio.to_thread(leader, cluster)
+        remaining = remaining or chance.sample(kinds, len(kinds))
+        what, leading = remaining.pop(), await asyncio.to_thread(leader, cluster)
         victims = VICTIMS.get(what, "abc")
         machine = leading if leading and leading in victims and chance.random() < LEADER else chance.choice(victims)
         led = leading == machine
@@ -120,13 +120,13 @@ async def trouble(
             await whole(client)
         except TimeoutError:
             promises.wrong.append(f"the cluster is not whole {RECOVERY_S:.0f} s after: {what} {machine}")
-            return happened
-        happened.append(Fault(what, machine, led, began, ended, time.monotonic()))
+            return injected
+        injected.append(Fault(what, machine, led, began, ended, time.monotonic()))
         print(
-            f"{what} {machine}: {ended - began:.0f} s, whole again after {happened[-1].whole - ended:.0f} s", flush=True
+            f"{what} {machine}: {ended - began:.0f} s, whole again after {injected[-1].whole - ended:.0f} s", flush=True
         )
         await asyncio.sleep(PEACE_S)
-    return happened
+    return injected
 
 
 def leader(cluster: Cluster) -> str:
@@ -168,7 +168,7 @@ def _end(cluster: Cluster, what: str, machine: str) -> None:
 
 
 async def whole(client: Client) -> None:
-    """Return when all nodes are Ready."""
+    """Wait until all nodes are Ready."""
     async with asyncio.timeout(RECOVERY_S):
         while True:
             try:

@@ -15,16 +15,16 @@ EVERY_S = 15.0
 MEMORY_MAX_KIB, DESCRIPTORS_MAX = 32 << 10, 32
 """How much a component may grow from the first third of a run to its end."""
 HISTORIAN, HISTORY_MAX_KIB = "apiserver", 256 << 10
-"""It notes who has written what for three hours, so it grows with the writes of a run."""
+"""The apiserver records the author of each write for three hours, so it grows with the writes of a run."""
 
 Samples = dict[tuple[str, int], list[tuple[int, int]]]
-"""For each component and its pid: anonymous memory in KiB, and the number of descriptors, in time."""
+"""By component and pid: a time series of anonymous memory in KiB and the number of descriptors."""
 
 
 def look(layout: Layout, samples: Samples) -> None:
     """Add a sample of each component."""
-    # Without the first word: this process may have been started with another name of the same Python.
-    names = {tuple(each.argv[1:]): each.name for each in components(layout, read_settings(layout))}
+    # Ignore argv[0]: this process may have been started through another path to the same Python.
+    names = {tuple(component.argv[1:]): component.name for component in components(layout, read_settings(layout))}
     for pid in pids():
         if name := names.get(tuple(command_line(pid)[1:])):
             with suppress(OSError, StopIteration):
@@ -34,7 +34,7 @@ def look(layout: Layout, samples: Samples) -> None:
 
 
 async def watch(layout: Layout, samples: Samples, end: asyncio.Event) -> None:
-    """Take samples until the end."""
+    """Take samples until ``end`` is set."""
     while not end.is_set():
         await asyncio.to_thread(look, layout, samples)
         with suppress(TimeoutError):
@@ -42,27 +42,27 @@ async def watch(layout: Layout, samples: Samples, end: asyncio.Event) -> None:
 
 
 def new_samples() -> Samples:
-    """No samples yet."""
+    """Return an empty collection of samples."""
     return defaultdict(list)
 
 
 def rows(samples: Samples) -> list[tuple[str, int, int, int, int]]:
-    """For each component that lived all the time: memory (KiB) and descriptors after a third of it, and at the end."""
+    """For each component that ran throughout: memory (KiB) and descriptors after a third of the run, and at the end."""
     longest = max(map(len, samples.values()), default=0)
     result = []
-    for (name, _), taken in samples.items():
-        if len(taken) >= 0.9 * longest:
-            third = max(len(taken) // 3, 1)
-            early, late = taken[third : third + max(third // 2, 1)] or taken[-1:], taken[-max(third // 2, 1) :]
+    for (name, _), series in samples.items():
+        if len(series) >= 0.9 * longest:
+            third = max(len(series) // 3, 1)
+            early, late = series[third : third + max(third // 2, 1)] or series[-1:], series[-max(third // 2, 1) :]
             (memory, files), (memory_now, files_now) = (
-                [median(each) for each in zip(*part, strict=True)] for part in (early, late)
+                [median(column) for column in zip(*part, strict=True)] for part in (early, late)
             )
             result.append((name, int(memory), int(memory_now), int(files), int(files_now)))
     return result
 
 
 def grown(samples: Samples) -> list[str]:
-    """The components that have grown too much, a sentence each."""
+    """Return a message for each component that has grown too much."""
     return [
         f"{name} grew: {memory} to {now} KiB, {files} to {files_now} descriptors"
         for name, memory, now, files, files_now in rows(samples)

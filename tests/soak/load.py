@@ -1,4 +1,4 @@
-"""The clients of a soak, and what was promised to them."""
+"""The clients of a soak test, and the record of what was acknowledged to them."""
 
 import asyncio
 import time
@@ -14,24 +14,24 @@ from protos.k8s import core_v1_pb2 as core
 
 NAMESPACE, IMAGE, REPLICAS, COMPLETIONS = "default", "soak.invalid/busybox:host", 3, 2
 KEPT = 200
-"""How many config maps exist at a time, about. Older ones are deleted, which is a promise, too."""
+"""The approximate number of config maps at any time. Older ones are deleted, and must then stay deleted."""
 LOST_S = 1
-"""How long a pod stays on a node that is lost."""
+"""How long a pod stays on an unreachable node."""
 
 SERVER = """
 trap 'busybox sleep 3; exit' TERM
 busybox mkdir /w; echo $HOSTNAME >/w/index.html
 busybox httpd -f -p 80 -h /w & wait
 """
-"""It goes on for a moment when it is to end, until nobody sends it requests any more."""
+"""After SIGTERM, the server keeps running briefly, until it no longer receives requests."""
 
 Times = deque[tuple[float, bool]]
-"""When something was tried, and whether it worked."""
+"""The time of each attempt, and whether it succeeded."""
 
 
 @dataclass
 class Promises:
-    """The writes that the API server has acknowledged, and how each call went."""
+    """The writes that the API server has acknowledged, and the outcome of each call."""
 
     there: dict[str, None] = field(default_factory=dict)
     gone: set[str] = field(default_factory=set)
@@ -43,7 +43,7 @@ class Promises:
 
 
 async def repeat(work: Callable[[], Awaitable[None]], every_s: float, end: asyncio.Event) -> None:
-    """Call ``work`` again and again. Errors of the API server end only one call."""
+    """Call ``work`` repeatedly. An API error aborts only the current call."""
     while not end.is_set():
         try:
             await work()
@@ -65,7 +65,7 @@ def write(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
             promises.there[name] = None
             if len(promises.there) > KEPT:
                 oldest = next(iter(promises.there))
-                del promises.there[oldest]  # before the call: if it fails, nobody knows whether it is there
+                del promises.there[oldest]  # before the call: if it fails, the object may or may not exist
                 await client.delete(core.ConfigMap, oldest, NAMESPACE)
                 promises.gone.add(oldest)
         except BaseException:
@@ -83,7 +83,7 @@ def run_jobs(client: Client, promises: Promises) -> Callable[[], Awaitable[None]
     async def once() -> None:
         nonlocal number
         for job in (await client.list(batch.Job, NAMESPACE, label_selector="soak=job")).items:
-            if any(each.type == "Complete" and each.status == "True" for each in job.status.conditions):
+            if any(condition.type == "Complete" and condition.status == "True" for condition in job.status.conditions):
                 await client.delete(batch.Job, job.metadata.name, NAMESPACE, propagation="Background")
                 promises.jobs += 1
         number += 1
@@ -114,21 +114,21 @@ def roll(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
 
 
 def ask(host: str, promises: Promises) -> Callable[[], Awaitable[None]]:
-    """Ask the service, as somebody on the machines' network."""
+    """Send a request to the service, as a client on the machines' network."""
 
     async def once() -> None:
-        good, began = False, time.monotonic()
+        succeeded, start = False, time.monotonic()
         try:
             async with asyncio.timeout(2):
                 reader, writer = await asyncio.open_connection(host, 80)
                 try:
                     writer.write(f"GET / HTTP/1.0\r\nHost: {host}\r\n\r\n".encode())
-                    good = b" 200 " in await reader.readline()
+                    succeeded = b" 200 " in await reader.readline()
                 finally:
                     writer.close()
         except (OSError, TimeoutError):
             pass
-        promises.requests.append((began, good))
+        promises.requests.append((start, succeeded))
 
     return once
 
@@ -158,9 +158,9 @@ async def deploy(client: Client) -> str:
     async with asyncio.timeout(120):
         while True:
             deployment = await client.get(apps.Deployment, "web", NAMESPACE)
-            given = (await client.get(core.Service, "web", NAMESPACE)).status.loadBalancer.ingress
-            if deployment.status.availableReplicas == REPLICAS and given:
-                return str(given[0].ip)
+            ingress = (await client.get(core.Service, "web", NAMESPACE)).status.loadBalancer.ingress
+            if deployment.status.availableReplicas == REPLICAS and ingress:
+                return str(ingress[0].ip)
             await asyncio.sleep(0.5)
 
 

@@ -29,14 +29,14 @@ async def cycle(client: Client, number: int) -> None:
 
 
 async def run(cluster: Cluster, cycles: int) -> growth.Samples:
-    samples, began = growth.new_samples(), time.monotonic()
+    samples, start = growth.new_samples(), time.monotonic()
     async with cluster.client() as client:
         for first in range(0, cycles, AT_ONCE):
             await asyncio.gather(*(cycle(client, number) for number in range(first, first + AT_ONCE)))
             if (first + AT_ONCE) % SAMPLE_EVERY == 0:
                 growth.look(cluster.layout, samples)
-                sizes = ", ".join(f"{name} {taken[-1][0] / 1024:.1f}" for (name, _), taken in sorted(samples.items()))
-                print(f"{first + AT_ONCE} pods, {time.monotonic() - began:.0f} s, MiB: {sizes}", flush=True)
+                sizes = ", ".join(f"{name} {series[-1][0] / 1024:.1f}" for (name, _), series in sorted(samples.items()))
+                print(f"{first + AT_ONCE} pods, {time.monotonic() - start:.0f} s, MiB: {sizes}", flush=True)
     return samples
 
 
@@ -45,8 +45,8 @@ def main() -> int:
         cluster.ctl("image", "from-host", "busybox", "--tag", "busybox:host")
         samples = asyncio.run(run(cluster, int(sys.argv[1])))
     slopes = {}
-    for (name, _), taken in sorted(samples.items()):
-        last = [memory for memory, _ in taken[-max(len(taken) // 3, 2) :]]
+    for (name, _), series in sorted(samples.items()):
+        last = [memory for memory, _ in series[-max(len(series) // 3, 2) :]]
         slopes[name] = linear_regression(range(len(last)), last).slope
         print(f"{name}: {slopes[name]:.0f} KiB per {SAMPLE_EVERY} pods")
     return int(any(slope > GROWTH_MAX_KIB for name, slope in slopes.items() if name != "store"))

@@ -1,8 +1,8 @@
-"""``python -m tests.versions``: does an installed knarr run with each Python, and each allowed dependency?
+"""``python -m tests.versions``: check that an installed knarr runs with each supported Python and dependency version.
 
-Builds the wheel and installs it outside of the checkout: for each Python beside the newest dependencies, and for the
-oldest Python, the only one that all of them support, beside the oldest too. Then it loads every module and, unless
-``--quick``, runs the demo. ``--quick`` tries only the oldest combination, and conda-forge's Python.
+Builds the wheel and installs it outside the checkout: for each Python with the newest dependencies, and also with the
+oldest dependencies for the oldest Python, the only one that all of them support. Then it imports every module and,
+unless ``--quick`` is set, runs the demo. ``--quick`` tries only the oldest combination, and conda-forge's Python.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent))  # the tests are no package: name this folder ``versions``
+sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``versions``
 
 from versions.interpreters import Interpreter, Missing, find
 from versions.requirements import PROJECT, oldest
@@ -35,16 +35,16 @@ for name in ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", 
 print(count, "modules load")
 """
 NOT_INSTALLED = ("protos.generate", "ctl.fixture")
-"""Modules that need what comes with a build, or with the tests of users."""
+"""Modules that need build dependencies, or the dependencies of users' tests."""
 NO_SOURCE = shutil.ignore_patterns(".*", "tests", "__pycache__", "*_pb2*", "*.tsv")
 
 
 class Failed(Exception):
-    """A command did not end well; the text is what it printed."""
+    """A command failed; the message is its output."""
 
 
 def main() -> int:
-    """Exit status 1 when any of them fails; a Python that cannot be had is named and skipped."""
+    """Return exit status 1 if any combination fails. An unavailable Python is reported and skipped."""
     parser = argparse.ArgumentParser(prog="python -m tests.versions", description=__doc__)
     parser.add_argument(
         "--quick",
@@ -53,64 +53,64 @@ def main() -> int:
     )
     parser.add_argument("versions", nargs="*", metavar="VERSION", help="such as 3.12 or conda-3.14; default all")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="versions-", dir="/var/tmp") as folder:
-        place = Path(folder)
-        source = shutil.copytree(PROJECT, place / "source", ignore=NO_SOURCE)  # a build leaves files beside its source
-        shutil.rmtree(
-            source / "build", ignore_errors=True
-        )  # left by an earlier build, if somebody built in the checkout
-        _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(place), str(source)], place)
+    with tempfile.TemporaryDirectory(prefix="versions-", dir="/var/tmp") as directory:
+        workdir = Path(directory)
+        source = shutil.copytree(
+            PROJECT, workdir / "source", ignore=NO_SOURCE
+        )  # a build leaves files beside its source
+        shutil.rmtree(source / "build", ignore_errors=True)  # left by an earlier build in the checkout
+        _run([sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(workdir), str(source)], workdir)
         rounds: list[tuple[str, Sequence[str]]] = []
         for version in options.versions or ((PYTHONS[0], PORTABLE) if options.quick else (*PYTHONS, PORTABLE)):
             kinds = [[], oldest()] if version == PYTHONS[0] else [[]]
             rounds += [(version, constraints) for constraints in (kinds[-1:] if options.quick else kinds)]
         with ThreadPoolExecutor(2 if options.quick else 1) as threads:  # the demo needs the machine's default ports
-            passed = threads.map(lambda each: _passes(place, *each, options.quick), rounds)
+            passed = threads.map(lambda combination: _passes(workdir, *combination, options.quick), rounds)
             return 0 if all([*passed]) else 1
 
 
-def _passes(place: Path, version: str, constraints: Sequence[str], quick: bool) -> bool:
+def _passes(workdir: Path, version: str, constraints: Sequence[str], quick: bool) -> bool:
     title = f"Python {version}, {'oldest' if constraints else 'newest'} dependencies"
-    began = time.monotonic()
+    start = time.monotonic()
     try:
-        said = _try(place, find(version, place), constraints, quick)
+        summary = _try(workdir, find(version, workdir), constraints, quick)
     except Missing as err:
         print(f"{title}: skipped: {err}", flush=True)
         return True
     except Failed as err:
         print(f"{title}: FAILED\n{err}", flush=True)
         return False
-    print(f"{title}: {said} ({time.monotonic() - began:.0f} s)", flush=True)
+    print(f"{title}: {summary} ({time.monotonic() - start:.0f} s)", flush=True)
     return True
 
 
-def _try(place: Path, python: Interpreter, constraints: Sequence[str], quick: bool) -> str:
-    home = place / f"{python.version}-{'oldest' if constraints else 'newest'}"
-    allowed = home.with_name(f"{home.name}.txt")
-    allowed.write_text("".join(f"{line}\n" for line in constraints))
-    wheel = str(next(place.glob("knarr-*.whl")))
+def _try(workdir: Path, python: Interpreter, constraints: Sequence[str], quick: bool) -> str:
+    home = workdir / f"{python.version}-{'oldest' if constraints else 'newest'}"
+    constraints_file = home.with_name(f"{home.name}.txt")
+    constraints_file.write_text("".join(f"{line}\n" for line in constraints))
+    wheel = str(next(workdir.glob("knarr-*.whl")))
     pip = [str(home / "bin/python"), "-m", "pip"]
-    if not python.prefix:  # this environment's pip can do it: to install another takes 7 s of a processor
+    if not python.prefix:  # use this environment's pip: installing another takes 7 s of CPU time
         pip = [sys.executable, "-m", "pip", "--python", str(home / "bin/python")]
     without = [] if python.prefix else ["--without-pip"]
-    _run([*python.prefix, python.path, "-m", "venv", *without, str(home)], place)
-    install = ["install", "-q", "--no-compile", "--only-binary=:all:", "-c", str(allowed), wheel]
-    _run([*python.prefix, *pip, *install], place)
-    said = _run([*python.prefix, str(home / "bin/python"), "-c", LOAD, *NOT_INSTALLED], place).strip()
-    _run([*python.prefix, str(home / "bin/ctl"), "version", "--client"], place)
+    _run([*python.prefix, python.path, "-m", "venv", *without, str(home)], workdir)
+    install = ["install", "-q", "--no-compile", "--only-binary=:all:", "-c", str(constraints_file), wheel]
+    _run([*python.prefix, *pip, *install], workdir)
+    summary = _run([*python.prefix, str(home / "bin/python"), "-c", LOAD, *NOT_INSTALLED], workdir).strip()
+    _run([*python.prefix, str(home / "bin/ctl"), "version", "--client"], workdir)
     if quick:
-        return said
-    _run([*python.prefix, str(home / "bin/ctl"), "--state-dir", str(place / "demo"), "demo"], place)
-    return f"{said}, the demo passes"
+        return summary
+    _run([*python.prefix, str(home / "bin/ctl"), "--state-dir", str(workdir / "demo"), "demo"], workdir)
+    return f"{summary}, the demo passes"
 
 
 def _run(command: Sequence[str], cwd: Path) -> str:
     """The output of ``command``. Raises Failed."""
     environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "VIRTUAL_ENV")}
-    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise Failed("\n".join((done.stdout + done.stderr).splitlines()[-40:]))
-    return done.stdout
+    result = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise Failed("\n".join((result.stdout + result.stderr).splitlines()[-40:]))
+    return result.stdout
 
 
 if __name__ == "__main__":

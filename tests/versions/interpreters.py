@@ -1,4 +1,4 @@
-"""The Python interpreters of this machine, and those of Debian's packages, which run in a root of their own."""
+"""Finds Python interpreters: the host's own, and those from Debian's packages, which run in a separate root."""
 
 import os
 import re
@@ -11,7 +11,7 @@ from pathlib import Path
 SUITE = "forky"
 """The Debian release whose packages have the Pythons that this machine lacks."""
 CONDA = "conda-"
-"""Begins the name of a Python of conda-forge. It is built for old systems, and lacks functions of ``os``."""
+"""The name prefix of a conda-forge Python, which is built for old systems and lacks some functions of ``os``."""
 
 ENTER = """
 root=$1; shift
@@ -25,7 +25,7 @@ pivot_root . .before && cd / && umount -l /.before && exec "$@"
 
 
 class Missing(Exception):
-    """There is no such Python here; the text says why."""
+    """The requested Python is not available; the message gives the reason."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Interpreter:
 
 
 def find(version: str, shared: Path) -> Interpreter:
-    """The Python ``version``, such as 3.12 or conda-3.14. ``shared`` is the directory that a root of its own sees too.
+    """Find the Python ``version``, such as 3.12 or conda-3.14. ``shared`` is also mounted in a separate root.
 
     Raises Missing.
     """
@@ -59,21 +59,21 @@ def _conda_python(version: str, prefix: Path) -> Path:
     if not shutil.which("micromamba"):
         raise Missing("micromamba is not installed")
     command = ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"python={version}"]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise Missing(f"micromamba failed: {done.stderr[-500:]}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise Missing(f"micromamba failed: {result.stderr[-500:]}")
     return prefix / "bin/python"
 
 
 def _version(path: str) -> str:
-    """The version of the interpreter at ``path``; empty when it does not run, as pyenv's stand-ins may not."""
-    done = subprocess.run([path, "--version"], capture_output=True, text=True, check=False)
-    match = re.match(r"Python (\d+\.\d+)", done.stdout)
+    """Return the version of the interpreter at ``path``, or an empty string if it fails, as pyenv's shims may."""
+    result = subprocess.run([path, "--version"], capture_output=True, text=True, check=False)
+    match = re.match(r"Python (\d+\.\d+)", result.stdout)
     return match[1] if match else ""
 
 
 def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
-    """Debian's root file system with that Python and ``more`` packages, made once in ``.cache``. Raises Missing."""
+    """Return a Debian root with that Python and ``more`` packages, built once in ``.cache``. Raises Missing."""
     root = Path(__file__).parents[2] / ".cache" / name
     if (root / "usr/bin" / f"python{version}").exists():
         return root
@@ -85,10 +85,10 @@ def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
     packages = ",".join([f"python{version}-venv", "ca-certificates", "iproute2", *more])
     script = "/usr/share/debootstrap/scripts/sid"  # older debootstraps do not know the suite's name
     command = ["debootstrap", "--variant=minbase", f"--include={packages}", suite, str(fresh), _mirror(), script]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode:
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    if result.returncode:
         shutil.rmtree(fresh, ignore_errors=True)
-        raise Missing(f"no python{version} on this machine, and debootstrap failed: {done.stdout[-500:]}")
+        raise Missing(f"no python{version} on this machine, and debootstrap failed: {result.stdout[-500:]}")
     (fresh / "usr/bin/python3").unlink(missing_ok=True)
     (fresh / "usr/bin/python3").symlink_to(f"python{version}")
     shutil.copy("/etc/ssl/certs/ca-certificates.crt", fresh / "etc/ssl/certs/ca-certificates.crt")
@@ -98,8 +98,8 @@ def debian_root(version: str, suite: str, name: str, *more: str) -> Path:
 def _mirror() -> str:
     """The Debian archive that this machine's apt uses. Raises Missing."""
     command = ["apt-get", "indextargets", "--format", "$(REPO_URI) $(ORIGIN)"]
-    known = subprocess.run(command, capture_output=True, text=True, check=False)
-    for line in known.stdout.splitlines():
+    targets = subprocess.run(command, capture_output=True, text=True, check=False)
+    for line in targets.stdout.splitlines():
         uri, _, origin = line.partition(" ")
         if origin == "Debian" and "security" not in uri:
             return uri
