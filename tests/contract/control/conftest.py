@@ -127,11 +127,11 @@ def kubectl(rest_url: str, kubectl_path: str, workdir: Path) -> Kubectl:
     def run(*arguments: str, stdin: str | None = None, code: int = 0) -> subprocess.CompletedProcess[str]:
         command = [kubectl_path, "--kubeconfig=/dev/null", "-s", rest_url, *arguments]
         environment = {"HOME": str(workdir), "PATH": os.environ["PATH"]}
-        done = subprocess.run(
+        result = subprocess.run(
             command, input=stdin, capture_output=True, text=True, timeout=60, env=environment, check=False
         )
-        assert done.returncode == code, f"kubectl {' '.join(arguments)}: {done.stdout}{done.stderr}"
-        return done
+        assert result.returncode == code, f"kubectl {' '.join(arguments)}: {result.stdout}{result.stderr}"
+        return result
 
     return run
 
@@ -141,8 +141,8 @@ def ctl(addresses: tuple[str, str], workdir: Path) -> Kubectl:
     """Run ctl against the same server."""
 
     def run(*arguments: str, stdin: str | None = None, code: int = 0) -> subprocess.CompletedProcess[str]:
-        done = preloaded.run(["ctl", "--state-dir", str(workdir), "--server", addresses[1], *arguments], stdin)
-        assert done.returncode == code, f"ctl {' '.join(arguments)}: {done.stdout}{done.stderr}"
-        return done
+        result = preloaded.run(["ctl", "--state-dir", str(workdir), "--server", addresses[1], *arguments], stdin)
+        assert result.returncode == code, f"ctl {' '.join(arguments)}: {result.stdout}{result.stderr}"
+        return result
 
     return run

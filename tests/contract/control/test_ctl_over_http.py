@@ -70,7 +70,9 @@ def objects(kubectl: Kubectl) -> None:
 def test_ctl_prints_the_same_as_kubectl(over_http: Kubectl, kubectl: Kubectl) -> None:
     for line in READS.strip().splitlines():
         result = over_http(*line.split())
-        assert _timeless(result.stdout) == _timeless(kubectl(*line.split(), code=result.returncode).stdout), line
+        assert _without_ages(result.stdout) == _without_ages(kubectl(*line.split(), code=result.returncode).stdout), (
+            line
+        )
 
 
 def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl: Kubectl, rest_url: str) -> None:
@@ -87,6 +89,6 @@ def test_explain_prints_the_same_over_http_as_over_grpc(over_http: Kubectl, ctl:
     assert f"is running at {rest_url}\n" in over_http("cluster-info").stdout
 
 
-def _timeless(text: str) -> str:
+def _without_ages(text: str) -> str:
     """Remove ages, which may differ by a second and change the width of their column."""
     return re.sub(r" +", " ", re.sub(r"\b(\d+[ms])+\b", "AGE", text))

@@ -42,9 +42,9 @@ def test_kubectl_recognizes_the_cluster(kubectl: Kubectl) -> None:
 def test_apply_creates_updates_and_skips_unchanged_objects(kubectl: Kubectl) -> None:
     assert "service/kubia created" in kubectl("apply", "-f", "-", stdin=MANIFEST).stdout
     changed = MANIFEST.replace("replicas: 3", "replicas: 5")
-    done = kubectl("apply", "-f", "-", stdin=changed)
-    assert "replicationcontroller/kubia configured" in done.stdout and "service/kubia unchanged" in done.stdout
-    assert "warning" not in done.stderr.lower()
+    result = kubectl("apply", "-f", "-", stdin=changed)
+    assert "replicationcontroller/kubia configured" in result.stdout and "service/kubia unchanged" in result.stdout
+    assert "warning" not in result.stderr.lower()
     columns = kubectl("get", "rc", "kubia", "--no-headers").stdout.split()
     assert columns[:4] == ["kubia", "5", "0", "0"]
     assert "<pending>" in kubectl("get", "svc", "kubia").stdout
@@ -99,9 +99,9 @@ def test_a_write_with_suspicious_settings_gets_a_warning(kubectl: Kubectl, ctl: 
     container = {"name": "c", "image": "i", "env": env, "resources": {"requests": {"memory": "100m"}}}
     for name, command in (("warned-a", kubectl), ("warned-b", ctl)):
         pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {"containers": [container]}}
-        done = command("apply", "-f", "-", stdin=json.dumps(pod))
-        assert done.stdout == f"pod/{name} created\n"
-        fraction, hidden = done.stderr.splitlines()
+        result = command("apply", "-f", "-", stdin=json.dumps(pod))
+        assert result.stdout == f"pod/{name} created\n"
+        fraction, hidden = result.stderr.splitlines()
         assert fraction.startswith("Warning: spec.containers[0].resources.requests[memory]: fractional byte value")
         assert hidden.startswith('Warning: spec.containers[0].env[1]: hides previous definition of "A"')
         command("delete", "pod", name, "--force", "--grace-period=0")

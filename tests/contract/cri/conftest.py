@@ -385,7 +385,7 @@ def _remove_cgroups(top: Path) -> None:
 def _names(directory: Path) -> list[str]:
     """List the names in a directory; for records, the names one level deeper."""
     kinds = [directory / kind for kind in ("sandboxes", "containers") if (directory / kind).exists()]
-    return sorted(path.name for place in kinds or [directory] if place.exists() for path in place.iterdir())
+    return sorted(path.name for directory in kinds or [directory] if directory.exists() for path in directory.iterdir())
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -155,7 +155,7 @@ def stop(directory: Path, process: subprocess.Popen[bytes]) -> None:
 
 def cgroups_named(name: str) -> set[Path]:
     """Find all entries with this name. Other entries appear and disappear concurrently, which breaks pathlib's glob."""
-    return {Path(place, name) for place, names, _ in os.walk("/sys/fs/cgroup") if name in names}
+    return {Path(directory, name) for directory, names, _ in os.walk("/sys/fs/cgroup") if name in names}
 
 
 def remove_cgroups(cgroups: set[Path]) -> None:
@@ -230,8 +230,8 @@ def closure(programs: tuple[str, ...]) -> dict[str, Path]:
         paths["python3"], files = standard_library()
     for name, program in paths.items():
         files[f"bin/{name}"] = program
-        listed = subprocess.run(["ldd", program], capture_output=True, text=True).stdout
-        for library in re.findall(r"(/\S+) \(0x", listed):
+        ldd = subprocess.run(["ldd", program], capture_output=True, text=True).stdout
+        for library in re.findall(r"(/\S+) \(0x", ldd):
             files[library.lstrip("/")] = Path(library).resolve()
     return files
 

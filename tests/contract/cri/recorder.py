@@ -24,10 +24,10 @@ def photograph(tops: list[str]) -> Image:
     image: Image = {}
     pending = list(tops)
     while pending:
-        place = pending.pop()
-        image[place] = None
+        directory = pending.pop()
+        image[directory] = None
         try:
-            entries = sorted(os.scandir(place), key=lambda dir_entry: dir_entry.name)
+            entries = sorted(os.scandir(directory), key=lambda dir_entry: dir_entry.name)
         except OSError:  # not created yet, or removed by another process
             continue
         for entry in entries:

@@ -47,12 +47,10 @@ def push(registry: str, name: str, layer: bytes, config: dict[str, Any] | None =
     def blob(data: bytes, kind: str) -> dict[str, Any]:
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
         start = urllib.request.Request(f"http://{registry}/v2/{name}/blobs/uploads/", method="POST")
-        place = urllib.request.urlopen(start).headers["Location"]
-        place = (
-            f"{place if '://' in place else f'http://{registry}{place}'}{'&' if '?' in place else '?'}digest={digest}"
-        )
+        url = urllib.request.urlopen(start).headers["Location"]
+        url = f"{url if '://' in url else f'http://{registry}{url}'}{'&' if '?' in url else '?'}digest={digest}"
         headers = {"Content-Type": "application/octet-stream"}
-        urllib.request.urlopen(urllib.request.Request(place, data, headers, method="PUT"))
+        urllib.request.urlopen(urllib.request.Request(url, data, headers, method="PUT"))
         return {"mediaType": f"{OCI}.{kind}", "digest": digest, "size": len(data)}
 
     described = {

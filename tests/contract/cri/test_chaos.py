@@ -30,7 +30,7 @@ VICTIMS = ("daemon", "daemon", "daemon", "supervisor", "init", "pause", "zygote"
 EXPECTED = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED, grpc.StatusCode.FAILED_PRECONDITION)
 COMMANDS = ("sleep 1000", "exit 3", "echo hi; sleep 0.1")
 TICKING = "i=0; while :; do i=$((i+1)); echo $i; sleep 0.02; done"
-ENDING = "while [ ! -e /dev/shm/end ]; do sleep 0.02; done; exit 7"
+EXIT_ON_REQUEST = "while [ ! -e /dev/shm/end ]; do sleep 0.02; done; exit 7"
 
 
 class Load(threading.Thread):
@@ -77,7 +77,7 @@ class Survivor:
         self.runtime = runtime
         self.sandbox = runtime.run_sandbox()
         self.ticking = runtime.run(self.sandbox, "sh", "-c", TICKING, name="ticking")
-        self.ending = runtime.run(self.sandbox, "sh", "-c", ENDING, name="ending")
+        self.ending = runtime.run(self.sandbox, "sh", "-c", EXIT_ON_REQUEST, name="ending")
         self.before = runtime.status(self.ticking)
         self.processes = set(child_pids(supervisor := runtime.supervisor_of(self.sandbox[0]))) | {supervisor}
 
@@ -151,7 +151,7 @@ def maybe_kill(runtime: Any, victim: str, spared: set[int], dice: random.Random,
     return True
 
 
-def ghosts(runtime: Any) -> list[str]:
+def stale_running_containers(runtime: Any) -> list[str]:
     """Return the containers that are reported as running although their process has exited."""
     ids = []
     running_filter = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
@@ -216,7 +216,7 @@ def _round(mortal: Any, dice: random.Random, killed: "collections.Counter[str]",
     for load in loads:
         load.join()
         assert load.surprises == []
-    mortal.wait_for(lambda: not ghosts(mortal), "the truth about containers")
+    mortal.wait_for(lambda: not stale_running_containers(mortal), "the truth about containers")
     survivor.check()
     mortal.remove_all()
     mortal.assert_clean()

@@ -103,7 +103,7 @@ def test_a_missing_image_a_missing_sandbox_a_taken_name(runtime: Any, sandbox: A
     runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.start_container("0" * 64))
 
 
-def leaves_nothing(runtime: Any, sandbox: Any, bad: cri.ContainerConfig) -> str:
+def assert_rejected_without_leaks(runtime: Any, sandbox: Any, bad: cri.ContainerConfig) -> str:
     """Assert that ``bad`` is rejected as invalid, leaks nothing and does not reserve its name. Return the message."""
     before = runtime.traces()
     message = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(sandbox, bad))
@@ -116,13 +116,13 @@ def leaves_nothing(runtime: Any, sandbox: Any, bad: cri.ContainerConfig) -> str:
 def test_a_rejected_container_leaks_nothing(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("true")
     config.linux.security_context.run_as_group.value = 99  # a group without a name
-    leaves_nothing(runtime, sandbox, config)
+    assert_rejected_without_leaks(runtime, sandbox, config)
 
 
 def test_a_container_whose_limits_the_kernel_rejects_leaks_nothing(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("true")
     config.linux.resources.cpuset_cpus = "4000"
-    assert "config.linux.resources.cpuset_cpus" in leaves_nothing(runtime, sandbox, config)
+    assert "config.linux.resources.cpuset_cpus" in assert_rejected_without_leaks(runtime, sandbox, config)
 
 
 def test_unique_id_prefixes_are_accepted_as_ids(runtime: Any, sandbox: Any) -> None:

@@ -29,7 +29,7 @@ CRICTL = os.environ.get("KNARR_CRICTL") or shutil.which("crictl")
 PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 TRANSCRIPT = Path(__file__).with_name("crictl.txt")
 CLIENTS = {"ctl": [sys.executable, "-m", "ctl", "cri"], **({"crictl": [CRICTL]} if CRICTL else {})}
-DAEMONS_OWN = ("info", "config", "runtimeHandlers", "features", "psi")
+DAEMON_SPECIFIC_FIELDS = ("info", "config", "runtimeHandlers", "features", "psi")
 """Parts of documents that are the daemon's, or the machine's, business."""
 SERVER = (
     "import socket; s=socket.create_server(('127.0.0.1',7777)); print('up',flush=True); c=s.accept()[0]; "
@@ -55,17 +55,17 @@ class Talk:
     def __call__(self, *words: str, input: str = "", keep: bool = True, names: str = "") -> str:
         """Run a command to completion and return stdout. ``names`` is the placeholder for its only line from now on."""
         if self.command[0] == sys.executable and words[0] not in STREAMS:
-            done = self._in_process(words)
+            result = self._in_process(words)
         else:
-            done = subprocess.run(
+            result = subprocess.run(
                 [*self.command, *words], input=input, capture_output=True, text=True, timeout=100 * PATIENCE
             )
         if names:
-            assert done.returncode == 0, done.stderr
-            self.names[done.stdout.strip()] = names
+            assert result.returncode == 0, result.stderr
+            self.names[result.stdout.strip()] = names
         if keep:
-            self.tell(words, done.stdout, done.returncode)
-        return done.stdout.strip()
+            self.tell(words, result.stdout, result.returncode)
+        return result.stdout.strip()
 
     def _in_process(self, words: tuple[str, ...]) -> subprocess.CompletedProcess[str]:
         """Run ``ctl`` through its entry point, avoiding a third of a second of process startup."""
@@ -98,7 +98,7 @@ class Talk:
     def _shape(self, value: Any, key: str = "") -> Any:
         """Remove the fields of a document that depend on the daemon, the host or the time."""
         if isinstance(value, dict):
-            return {k: self._shape(v, k) for k, v in value.items() if k not in DAEMONS_OWN}
+            return {k: self._shape(v, k) for k, v in value.items() if k not in DAEMON_SPECIFIC_FIELDS}
         if isinstance(value, list):
             return [self._shape(item, key) for item in value[:1]]
         if isinstance(value, bool) or value is None:
@@ -169,18 +169,18 @@ def _container(name: str, command: tuple[str, ...]) -> str:
 
 
 def test_every_command(talk: Talk, knarr: Any, push: Callable[..., str], registry: str, tmp_path: Path) -> None:
-    container = life_begins(talk, knarr, tmp_path)
+    container = create_pod_and_container(talk, knarr, tmp_path)
     run_inspection_commands(talk, container)
     streams(talk, container, tmp_path)
-    pictures(talk, push, registry)
-    life_ends(talk, container, tmp_path)
+    run_image_commands(talk, push, registry)
+    run_removal_commands(talk, container, tmp_path)
     text = "\n".join(talk.lines)
     if os.environ.get("KNARR_RECORD") and talk.command[0] == CRICTL:
         TRANSCRIPT.write_text(text)
     assert text.split("\n\n") == TRANSCRIPT.read_text().split("\n\n")
 
 
-def life_begins(talk: Talk, knarr: Any, files: Path) -> str:
+def create_pod_and_container(talk: Talk, knarr: Any, files: Path) -> str:
     """runp, create, start. Return the ID of a container that has written output."""
     pod = talk("runp", f"{files}/web.json", names="POD")
     container = talk("create", pod, f"{files}/main.yaml", f"{files}/web.json", names="CONTAINER")
@@ -283,7 +283,7 @@ def _documents(text: str) -> Iterator[Any]:
         text = text[end:]
 
 
-def pictures(talk: Talk, push: Callable[..., str], registry: str) -> None:
+def run_image_commands(talk: Talk, push: Callable[..., str], registry: str) -> None:
     """pull, images, inspecti, imagefsinfo, rmi."""
     push("crictl/one", "one", {"User": "1000"})
     name = f"{registry}/crictl/one:v1"
@@ -300,7 +300,7 @@ def pictures(talk: Talk, push: Callable[..., str], registry: str) -> None:
     talk("inspecti", name)
 
 
-def life_ends(talk: Talk, container: str, files: Path) -> None:
+def run_removal_commands(talk: Talk, container: str, files: Path) -> None:
     """run, stop, rm, stopp, rmp."""
     pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
     other = talk("run", "--no-pull", f"{files}/main.yaml", f"{files}/other.json", names="OTHER")

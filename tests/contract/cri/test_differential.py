@@ -23,8 +23,8 @@ SEEDS = int(os.environ.get("KNARR_CRI_SEEDS", "2"))
 """More for a long run; each is so many calls:"""
 CALLS = 50
 
-STAYS = ["sleep", "1000"]
-ENDS = [["true"], ["sh", "-c", "echo out; echo err >&2; exit 3"], ["no-such-program"]]
+LONG_RUNNING = ["sleep", "1000"]
+SHORT_LIVED = [["true"], ["sh", "-c", "echo out; echo err >&2; exit 3"], ["no-such-program"]]
 
 DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
 DIFFERS = {  # (rpc, our response, containerd's): reason
@@ -34,8 +34,17 @@ DIFFERS = {  # (rpc, our response, containerd's): reason
     ("CreateContainer", "NOT_FOUND", "refused"): "of two mistakes it names the other",
     ("UpdateContainerResources", "refused", "done"): "no limit holds for what has exited; CRI-O refuses too",
 }
-LEFT_OUT = {"image", "image_id", "image_ref", "stop_signal", "user", "timestamp", "containers_statuses", "message"}
-LEFT_OUT |= {"resources"}  # see DIFFERS
+IGNORED_FIELDS = {
+    "image",
+    "image_id",
+    "image_ref",
+    "stop_signal",
+    "user",
+    "timestamp",
+    "containers_statuses",
+    "message",
+}
+IGNORED_FIELDS |= {"resources"}  # see DIFFERS
 PRESENT = {"created_at", "started_at", "finished_at", "ip", "log_path"}
 
 
@@ -63,8 +72,8 @@ class Calls:
         return "RunPodSandbox", {"config": config}
 
     def create(self) -> tuple[str, dict[str, Any]]:
-        pod, command = self.named(self.pods), self.random.choice([STAYS, STAYS, *ENDS])
-        name = f"{'server' if command == STAYS else 'task'} {len(self.containers)}"
+        pod, command = self.named(self.pods), self.random.choice([LONG_RUNNING, LONG_RUNNING, *SHORT_LIVED])
+        name = f"{'server' if command == LONG_RUNNING else 'task'} {len(self.containers)}"
         self.containers[name] = pod.removesuffix("…")
         config = {
             "metadata": {"name": self.random.choice("ab"), "attempt": self.random.randrange(2)},
@@ -86,7 +95,7 @@ class Calls:
         return rpc, {"container_id": self.named(list(self.containers))}
 
     def execute(self) -> tuple[str, dict[str, Any]]:
-        request = {"cmd": self.random.choice(ENDS), "timeout": self.random.choice([0, 30])}
+        request = {"cmd": self.random.choice(SHORT_LIVED), "timeout": self.random.choice([0, 30])}
         return "ExecSync", {"container_id": self.named(list(self.containers)), **request}
 
     def update(self) -> tuple[str, dict[str, Any]]:
@@ -149,7 +158,7 @@ class Side:
             (full,) = (value for _, value in response.ListFields())
             self.ids |= {folder: full, f"{folder}…": full[:13]}
         names = {full: name for name, full in self.ids.items()}
-        return plain(replace_names(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
+        return normalize(replace_names(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
 
     def said(self) -> dict[str, list[str]]:
         """Return the containers' output by log name, ignoring timestamps and the order between streams."""
@@ -166,11 +175,11 @@ def replace_names(value: Any, names: dict[str, str]) -> Any:
     return names.get(value, value) if isinstance(value, str) else value
 
 
-def plain(value: Any) -> Any:
+def normalize(value: Any) -> Any:
     """Remove the fields that may differ, and sort lists."""
     if isinstance(value, dict):
-        return {key: key in PRESENT or plain(item) for key, item in value.items() if key not in LEFT_OUT}
-    return sorted(map(plain, value), key=repr) if isinstance(value, list) else value
+        return {key: key in PRESENT or normalize(item) for key, item in value.items() if key not in IGNORED_FIELDS}
+    return sorted(map(normalize, value), key=repr) if isinstance(value, list) else value
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))

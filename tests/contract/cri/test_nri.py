@@ -21,8 +21,8 @@ pytestmark = [pytest.mark.root, pytest.mark.xdist_group("cri-nri")]
 PLUGIN, RUNTIME, REQUEST, RESPONSE = 1, 2, 1, 2
 PACKAGE = "nri.pkg.api.v1alpha1"
 ALL = (1 << 11) - 1
-OF_A_CONTAINER = ["CreateContainer", "PostCreateContainer", "StartContainer", "PostStartContainer", "StopContainer"]
-OF_ALL = ("console", "full", "null", "ptmx", "random", "tty", "urandom", "zero")
+CONTAINER_EVENTS = ["CreateContainer", "PostCreateContainer", "StartContainer", "PostStartContainer", "StopContainer"]
+DEFAULT_DEVICES = ("console", "full", "null", "ptmx", "random", "tty", "urandom", "zero")
 """Devices that every container has."""
 Answer = Callable[[Any], Any]
 
@@ -212,7 +212,7 @@ def test_a_plugin_receives_pod_lifecycle_events_in_order(runtime: Any, plug: Any
         *("CreateContainer", "StartContainer", "StopContainer", "RemoveContainer"),
         *("StopPodSandbox", "RemovePodSandbox"),
     ]
-    assert set(OF_A_CONTAINER) <= set(plugin.methods(container=container))
+    assert set(CONTAINER_EVENTS) <= set(plugin.methods(container=container))
     pod = next(request.pod for method, request in plugin.heard if method == "RunPodSandbox")
     metadata = sandbox[1].metadata
     assert (pod.name, pod.namespace, pod.uid) == (metadata.name, metadata.namespace, metadata.uid)
@@ -231,7 +231,9 @@ def test_a_plugin_gets_only_the_events_that_it_subscribed_to(runtime: Any, plug:
 
 
 def test_adjustments_are_applied(runtime: Any, plug: Any, tmp_path: Path) -> None:
-    device = next(path for path in sorted(Path("/dev").iterdir()) if path.is_char_device() and path.name not in OF_ALL)
+    device = next(
+        path for path in sorted(Path("/dev").iterdir()) if path.is_char_device() and path.name not in DEFAULT_DEVICES
+    )
     number = device.stat().st_rdev
     adjust = nri.ContainerAdjustment(
         annotations={"from": "plugin", "-old": ""},

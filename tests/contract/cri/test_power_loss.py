@@ -111,7 +111,7 @@ def variants(image: Image, before: Image) -> Iterator[tuple[str, Image]]:
         yield f"half of {path}", {**image, path: content[: len(content) // 2]}
 
 
-def develop(image: Image, base: Path, place: Path) -> None:
+def write_image(image: Image, base: Path, place: Path) -> None:
     """Put the image on disk below ``place``."""
     for name, content in sorted(image.items()):
         path = place / Path(name).relative_to(base)
@@ -127,16 +127,16 @@ def develop(image: Image, base: Path, place: Path) -> None:
 async def recover_state(place: Path, network: BridgeNetwork) -> tuple[RuntimeState, Sandboxes]:
     """Return the state of a daemon that starts from this directory, at the time it begins to serve."""
     await network.setup()
-    world = RuntimeState(
+    runtime_state = RuntimeState(
         place / "root", place / "state", Records(place / "root"), detect(), NoImages(), network, Zygote()
     )
-    containers = Containers(world)
-    sandboxes = Sandboxes(world, containers)
-    await recover(world, sandboxes, containers)
-    return world, sandboxes
+    containers = Containers(runtime_state)
+    sandboxes = Sandboxes(runtime_state, containers)
+    await recover(runtime_state, sandboxes, containers)
+    return runtime_state, sandboxes
 
 
-def check_truth(world: RuntimeState, place: Path) -> None:
+def check_consistency(world: RuntimeState, place: Path) -> None:
     """Assert that every record is valid, everything on disk has a record, and no address is allocated."""
     assert not any(sandbox.record.ready for sandbox in world.sandboxes.values())
     assert {container.record.status.state for container in world.containers.values()} <= {"created", "exited"}
@@ -149,7 +149,7 @@ def check_truth(world: RuntimeState, place: Path) -> None:
     assert listing(place / "state" / "network" / "addresses") == set()
 
 
-def check_answers(recording: Recording, world: RuntimeState, at: int, variant: str) -> None:
+def check_responses(recording: Recording, world: RuntimeState, at: int, variant: str) -> None:
     """Assert that every response sent before the power loss still holds."""
     if recording.between(at, "sandbox told", "removals asked"):
         assert recording.sandbox in world.sandboxes
@@ -166,34 +166,34 @@ def listing(directory: Path) -> set[str]:
 
 
 async def try_image(place: Path, network: BridgeNetwork, recording: Recording, at: int, variant: str) -> None:
-    world, sandboxes = await recover_state(place, network)
+    runtime_state, sandboxes = await recover_state(place, network)
     try:
-        check_truth(world, place)
-        check_answers(recording, world, at, variant)
-        for name in list(world.sandboxes):
+        check_consistency(runtime_state, place)
+        check_responses(recording, runtime_state, at, variant)
+        for name in list(runtime_state.sandboxes):
             await sandboxes.remove(name)
-        assert not world.sandboxes and not world.containers and not world.names
+        assert not runtime_state.sandboxes and not runtime_state.containers and not runtime_state.names
         for rest in ("root/records/sandboxes", "root/records/containers", "root/containers", "state/pods"):
             assert listing(place / rest) == set(), rest
     finally:
-        world.records.close()
+        runtime_state.records.close()
 
 
 async def try_all(recording: Recording, tag: str, pod_cidr: str, tmp_path: Path) -> int:
     tried, before = 0, {}
     for at, image in recording.images():
         for variant, content in variants(image, before):
-            place = tmp_path / str(tried)
-            develop(content, recording.base, place)
-            network = BridgeNetwork(bridge=tag, pod_cidr=pod_cidr, state_dir=place / "state" / "network")
+            directory = tmp_path / str(tried)
+            write_image(content, recording.base, directory)
+            network = BridgeNetwork(bridge=tag, pod_cidr=pod_cidr, state_dir=directory / "state" / "network")
             try:
-                await try_image(place, network, recording, at, variant)
+                await try_image(directory, network, recording, at, variant)
             except BaseException as err:
                 err.add_note(f"image {tried}, {variant}: {sorted(str(name) for name in content)}")
                 raise
             finally:
                 await network.aclose()
-            shutil.rmtree(place)
+            shutil.rmtree(directory)
             tried += 1
         before = image
     return tried
@@ -202,8 +202,8 @@ async def try_all(recording: Recording, tag: str, pod_cidr: str, tmp_path: Path)
 @pytest.fixture
 def memory() -> Iterator[Path]:
     """A directory where syncing is free: the images are under test, not the disk."""
-    place = Path("/dev/shm") if Path("/dev/shm").is_dir() else None
-    with tempfile.TemporaryDirectory(prefix="kc-", dir=place) as path:
+    directory = Path("/dev/shm") if Path("/dev/shm").is_dir() else None
+    with tempfile.TemporaryDirectory(prefix="kc-", dir=directory) as path:
         yield Path(path)
 
 
@@ -219,14 +219,14 @@ async def test_recovery_from_every_point_in_a_pods_lifecycle(mortal: Any, record
         await network.aclose()
     print(tried, "images")
     assert tried > 100
-    _a_daemon_starts(mortal, recording)
+    _check_daemon_starts(mortal, recording)
 
 
-def _a_daemon_starts(mortal: Any, recording: Recording) -> None:
+def _check_daemon_starts(mortal: Any, recording: Recording) -> None:
     """Start a real daemon on a torn image from the middle of the pod's lifecycle."""
     middle = [image for at, image in recording.images() if recording.between(at, "creation told", "removals asked")]
     mortal.stop()
-    develop(dict(variants(middle[-1], {}))["all torn"], recording.base, mortal.base)
+    write_image(dict(variants(middle[-1], {}))["all torn"], recording.base, mortal.base)
     mortal.start()
     (pod,) = mortal.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items
     assert (pod.id, pod.state) == (recording.sandbox, cri.SANDBOX_NOTREADY)

@@ -170,9 +170,10 @@ def test_a_dead_pause_process_stops_its_pod(mortal: Any) -> None:
     mortal.wait_for(over, "end of the pod")
 
 
-def waiting_in(runtime: Any, sandbox_id: str) -> int:
-    """Return the process that will become the sandbox's container, once it is in the pod's PID namespace. Until then an
-    intermediate process stands in for it.
+def created_process_pid(runtime: Any, sandbox_id: str) -> int:
+    """Return the process that will become the sandbox's container, once it is in the pod's PID namespace.
+
+    Until then an intermediate process stands in for it.
     """
     supervisor = runtime.supervisor_of(sandbox_id)
 
@@ -193,7 +194,7 @@ def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel
     """Otherwise it would miss the death of a supervisor that died before the parent-death signal was set."""
     sandbox = mortal.run_sandbox()
     mortal.create(sandbox, mortal.container_config("true"))
-    pid = waiting_in(mortal, sandbox[0])
+    pid = created_process_pid(mortal, sandbox[0])
 
     def pairs() -> list[str]:
         links = set()
@@ -211,7 +212,7 @@ def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel
 def test_a_container_starts_although_its_waiting_process_was_killed(mortal: Any) -> None:
     sandbox = mortal.run_sandbox()
     container = mortal.create(sandbox, mortal.container_config("sleep", "1000"))
-    pid = waiting_in(mortal, sandbox[0])
+    pid = created_process_pid(mortal, sandbox[0])
     os.kill(pid, signal.SIGKILL)
     mortal.wait_for(lambda: not Path(f"/proc/{pid}").exists(), "its end")
     mortal.start_container(container)

@@ -254,7 +254,7 @@ def test_the_runtimes_program_cannot_be_written(runtime: Any, sandbox: Any) -> N
     assert "WROTE /usr/bin/python" not in runtime.log_of(watcher)
 
 
-RIGHTS = ("Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb", "NoNewPrivs", "Seccomp")
+PRIVILEGE_FIELDS = ("Uid", "Gid", "Groups", "CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb", "NoNewPrivs", "Seccomp")
 
 
 def process_privileges(container: str) -> set[str]:
@@ -264,7 +264,7 @@ def process_privileges(container: str) -> set[str]:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             if container in (process / "cgroup").read_text():
                 rows = (process / "status").read_text().splitlines()
-                privileges.add("\n".join(row for row in rows if row.startswith(RIGHTS)))
+                privileges.add("\n".join(row for row in rows if row.startswith(PRIVILEGE_FIELDS)))
     return privileges
 
 
@@ -280,7 +280,7 @@ def test_a_process_waiting_for_the_start_has_only_the_programs_privileges(knarr:
     knarr.remove(sandbox[0])
 
 
-STOP_WHOEVER_COMES = """
+STOP_NEW_PROCESSES = """
 import os, signal
 known = set(os.listdir('/proc'))
 print('set', flush=True)
@@ -297,7 +297,7 @@ def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_po
     config.linux.security_context.namespace_options.pid = cri.POD
     sandbox = mortal.run_sandbox(config)
     volume = cri.Mount(container_path="/volume", host_path=str(tmp_path))
-    hostile = mortal.run(sandbox, "python3", "-c", STOP_WHOEVER_COMES, name="hostile", mounts=[volume])
+    hostile = mortal.run(sandbox, "python3", "-c", STOP_NEW_PROCESSES, name="hostile", mounts=[volume])
     mortal.wait_for(lambda: "set" in mortal.log_of(hostile), "the hostile container")
     for number in range(20):
         container = mortal.create(sandbox, mortal.container_config("sleep", "1000", name=f"c{number}"))

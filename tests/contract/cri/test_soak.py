@@ -55,7 +55,7 @@ def cycle(runtime: Any) -> None:
     runtime.remove(sandbox[0])
 
 
-def grown(runtime: Any, work: Any, count: int) -> tuple[dict[str, int], list[int]]:
+def measure_growth(runtime: Any, work: Any, count: int) -> tuple[dict[str, int], list[int]]:
     """Repeat ``work``, three at a time. Return each process's growth after the first quarter, and the samples."""
     pids = {"daemon": runtime.process.pid, "zygote": zygote_pid(runtime)}
     samples = []
@@ -81,13 +81,13 @@ def test_the_daemon_does_not_grow(mortal: Any) -> None:
         ("cycles", lambda: cycle(mortal), CYCLES),
         ("execs", lambda: mortal.exec(staying, "true"), EXECS),
     ):
-        grew, samples = grown(mortal, work, count)
+        grew, samples = measure_growth(mortal, work, count)
         print(f"{count} {what}: grew by {grew} KiB; the daemon's memory, KiB: {samples}")
         assert max(grew.values()) < GROWTH_MAX_KIB, (what, samples)
-    mortal.wait_for(lambda: _no_more(resource_counts(mortal), before), f"as few as {before}")
+    mortal.wait_for(lambda: _has_not_grown(resource_counts(mortal), before), f"as few as {before}")
     assert mortal.status(staying).state == cri.CONTAINER_RUNNING
 
 
-def _no_more(now: dict[str, int], before: dict[str, int]) -> bool:
+def _has_not_grown(now: dict[str, int], before: dict[str, int]) -> bool:
     """gRPC's thread count varies by two; a leak would add one per pod."""
     return all(now[name] <= before[name] + 8 for name in before)

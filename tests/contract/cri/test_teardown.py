@@ -22,7 +22,7 @@ def _teardown(runtime: Any) -> None:
     subprocess.run(command, check=True, timeout=60)
 
 
-def _world(runtime: Any, parent: str) -> dict[str, Any]:
+def _host_state(runtime: Any, parent: str) -> dict[str, Any]:
     tops = [Path("/sys/fs/cgroup"), *Path("/sys/fs/cgroup").iterdir()]
     tables = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=True).stdout
     return {
@@ -52,11 +52,11 @@ def test_teardown_after_a_kill_stops_pods_and_leaks_nothing(mortal: Any) -> None
     )
     assert parent.startswith("knarr-")
     mortal.kill()
-    assert _world(mortal, parent)["cgroups"]  # it would notice
+    assert _host_state(mortal, parent)["cgroups"]  # it would notice
 
     _teardown(mortal)
 
-    mortal.wait_for(lambda: _world(mortal, parent) == NOTHING, f"a clean node, not {_world(mortal, parent)}")
+    mortal.wait_for(lambda: _host_state(mortal, parent) == NOTHING, f"a clean node, not {_host_state(mortal, parent)}")
     mortal.start()  # the fixture's own check of its daemon
 
 
@@ -64,7 +64,7 @@ def test_teardown_is_idempotent_and_works_without_state(mortal: Any) -> None:
     mortal.stop()
     for _ in range(2):
         _teardown(mortal)
-    assert _world(mortal, "no-such-parent") == NOTHING
+    assert _host_state(mortal, "no-such-parent") == NOTHING
     mortal.start()
 
 
@@ -77,7 +77,7 @@ def test_the_daemons_parent_cgroup_is_removed_with_its_last_pod(runtime: Any) ->
     parents = {line.rpartition(":")[2].split("/")[1] for line in lines if container in line}
     (parent,) = parents
     runtime.remove(sandbox)
-    runtime.wait_for(lambda: not _world(runtime, parent)["cgroups"], "end of the parent")
+    runtime.wait_for(lambda: not _host_state(runtime, parent)["cgroups"], "end of the parent")
 
 
 def _request(config: Any) -> Any:

@@ -54,7 +54,7 @@ LINES = """
 """
 
 
-def in_any_order(text: str) -> list[str]:
+def sorted_lines(text: str) -> list[str]:
     """Return the lines, normalized so that their order does not matter."""
     return sorted(line.rstrip(",") for line in text.splitlines())
 
@@ -66,12 +66,12 @@ def test_ctl_config_does_the_same_as_kubectl_config(tmp_path: Path, capfd: pytes
         path.write_text(json.dumps(RENDERED))
     for line in LINES.strip().splitlines():
         run([f"--config={ctl_config}", "config", *line.split()])
-        done = subprocess.run(
+        result = subprocess.run(
             [str(KUBECTL), f"--kubeconfig={kubectl_config}", "config", *line.split()], capture_output=True, text=True
         )
-        printed = capfd.readouterr().out, done.stdout.replace(str(kubectl_config), str(ctl_config))
+        printed = capfd.readouterr().out, result.stdout.replace(str(kubectl_config), str(ctl_config))
         if "\n" in printed[0]:  # kubectl sorts the entries, which keep their order here
-            assert in_any_order(printed[0]) == in_any_order(printed[1]), line
+            assert sorted_lines(printed[0]) == sorted_lines(printed[1]), line
         else:
             assert printed[0] == printed[1], line
     with pytest.raises(CtlError, match='no context exists with the name: "nope"'):

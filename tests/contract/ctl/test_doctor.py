@@ -33,14 +33,14 @@ def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
         [sys.executable, "-P", "-m", "ctl", "--state-dir", str(computer.home / "x"), "doctor", "-ojson"]
     )
     enter_namespaces = ["nsenter", "-t", str(computer.pid), "-n", "-m", "unshare", "--mount", "sh", "-ec"]
-    done = subprocess.run(
+    result = subprocess.run(
         [*enter_namespaces, f"{setup}\nHOME={computer.home} exec {prefix} {doctor}"],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert done.stdout, done.stderr
-    report = json.loads(done.stdout)
+    assert result.stdout, result.stderr
+    report = json.loads(result.stdout)
     texts = {"ready": str(report["ready"])}
     for finding in report["findings"]:
         texts[finding["check"]] = texts.get(finding["check"], "") + "{level}: {text}; {remedy}\n".format(**finding)

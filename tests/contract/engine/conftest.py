@@ -1,4 +1,4 @@
-"""A real runtime that starts its engine on demand, and Docker's own Python client on the engine's socket."""
+"""Fixtures: a real runtime that starts its engine on demand, and Docker's Python client on the engine's socket."""
 
 import os
 import secrets
@@ -25,7 +25,7 @@ PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Everything here needs root. The tests of a file share a worker."""
+    """All tests here need root. The tests of one file share a worker."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.root)
@@ -42,8 +42,10 @@ def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
 
 
 class Node:
-    """A runtime with an engine, and the image busybox. ``flags`` are further flags of the runtime; ``netns`` is
-    a network namespace for it."""
+    """A runtime with an engine and the busybox image.
+
+    ``flags`` are additional runtime flags; ``netns`` is the network namespace to run it in.
+    """
 
     def __init__(self, *flags: str, netns: Path | None = None) -> None:
         self.base = Path(tempfile.mkdtemp(prefix="ke", dir="/tmp"))
@@ -65,7 +67,7 @@ class Node:
             raise
 
     def start(self) -> None:
-        """Start the runtime, again after it was stopped."""
+        """Start the runtime, or restart it after it was stopped."""
         before = self.log.read_text().count("daemon serving") if self.log.exists() else 0
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(self.command, stderr=log)
@@ -73,18 +75,18 @@ class Node:
         assert self.process.poll() is None, self.log.read_text()
 
     def stop(self, number: int = signal.SIGTERM) -> None:
-        """End the runtime; its containers go on."""
+        """Stop the runtime; its containers keep running."""
         engines = self.engine_pids()
         self.process.send_signal(number)
         self.process.wait(60 * PATIENCE)
         eventually(lambda: not any(_command_of(pid) for pid in engines))
 
     def ctl(self, *words: str) -> str:
-        """``ctl words...`` must succeed; what it prints."""
+        """Run ``ctl words...``, assert that it succeeds, and return its output."""
         command = ["ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words]
-        done = preloaded.run(command, timeout=120 * PATIENCE)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        result = preloaded.run(command, timeout=120 * PATIENCE)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
     def client(self, version: str = "auto") -> docker.DockerClient:
         """A new client."""
@@ -102,7 +104,7 @@ class Node:
             eventually(lambda pid=pid: not _command_of(pid))
 
     def clear(self) -> None:
-        """Remove all containers, volumes and networks; nothing of them may be left."""
+        """Remove all containers, volumes and networks, and assert that nothing has leaked."""
         api = self.client().api
         for container in api.containers(all=True):
             try:
@@ -115,19 +117,19 @@ class Node:
             api.delete(f"{api.base_url}/volumes/{volume['Name']}")
         api.close()
         eventually(lambda: not self._traces())
-        said = self.log.read_text()
+        log_text = self.log.read_text()
         self.log.write_text("")
-        assert "Traceback" not in said, said
+        assert "Traceback" not in log_text, log_text
 
     def _traces(self) -> list[str]:
         ahead = sandboxes_ahead(self.base / "run")
         mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
-        folders = ("root/containers", "run/pods", "x/containers", "x/volumes")
-        paths = mounts + [str(path) for folder in folders for path in (self.base / folder).glob("*")]
+        directories = ("root/containers", "run/pods", "x/containers", "x/volumes")
+        paths = mounts + [str(path) for directory in directories for path in (self.base / directory).glob("*")]
         return [trace for trace in paths if not any(waiting in trace for waiting in ahead)]
 
     def close(self) -> None:
-        """End the runtime, and remove all that it has."""
+        """Stop the runtime and remove all its state."""
         self.stop()
         subprocess.run([*self.command, "--teardown"], check=True, capture_output=True)
         self._number.close()
@@ -184,10 +186,10 @@ def only_busybox_stays(client: docker.DockerClient) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a registry that wants the user me with the password pass:word."""
-    folder, address = tmp_path_factory.mktemp("registry"), f"127.0.0.1:{claims.free_port()}"
-    (folder / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
-    flags = [f"--root={folder}/root", f"--listen={address}", f"--users={folder}/users"]
+    """The address of a registry that requires the user ``me`` with the password ``pass:word``."""
+    directory, address = tmp_path_factory.mktemp("registry"), f"127.0.0.1:{claims.free_port()}"
+    (directory / "users").write_text("me:$2y$05$abcdefghijklmnopqrstuuDIEddBSuRWBBEY6g5zv60IAP5bSSfki\n")
+    flags = [f"--root={directory}/root", f"--listen={address}", f"--users={directory}/users"]
     with subprocess.Popen([sys.executable, "-m", "cri_runtime.registry", *flags], stderr=subprocess.PIPE) as process:
         assert process.stderr and any(b"serving" in line for line in process.stderr)
         threading.Thread(target=process.stderr.read, daemon=True).start()

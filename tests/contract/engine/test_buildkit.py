@@ -43,11 +43,11 @@ def buildx(node: Any, client: docker.DockerClient, folder: Path) -> Buildx:
         if dockerfile:
             (folder / "Dockerfile").write_text(dockerfile)
         environment = {"DOCKER_HOST": node.host, "DOCKER_CONFIG": str(folder.parent / "docker"), "PATH": os.defpath}
-        done = subprocess.run(
+        result = subprocess.run(
             [BUILDX, *words], cwd=folder, env=environment, input=stdin, capture_output=True, timeout=120
         )
-        output = (done.stdout + done.stderr).decode(errors="replace")
-        assert done.returncode == code, output
+        output = (result.stdout + result.stderr).decode(errors="replace")
+        assert result.returncode == code, output
         return output
 
     return run

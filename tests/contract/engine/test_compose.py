@@ -63,17 +63,21 @@ class Shell:
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
         script = f'compose() {{ {shlex.join(self.program)} "$@"; }}; {command}'
         options = {"cwd": self.directory, "env": self.environment, "stdin": subprocess.DEVNULL}
-        done = subprocess.run(["bash", "-c", script], capture_output=True, text=True, **options)
-        done.stdout = done.stdout.replace("\x1b[2K", "")  # docker compose 2 erases the line before each line of a log
-        return done
+        result = subprocess.run(["bash", "-c", script], capture_output=True, text=True, **options)
+        result.stdout = result.stdout.replace(
+            "\x1b[2K", ""
+        )  # docker compose 2 erases the line before each line of a log
+        return result
 
     def expect(self, command: str, output: str = "", seconds: float = 0) -> None:
         deadline = time.monotonic() + seconds
-        while ((done := self.run(command)).returncode or done.stdout != output) and time.monotonic() < deadline:
+        while ((result := self.run(command)).returncode or result.stdout != output) and time.monotonic() < deadline:
             time.sleep(0.2)
-        if (done.returncode, done.stdout) != (0, output):
+        if (result.returncode, result.stdout) != (0, output):
             logs = self.run("compose ps --all; compose logs --tail 20").stdout
-            pytest.fail(f"{command}\nexited with {done.returncode}, printed {done.stdout!r}\n{done.stderr}\n{logs}")
+            pytest.fail(
+                f"{command}\nexited with {result.returncode}, printed {result.stdout!r}\n{result.stderr}\n{logs}"
+            )
 
     def follow_steps(self) -> None:
         steps = (self.directory / "steps").read_text()
@@ -219,6 +223,6 @@ def test_a_container_keeps_running_if_the_engine_rejects_its_replacement(node, c
     shell = set_up_project(node, client, tmp_path, "ctl", "changes")
     shell.expect("compose up -d db")
     before = client.containers.list()
-    done = shell.run("echo 'services: {db: {mem_limit: 1k}}' | compose -f compose.yaml -f - up -d db")
-    assert done.returncode == 1 and "Minimum memory limit" in done.stderr
+    result = shell.run("echo 'services: {db: {mem_limit: 1k}}' | compose -f compose.yaml -f - up -d db")
+    assert result.returncode == 1 and "Minimum memory limit" in result.stderr
     assert client.containers.list() == client.containers.list(all=True) == before

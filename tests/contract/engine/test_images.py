@@ -35,7 +35,7 @@ def imported(client: DockerClient, name: str, *changes: str) -> str:
     return client.api.inspect_image(name)["Id"]
 
 
-def refusal(call: Any, *arguments: Any, **options: Any) -> tuple[int, str]:
+def rejection(call: Any, *arguments: Any, **options: Any) -> tuple[int, str]:
     with pytest.raises(APIError) as caught:
         call(*arguments, **options)
     return caught.value.status_code, caught.value.explanation
@@ -54,9 +54,9 @@ def test_lists_are_filtered(client: DockerClient) -> None:
     assert client.api.images(filters={"dangling": True}, quiet=True) == [old]
     assert tags(label="kind", until="1h") == tags(label="kind", before="busybox") == []
     assert len(tags(since="busybox")) == 2
-    assert refusal(tags, colour="red") == (400, "invalid filter 'colour'")
-    assert refusal(tags, since="none") == (404, "No such image: none:latest")
-    assert refusal(client.api.inspect_image, "Upper")[1].startswith("invalid reference format")
+    assert rejection(tags, colour="red") == (400, "invalid filter 'colour'")
+    assert rejection(tags, since="none") == (404, "No such image: none:latest")
+    assert rejection(client.api.inspect_image, "Upper")[1].startswith("invalid reference format")
 
 
 def test_response_formats_follow_the_api_version(node: Any, client: DockerClient) -> None:
@@ -78,20 +78,20 @@ def test_removal_reports_dockers_conflicts(client: DockerClient) -> None:
     image = api.commit(api.create_container("busybox", ["sleep", "600"]), "one")["Id"]
     short = image[7:19]
     api.tag("one", "two")
-    assert refusal(api.remove_image, short) == (
+    assert rejection(api.remove_image, short) == (
         409,
         f"conflict: unable to delete {short} (must be forced) - image is referenced in multiple repositories",
     )
     container = client.containers.create("one")
     assert api.remove_image("two") == [{"Untagged": "two:latest"}]
-    assert f"(must force) - container {container.short_id} is using" in refusal(api.remove_image, "one")[1]
-    assert f"being used by stopped container {container.short_id}" in refusal(api.remove_image, image)[1]
+    assert f"(must force) - container {container.short_id} is using" in rejection(api.remove_image, "one")[1]
+    assert f"being used by stopped container {container.short_id}" in rejection(api.remove_image, image)[1]
     container.start()
-    assert "(cannot be forced) - image is being used by running" in refusal(api.remove_image, image, force=True)[1]
+    assert "(cannot be forced) - image is being used by running" in rejection(api.remove_image, image, force=True)[1]
     assert api.remove_image("one", force=True) == [{"Untagged": "one:latest"}]
     container.kill()
     assert api.remove_image(short, force=True) == [{"Deleted": image}]
-    assert refusal(api.remove_image, image) == (404, f"No such image: {image}")
+    assert rejection(api.remove_image, image) == (404, f"No such image: {image}")
     container.start()  # it keeps its layers
     assert container.exec_run("true").exit_code == 0
 
@@ -128,7 +128,7 @@ def test_a_commit_has_the_files_and_the_config_of_its_container(client: DockerCl
     container.commit(pause=False)
     events = client.events(since=since, until=time.time(), filters={"container": container.id}, decode=True)
     assert [event["Action"] for event in events][-4:] == ["pause", "unpause", "commit", "commit"]
-    status, text = refusal(container.commit, changes="RUN true")
+    status, text = rejection(container.commit, changes="RUN true")
     assert status == 400 and text.startswith("RUN is not a valid change command")
     assert client.api.inspect_container(container.id)["State"]["Status"] == "running"
 
@@ -147,7 +147,7 @@ def test_an_import_keeps_its_archive_as_the_layer(client: DockerClient, tmp_path
     client.api.import_image_from_data(build_archive(), "empty")
     assert client.api.inspect_image("empty")["Size"] == 0
     for wrong in (b"text", gzip.compress(data)[:-20], b"BZh9 damaged", data[:515]):
-        assert refusal(client.api.import_image_from_data, wrong, "flat", "1")[0] == 400
+        assert rejection(client.api.import_image_from_data, wrong, "flat", "1")[0] == 400
     assert client.api.inspect_image("flat:1")["Id"] == image["Id"]
 
 
@@ -196,7 +196,7 @@ def test_push_and_pull_use_the_credentials_of_the_request(client: DockerClient, 
 
 
 def test_a_login_is_checked_with_its_registry(client: DockerClient, registry: str) -> None:
-    assert refusal(client.login, "me", "wrong", registry=registry)[0] == 401
+    assert rejection(client.login, "me", "wrong", registry=registry)[0] == 401
     assert client.login(**LOGIN, registry=f"http://{registry}/v2/")["Status"] == "Login Succeeded"
 
 

@@ -195,7 +195,7 @@ def subnet(cidr: str, **more: Any) -> dict[str, Any]:
     return {"ipam": IPAMConfig(pool_configs=[IPAMPool(cidr, **more)])}
 
 
-def refusal(call: Callable[[], object]) -> tuple[int, str]:
+def rejection(call: Callable[[], object]) -> tuple[int, str]:
     with pytest.raises(APIError) as raised:
         call()
     return raised.value.status_code, raised.value.explanation
@@ -224,18 +224,18 @@ def test_networks_are_listed_filtered_and_removed_with_their_bridges(client: Any
         == "172.19.0.1"
     )
 
-    assert refusal(lambda: client.networks.create("front")) == (409, "network with name front already exists")
-    assert refusal(lambda: client.networks.create("other", options=options))[0] == 409
+    assert rejection(lambda: client.networks.create("front")) == (409, "network with name front already exists")
+    assert rejection(lambda: client.networks.create("other", options=options))[0] == 409
     for taken in ("172.19.3.0/24", "10.96.0.0/12", "198.51.100.0/25"):
-        assert "Pool overlaps" in refusal(lambda: client.networks.create("other", **subnet(taken)))[1]  # noqa: B023
-    assert "has active endpoints" in refusal(front.remove)[1]
-    assert refusal(client.networks.get("knarr").remove)[0] == 403
+        assert "Pool overlaps" in rejection(lambda: client.networks.create("other", **subnet(taken)))[1]  # noqa: B023
+    assert "has active endpoints" in rejection(front.remove)[1]
+    assert rejection(client.networks.get("knarr").remove)[0] == 403
     assert client.networks.prune({"label": "app"})["NetworksDeleted"] is None
     assert client.networks.prune()["NetworksDeleted"] == [back.name]
     web.stop()
     front.remove()
     assert not any(name in machine.sh("ip link; nft list tables") for name in ("back0", "br-"))
-    assert refusal(web.start) == (404, "network front not found")
+    assert rejection(web.start) == (404, "network front not found")
     events = client.events(since=1, until="0s", filters={"network": front.id}, decode=True)
     assert [(event["Action"], event["Actor"]["Attributes"].get("container")) for event in events] == [
         *(("create", None), ("connect", web.it.id), ("disconnect", web.it.id), ("destroy", None))
@@ -343,7 +343,7 @@ def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_network
     front.connect(web.it, aliases=["www"])
     assert is_whole("bridge") and web.run("wget -qO- http://other/hostname") == "other\n"
     assert other.resolve("www") == [web.ip("front")]
-    assert refusal(lambda: front.connect(web.it)) == (403, "endpoint with name web already exists in network front")
+    assert rejection(lambda: front.connect(web.it)) == (403, "endpoint with name web already exists in network front")
     bridge.disconnect(web.it)
     assert is_whole("front") and "eth0" not in web.sh("ip link")
     assert web.run("grep -v localhost /etc/hosts").split() == [web.ip("front"), "web", "192.0.2.9", "mine"]
@@ -373,7 +373,7 @@ def test_requested_addresses_are_assigned(client: Any) -> None:
     assert f"{client.networks.get('bridge').attrs['IPAM']['Config'][0]['Gateway']}\th\n" in web.run("cat /etc/hosts")
     other = Web(client, "other", mac_address="02:00:00:00:00:78")
     assert "02:00:00:00:00:78" in other.sh("ip link show eth0")
-    assert "Address already in use" in refusal(lambda: network.connect(other.it, ipv4_address="10.9.0.77"))[1]
+    assert "Address already in use" in rejection(lambda: network.connect(other.it, ipv4_address="10.9.0.77"))[1]
     assert [*other.settings["Networks"]] == ["bridge"] and not client.networks.prune()["NetworksDeleted"]
     network.connect(other.it)
     assert (other.ip("fixed"), other.get("10.9.0.77")) == ("10.9.0.9", "web")
@@ -416,7 +416,7 @@ def test_a_port_belongs_to_one_container_pod_or_program(client: Any, node: Any, 
         }
         for port, cause in causes.items():
             late = client.containers.create("busybox", "true", network="one", ports={80: ("127.0.0.1", port)})
-            assert refusal(late.start)[1].endswith(cause)
+            assert rejection(late.start)[1].endswith(cause)
         with pytest.raises(grpc.RpcError, match="8000/TCP is published by a container"):
             run_pod(8000)
         with pytest.raises(OSError, match="in use"):
@@ -438,7 +438,7 @@ def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_ever
         == f"db\ntcp://{db.ip('bridge')}:80 shop\n"
     )
     web.stop(), db.stop()
-    assert refusal(web.start)[1] == "Cannot link to a non running container: /db AS /web/my-db"
+    assert rejection(web.start)[1] == "Cannot link to a non running container: /db AS /web/my-db"
     client.api.remove_container("web/my-db", link=True)
     web.start()
     assert (
@@ -490,8 +490,8 @@ def test_after_a_teardown_a_network_comes_back_beside_those_of_another_state_dir
         client = node.client()
         client.api.start("web")
         assert client.api.inspect_container("web")["NetworkSettings"]["Networks"]["app"]["IPAddress"] != old
-        assert "Pool overlaps" in refusal(lambda: client.api.start("job"))[1]
-        assert "already allocated" in refusal(lambda: Web(client, "late", ports={80: 8001}))[1]
+        assert "Pool overlaps" in rejection(lambda: client.api.start("job"))[1]
+        assert "already allocated" in rejection(lambda: Web(client, "late", ports={80: 8001}))[1]
     finally:
         second.close()
     client.api.start("job")

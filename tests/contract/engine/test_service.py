@@ -25,7 +25,7 @@ from ctl.local.state.settings import Settings
 
 KILLS = 6
 SLEEP = ["sleep", "600"]
-UNTIL_TOLD = ["sh", "-c", "trap 'exit 3' USR1; echo ready; while sleep 0.05; do :; done"]
+UNTIL_SIGNALED = ["sh", "-c", "trap 'exit 3' USR1; echo ready; while sleep 0.05; do :; done"]
 
 
 def test_the_first_connection_starts_the_engine(node):
@@ -85,8 +85,8 @@ def test_a_bad_request_gets_a_message(client, method, path, body, status, words)
 
 def test_a_container_exit_starts_the_engine_to_do_pending_work(node, eventually):
     containers = node.client().containers
-    once = containers.run("busybox", UNTIL_TOLD, auto_remove=True, detach=True)
-    again = containers.run("busybox", UNTIL_TOLD, restart_policy={"Name": "on-failure"}, detach=True)
+    once = containers.run("busybox", UNTIL_SIGNALED, auto_remove=True, detach=True)
+    again = containers.run("busybox", UNTIL_SIGNALED, restart_policy={"Name": "on-failure"}, detach=True)
     eventually(lambda: once.logs() and again.logs())
     pids = [containers.get(container.id).attrs["State"]["Pid"] for container in (once, again)]
     [engine] = node.engine_pids()
@@ -167,8 +167,8 @@ def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, 
     if shutil.which("docker"):  # it signals the end of its input with a TLS half-close
         env = {**os.environ, **variables, "DOCKER_CERT_PATH": str(directory / "client")}
         command = ["docker", "run", "--rm", "-i", "busybox", "wc", "-c"]
-        done = subprocess.run(command, env=env, input=bytes(1 << 20), capture_output=True, timeout=60)
-        assert (done.returncode, done.stdout) == (0, b"1048576\n"), done.stderr
+        result = subprocess.run(command, env=env, input=bytes(1 << 20), capture_output=True, timeout=60)
+        assert (result.returncode, result.stdout) == (0, b"1048576\n"), result.stderr
     admin = (str(tmp_path / "admin.crt"), str(tmp_path / "admin.key"))
     for scheme, certificate in (("http", None), ("https", None), ("https", admin)):
         with pytest.raises((requests.ConnectionError, ssl.SSLError)):

@@ -231,9 +231,9 @@ def ctl() -> Callable[..., str]:
     def run(endpoints: str, *words: str, ok: bool = True) -> str:
         environment = {**os.environ, "ETCDCTL_API": "3"}
         command = [program, "--endpoints", endpoints, *PATIENT, *words]
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=DEADLINE_S)
-        assert (done.returncode == 0) is ok, done.stdout + done.stderr
-        return done.stdout + done.stderr
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=DEADLINE_S)
+        assert (result.returncode == 0) is ok, result.stdout + result.stderr
+        return result.stdout + result.stderr
 
     return run
 

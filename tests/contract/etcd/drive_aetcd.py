@@ -30,14 +30,14 @@ async def kv(client: Any) -> None:
 async def transactions(client: Any) -> None:
     of = client.transactions
     await client.put(b"t", b"old")
-    done, responses = await client.transaction(
+    succeeded, responses = await client.transaction(
         compare=[of.value(b"t") == b"old", of.version(b"t") > 0],
         success=[of.put(b"t", b"new"), of.get(b"t"), of.delete(b"u")],
         failure=[],
     )
-    assert done and responses[1][0][0] == b"new"
-    done, responses = await client.transaction(compare=[of.mod(b"t") < 1], success=[], failure=[of.get(b"t")])
-    assert not done and responses[0][0][0] == b"new"
+    assert succeeded and responses[1][0][0] == b"new"
+    succeeded, responses = await client.transaction(compare=[of.mod(b"t") < 1], success=[], failure=[of.get(b"t")])
+    assert not succeeded and responses[0][0][0] == b"new"
 
 
 async def watches(client: Any) -> None:

@@ -29,14 +29,14 @@ def kv(client: Any) -> None:
 def transactions(client: Any) -> None:
     of = client.transactions
     client.put("t", "old")
-    done, responses = client.transaction(
+    succeeded, responses = client.transaction(
         compare=[of.value("t") == "old", of.version("t") > 0, of.create("missing") == 0],
         success=[of.put("t", "new"), of.get("t"), of.txn([], [of.delete("u")], [])],
         failure=[of.get("t")],
     )
-    assert done and responses[1][0][0] == b"new"
-    done, responses = client.transaction(compare=[of.mod("t") < 1], success=[], failure=[of.get("t")])
-    assert not done and responses[0][0][0] == b"new"
+    assert succeeded and responses[1][0][0] == b"new"
+    succeeded, responses = client.transaction(compare=[of.mod("t") < 1], success=[], failure=[of.get("t")])
+    assert not succeeded and responses[0][0][0] == b"new"
 
 
 def watches(client: Any) -> None:

@@ -119,10 +119,10 @@ def step(dice: random.Random) -> tuple[str, Any, str]:
     if kind == "kv.Txn" and any(op.HasField("request_put") for op in request.failure) and not key:
         kind, request = "kv.Range", get
     if kind.startswith("auth.") and request.DESCRIPTOR.name != "AuthUserGetRequest":
-        who = dice.choice(["root", "root", "root", "ann", ""])
+        username = dice.choice(["root", "root", "root", "ann", ""])
     else:
-        who = dice.choice(["root", "ann", "ann", "ben", ""])
-    return kind, request, who
+        username = dice.choice(["root", "ann", "ann", "ben", ""])
+    return kind, request, username
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KNARR_ETCD_SEEDS", "0")) or 3))
@@ -137,12 +137,13 @@ def test_every_response_matches_etcd(ours: Server, newest_etcd: Any, seed: int) 
                 user = dice.choice(["ann", "ben", "root"])
                 password = dice.choice(["secret", "secret", "wrong"])
                 assert ours.log_in(user, password) == reference.log_in(user, password)
-            kind, request, who = step(dice)
+            kind, request, username = step(dice)
             service, method = kind.split(".")
             responses = [
-                server.call(getattr(getattr(server, service), method), request, who) for server in (ours, reference)
+                server.call(getattr(getattr(server, service), method), request, username)
+                for server in (ours, reference)
             ]
-            assert responses[0] == responses[1], f"seed {seed}, step {number}: {who}: {kind} {request}"
+            assert responses[0] == responses[1], f"seed {seed}, step {number}: {username}: {kind} {request}"
 
 
 def test_each_call_needs_its_permission(ours: Server) -> None:
@@ -202,8 +203,8 @@ def test_each_call_needs_its_permission(ours: Server) -> None:
         ("ann", ours.auth.AuthDisable, pb.AuthDisableRequest(), denied),
     ]
     for user, method, request, refusal in cases:
-        answer = ours.call(method, request, user)
-        assert (answer if isinstance(answer, tuple) else None) == refusal, f"{user}: {request}"
+        outcome = ours.call(method, request, user)
+        assert (outcome if isinstance(outcome, tuple) else None) == refusal, f"{user}: {request}"
     for user, reason in (
         ("", "InvalidArgument desc = etcdserver: user name is empty"),
         ("ben", "PermissionDenied desc = etcdserver: permission denied"),
@@ -261,8 +262,8 @@ def test_etcdctls_auth_user_and_role_commands(any_etcdctl: str, start_knarr: Any
     def run(*words: str, user: str = "") -> str:
         login = ["--user", user] if user else []
         command = [any_etcdctl, "--endpoints", address, *PATIENT, *login, *words]
-        done = subprocess.run(command, env={"ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=60)
-        return done.stdout + done.stderr
+        result = subprocess.run(command, env={"ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=60)
+        return result.stdout + result.stderr
 
     root = "root:pw"
     assert "User root created" in run("user", "add", root)

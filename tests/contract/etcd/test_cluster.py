@@ -161,7 +161,7 @@ def fill(address: str, count: int, value_bytes: int = 1000) -> None:
         list(threads.map(lambda request: put(request, timeout=DEADLINE_S), requests))
 
 
-def forget_log(cluster: Cluster) -> None:
+def compact_logs(cluster: Cluster) -> None:
     """Make every member write a checkpoint, after which it discards log entries."""
     for member in cluster.alive():
         with grpc.insecure_channel(member.address) as channel:
@@ -290,7 +290,7 @@ def test_a_wiped_member_is_replaced_through_a_snapshot(cluster: Cluster, ctl: Ca
     victim.kill()
     subprocess.run(["rm", "-rf", str(victim.directory)], check=True)
     fill(leader.address, 6000, 2000)  # more than the leader retains for slow followers
-    forget_log(cluster)
+    compact_logs(cluster)
     victim.start(cluster.initial)
     assert victim.process is not None and victim.process.wait(DEADLINE_S) == 1
     assert "has already been bootstrapped" in victim.log
@@ -314,7 +314,7 @@ def test_a_member_that_was_down_too_long_gets_a_snapshot_and_a_new_log(
     late.kill()
     leader = cluster.await_leader()
     fill(leader.address, 6000, 2000)
-    forget_log(cluster)
+    compact_logs(cluster)
     late.start(cluster.initial)
     eventually(lambda: "installed a snapshot" in late.log, "a snapshot is installed")
     cluster.await_equal()
@@ -368,7 +368,7 @@ def test_a_directory_of_another_member_is_refused(cluster: Cluster, checkpoint: 
     one, two = cluster.members["m1"], cluster.members["m2"]
     cluster.await_equal()
     if checkpoint:
-        forget_log(cluster)
+        compact_logs(cluster)
     assert two.terminate() == 0
     assert one.terminate() == 0
     one.directory, two.directory = two.directory, one.directory

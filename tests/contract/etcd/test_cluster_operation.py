@@ -28,7 +28,7 @@ def member_id(member: Process) -> str:
 
 
 def refuses(member: Process) -> bool:
-    """Whether the member is serving, even if only to authenticated clients."""
+    """Whether the member is serving and rejects unauthenticated clients."""
     with grpc.insecure_channel(member.address) as channel:
         try:
             rpc.MaintenanceStub(channel).Status(pb.StatusRequest(), timeout=5)

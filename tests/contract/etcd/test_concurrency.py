@@ -35,7 +35,7 @@ def name() -> bytes:
     return uuid.uuid4().hex.encode()
 
 
-async def in_line(stubs: Stubs, name: bytes, number: int) -> None:
+async def wait_until_queued(stubs: Stubs, name: bytes, number: int) -> None:
     """Wait until the given number of keys are queued."""
     everything = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0", count_only=True)
     async with asyncio.timeout(60):
@@ -50,7 +50,7 @@ async def test_a_lock_has_one_holder_at_a_time(stubs: Stubs, name: bytes) -> Non
     again = await stubs.lock.Lock(lp.LockRequest(name=name, lease=lease))
     assert again.key == held.key
     waiting = stubs.lock.Lock(lp.LockRequest(name=name, lease=await stubs.grant()))
-    await in_line(stubs, name, 2)
+    await wait_until_queued(stubs, name, 2)
     assert not waiting.done()
     await stubs.lock.Unlock(lp.UnlockRequest(key=held.key))
     await stubs.lock.Unlock(lp.UnlockRequest(key=(await waiting).key))
@@ -61,9 +61,9 @@ async def test_a_lock_has_one_holder_at_a_time(stubs: Stubs, name: bytes) -> Non
 async def test_a_cancelled_wait_leaves_no_key(stubs: Stubs, name: bytes) -> None:
     held = await stubs.lock.Lock(lp.LockRequest(name=name, lease=await stubs.grant()))
     waiting = stubs.lock.Lock(lp.LockRequest(name=name, lease=await stubs.grant()))
-    await in_line(stubs, name, 2)
+    await wait_until_queued(stubs, name, 2)
     waiting.cancel()
-    await in_line(stubs, name, 1)
+    await wait_until_queued(stubs, name, 1)
     await stubs.lock.Unlock(lp.UnlockRequest(key=held.key))
 
 
@@ -71,7 +71,7 @@ async def test_a_lock_is_released_with_its_lease(stubs: Stubs, name: bytes) -> N
     lease = await stubs.grant()
     await stubs.lock.Lock(lp.LockRequest(name=name, lease=lease))
     waiting = stubs.lock.Lock(lp.LockRequest(name=name, lease=await stubs.grant()))
-    await in_line(stubs, name, 2)
+    await wait_until_queued(stubs, name, 2)
     await stubs.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
     await waiting
 
@@ -92,7 +92,7 @@ async def test_candidates_lead_in_turn(stubs: Stubs, name: bytes) -> None:
     seen = stubs.election.Observe(ep.LeaderRequest(name=name))
     assert (await seen.read()).kv.value == b"one"
     second = stubs.election.Campaign(ep.CampaignRequest(name=name, lease=await stubs.grant(), value=b"two"))
-    await in_line(stubs, name, 2)
+    await wait_until_queued(stubs, name, 2)
     await stubs.election.Proclaim(ep.ProclaimRequest(leader=leading, value=b"uno"))
     assert (await seen.read()).kv.value == b"uno"
     await stubs.election.Resign(ep.ResignRequest(leader=leading))

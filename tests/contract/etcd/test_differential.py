@@ -18,7 +18,7 @@ from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"b\xff", b"c", b"\xff", b"\0"]
-ENDS = [b"", b"", b"\0", b"b", b"c", b"\xff\xff", b"a"]
+RANGE_ENDS = [b"", b"", b"\0", b"b", b"c", b"\xff\xff", b"a"]
 LEASES = [0, 0, 0, 11, 12, 13]
 
 
@@ -150,7 +150,7 @@ class Requests:
         return self.random.choice([*KEYS, b""]) if self.random.random() < 0.3 else self.random.choice(KEYS)
 
     def end(self) -> bytes:
-        return self.random.choice(ENDS)
+        return self.random.choice(RANGE_ENDS)
 
     def past(self) -> int:
         return max(self.revision - self.random.choice([-1, 0, 1, 2, 5, 10, 20]), -2)

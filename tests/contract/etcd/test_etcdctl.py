@@ -136,7 +136,7 @@ def test_lock_and_election_work_by_keys_and_leases(etcdctl: Etcdctl) -> None:
 
 
 def test_endpoint_and_member_commands(etcdctl: Etcdctl) -> None:
-    assert "is healthy" in (done := etcdctl("endpoint", "health")).stdout + done.stderr
+    assert "is healthy" in (result := etcdctl("endpoint", "health")).stdout + result.stderr
     status = json.loads(ok(etcdctl("endpoint", "status", "-w", "json")))[0]["Status"]
     assert status["leader"] == status["header"]["member_id"]
     assert status["dbSize"] > 0
@@ -160,8 +160,8 @@ def test_endpoint_and_member_commands(etcdctl: Etcdctl) -> None:
 )
 def test_bad_requests_are_rejected_with_etcds_messages(words: list[str], refusal: str, etcdctl: Etcdctl) -> None:
     if words[1:2] == ["a"] and words[0] == "put":
-        done = etcdctl("put", "a", stdin=words[2])
+        result = etcdctl("put", "a", stdin=words[2])
     else:
-        done = etcdctl(*words)
-    assert done.returncode != 0
-    assert refusal in done.stderr
+        result = etcdctl(*words)
+    assert result.returncode != 0
+    assert refusal in result.stderr

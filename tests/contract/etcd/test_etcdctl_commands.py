@@ -22,10 +22,12 @@ NO_SERVER = {
 
 
 def test_every_command_has_a_test(any_etcdctl: str) -> None:
-    words = subprocess.run(
+    help_result = subprocess.run(
         [any_etcdctl, "--help"], env={"ETCDCTL_API": "3"}, capture_output=True, text=True, check=True
     )
-    listed = re.findall(r"^\t(\S+(?: \S+)?)\t", words.stdout.partition("COMMANDS:")[2].partition("OPTIONS:")[0], re.M)
+    listed = re.findall(
+        r"^\t(\S+(?: \S+)?)\t", help_result.stdout.partition("COMMANDS:")[2].partition("OPTIONS:")[0], re.M
+    )
     assert len(listed) > 35
     sources = "".join(path.read_text() for path in Path(__file__).parent.glob("test_*.py"))
     tried = [command for command in listed if '"' + command.replace(" ", '", "') + '"' in sources]

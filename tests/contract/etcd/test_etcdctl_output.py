@@ -120,15 +120,15 @@ class Etcdctl:
     def prints(self, *words: str, stdin: str = "") -> tuple[int, bytes, bytes]:
         """Return the exit code, output and last error, without the values that differ between any two stores."""
         command = [*self.command, *words]
-        done = subprocess.run(command, input=stdin.encode(), env=self.environment, capture_output=True, timeout=60)
-        complaint = done.stderr.strip().rpartition(b"\n")[2]
-        if complaint.startswith(b"{"):  # a line of its log
-            complaint = b""
+        result = subprocess.run(command, input=stdin.encode(), env=self.environment, capture_output=True, timeout=60)
+        last_error = result.stderr.strip().rpartition(b"\n")[2]
+        if last_error.startswith(b"{"):  # a line of its log
+            last_error = b""
         output = (
             self.blank(text, numbers=words[0] == "endpoint" or "timetolive" in words)
-            for text in (done.stdout, complaint)
+            for text in (result.stdout, last_error)
         )
-        return done.returncode, *output
+        return result.returncode, *output
 
     def blank(self, text: bytes, numbers: bool = False) -> bytes:
         """``text`` without ids, and without ``numbers`` if those depend on time and size."""
@@ -195,12 +195,12 @@ def test_the_output_for_watches_matches_etcd(pair: tuple[Etcdctl, Etcdctl]) -> N
     for flags in ([], ["--prev-kv"]):
         for form in ("simple", "json", "fields"):
             actual, reference = (
-                heard(etcdctl, "watch", "w", "--prefix", "--rev=2", *flags, "-w", form) for etcdctl in pair
+                watch_output(etcdctl, "watch", "w", "--prefix", "--rev=2", *flags, "-w", form) for etcdctl in pair
             )
             assert actual == reference
 
 
-def heard(etcdctl: Etcdctl, *words: str) -> bytes:
+def watch_output(etcdctl: Etcdctl, *words: str) -> bytes:
     """The output of a watch, up to the last value."""
     text = b""
     with subprocess.Popen([*etcdctl.command, *words], env=etcdctl.environment, stdout=subprocess.PIPE) as process:

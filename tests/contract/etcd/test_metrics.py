@@ -14,7 +14,7 @@ from etcd_members import eventually
 
 pytestmark = pytest.mark.timeout(180)
 
-ASKED_FOR = {
+REQUIRED_METRICS = {
     "etcd_cluster_version",
     "etcd_disk_backend_commit_duration_seconds_bucket",
     "etcd_disk_wal_fsync_duration_seconds_bucket",
@@ -47,7 +47,7 @@ def fetch_series(server: ServerProcess) -> dict[str, float]:
         lines = [line for line in response.read().decode().splitlines() if not line.startswith("#")]
     names = [name for name, _ in groupby(re.split("(_bucket|_sum|_count)?[{ ]", line)[0] for line in lines)]
     assert len(names) == len(set(names)), "the lines of a metric belong together"
-    pairs = (line.rsplit(" ", 1) for line in lines if re.split("[{ ]", line)[0] in ASKED_FOR)
+    pairs = (line.rsplit(" ", 1) for line in lines if re.split("[{ ]", line)[0] in REQUIRED_METRICS)
     return {re.sub(r'(version)="[^"]*"', r"\1", series): float(value) for series, value in pairs}
 
 
@@ -87,7 +87,9 @@ def test_calls_are_counted_as_etcd_does(
     use(etcd_beside)
     assert count_calls(knarr_store) == count_calls(etcd_beside)
     actual, reference = fetch_series(knarr_store), fetch_series(etcd_beside)
-    assert {re.split("[{ ]", series)[0] for series in reference} == ASKED_FOR and reference.keys() <= actual.keys()
+    assert {
+        re.split("[{ ]", series)[0] for series in reference
+    } == REQUIRED_METRICS and reference.keys() <= actual.keys()
     received = "etcd_network_client_grpc_received_bytes_total"
     assert actual[received] == reference[received] + PREFIX_BYTES * sum(
         "started" in series for series in count_calls(knarr_store)

@@ -23,10 +23,10 @@ from raftstore.client import Client, errors
 def startup_error(directory: Path, *flags: str) -> str:
     """Run with flags that cannot work, and return the one-line error."""
     own = ["--data-dir", str(directory / "d"), "--listen-peer-urls", "http://127.0.0.1:0", "--log-level", "error"]
-    done = preloaded.run(["raftstore", *own, *flags])
-    assert done.returncode == 1
-    lines = [line for line in done.stderr.splitlines() if line.startswith("error: ")]
-    assert "Traceback" not in done.stderr
+    result = preloaded.run(["raftstore", *own, *flags])
+    assert result.returncode == 1
+    lines = [line for line in result.stderr.splitlines() if line.startswith("error: ")]
+    assert "Traceback" not in result.stderr
     assert len(lines) == 1
     return lines[0]
 
@@ -187,7 +187,7 @@ async def test_without_a_trusted_ca_only_the_server_presents_a_certificate(start
         await health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest())
 
 
-def shown_by(url: str, files: TLS) -> bytes:
+def served_certificate(url: str, files: TLS) -> bytes:
     """Return the certificate that the server currently presents."""
     context = ssl.create_default_context(cafile=str(files.ca))
     context.load_cert_chain(files.cert, files.key)
@@ -204,12 +204,12 @@ def shown_by(url: str, files: TLS) -> bytes:
 async def test_renewed_certificates_are_served_without_a_restart(start_knarr_tls: Any) -> None:
     authority, url = start_knarr_tls(mutual=True)
     client = authority.issue("client")
-    before = shown_by(url, client)
-    assert shown_by(url, client) == before
+    before = served_certificate(url, client)
+    assert served_certificate(url, client) == before
     key = authority.issue("server").key
-    after = shown_by(url, client)
+    after = served_certificate(url, client)
     assert after != before
     async with Client([url], client) as store:  # over the same port, with the negotiated protocol
         await store.put(b"a", b"1")
     key.write_text("half writt")
-    assert shown_by(url, client) == after
+    assert served_certificate(url, client) == after

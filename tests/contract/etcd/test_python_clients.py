@@ -22,9 +22,9 @@ def drive(client: str, *words: str) -> list[str]:
     # etcd3's generated code is from before protobuf 4, which only the pure Python implementation reads.
     environment = {**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
     command = [sys.executable, str(Path(__file__).with_name(f"drive_{client}.py")), *words]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=150)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout.split()
+    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=150)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout.split()
 
 
 def clear(address: str) -> None:

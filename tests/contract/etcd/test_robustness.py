@@ -31,7 +31,7 @@ Start = Callable[..., Any]
 Promise = Callable[[Start], Awaitable[None]]
 
 
-async def a_watch_from_a_compaction_hears_all_or_that_it_cannot(start: Start) -> None:
+async def a_watch_from_a_compaction_gets_all_events_or_an_error(start: Start) -> None:
     server = start()
     async with Client([server.url]) as client:
         await client.put(b"a", b"1")
@@ -121,7 +121,7 @@ async def progress_is_never_ahead_of_events(start: Start) -> None:
                     await call.write(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
 
 
-async def a_restored_store_never_shows_a_revision_again(start: Start) -> None:
+async def a_restored_store_never_reuses_a_revision(start: Start) -> None:
     server = start()
     directory = Path(server.directory)
     async with Client([server.url]) as client:
@@ -141,7 +141,7 @@ async def a_restored_store_never_shows_a_revision_again(start: Start) -> None:
                     pass
 
 
-async def leases_and_what_they_hold_outlive_kill_9(start: Start) -> None:
+async def leases_and_their_keys_survive_kill_9(start: Start) -> None:
     server = start("--heartbeat-interval", "10", "--election-timeout", "100")
     async with Client([server.url]) as client:
         for lease, ttl_s in ((1, 1000), (2, 1)):
@@ -200,11 +200,11 @@ async def defragment(url: str) -> None:
 
 
 PROMISES: dict[Promise, list[str]] = {
-    a_watch_from_a_compaction_hears_all_or_that_it_cannot: ["tombstones go", "skip what is compacted"],
+    a_watch_from_a_compaction_gets_all_events_or_an_error: ["tombstones go", "skip what is compacted"],
     a_watcher_misses_and_repeats_nothing_across_kill_9: ["resume at the present", "resume one too early"],
     progress_is_never_ahead_of_events: ["progress whatever lags"],
-    a_restored_store_never_shows_a_revision_again: ["keep the revision"],
-    leases_and_what_they_hold_outlive_kill_9: ["forget leases", "forget keys of leases"],
+    a_restored_store_never_reuses_a_revision: ["keep the revision"],
+    leases_and_their_keys_survive_kill_9: ["forget leases", "forget keys of leases"],
     nothing_diverges_when_it_is_killed_while_it_defragments: ["apply twice", "skip one"],
 }
 
@@ -222,7 +222,7 @@ async def test_planted_bug_is_caught(
     promise: Promise, bug: str, start_knarr: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for owner, name, replacement in etcd_planted.BUGS[bug]:
-        if promise is a_restored_store_never_shows_a_revision_again:  # this process does the restore
+        if promise is a_restored_store_never_reuses_a_revision:  # this process does the restore
             monkeypatch.setattr(owner, name, replacement)
     started = []
 

@@ -32,8 +32,8 @@ def test_etcdctl_saves_a_snapshot(any_etcdctl: str, start_knarr: Any, tmp_path: 
     server = start_knarr()
     file = tmp_path / "snapshot"
     command = [any_etcdctl, "--endpoints", server.address, "snapshot", "save", str(file)]
-    done = subprocess.run(command, env={"ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=30)
-    assert done.returncode == 0, done.stderr
+    result = subprocess.run(command, env={"ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=30)
+    assert result.returncode == 0, result.stderr
     data = file.read_bytes()
     assert len(data) % 512 == 32
     assert hashlib.sha256(data[:-32]).digest() == data[-32:]

@@ -32,12 +32,12 @@ async def open_calls(channel: grpc.aio.Channel) -> list[Any]:
     await observing.read()
     locking = locks.Lock(lock_pb2.LockRequest(name=b"lock"))
     campaigning = elections.Campaign(election_pb2.CampaignRequest(name=b"election"))
-    await in_line(channel, b"lock/")
-    await in_line(channel, b"election/")
+    await wait_until_queued(channel, b"lock/")
+    await wait_until_queued(channel, b"election/")
     return [watch, renewing, observing, locking, campaigning]
 
 
-async def in_line(channel: grpc.aio.Channel, prefix: bytes) -> None:
+async def wait_until_queued(channel: grpc.aio.Channel, prefix: bytes) -> None:
     """Wait until a second key is queued behind the first."""
     request = rpc_pb2.RangeRequest(key=prefix, range_end=prefix + b"\xff", count_only=True)
     while (await rpc_pb2_grpc.KVStub(channel).Range(request)).count < 2:

@@ -55,7 +55,7 @@ def test_watchers_are_numbered_rejected_and_cancelled(channel: grpc.Channel) -> 
             response = watch.hear()
             return response.watch_id, response.created, response.canceled, response.cancel_reason
 
-        for create_request, answered in (
+        for create_request, expected in (
             ({}, (0, True, False, "")),
             ({"watch_id": 1}, (1, True, False, "")),
             ({}, (2, True, False, "")),
@@ -63,7 +63,7 @@ def test_watchers_are_numbered_rejected_and_cancelled(channel: grpc.Channel) -> 
             ({"range_end": b"a"}, (-1, True, True, "mvcc: watcher range is empty")),
         ):
             watch.create(key=b"k", **create_request)
-            assert answer() == answered, create_request
+            assert answer() == expected, create_request
         watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=99))  # an unknown watch ID gets no response
         watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=1))
         assert answer() == (1, False, True, "")

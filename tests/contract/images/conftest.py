@@ -66,8 +66,8 @@ class Runtime:
     async def ctl(self, *words: str | Path, stdin: bytes = b"", cwd: Path | None = None) -> Done:
         """``ctl image`` on this runtime."""
         command = ["ctl", "-r", self.endpoint, "image", *map(str, words)]
-        done = await asyncio.to_thread(preloaded.run, command, stdin, cwd=cwd, text=False)
-        return Done(done.returncode, done.stdout.decode("utf-8", "replace"), done.stderr.decode(), done.stdout)
+        result = await asyncio.to_thread(preloaded.run, command, stdin, cwd=cwd, text=False)
+        return Done(result.returncode, result.stdout.decode("utf-8", "replace"), result.stderr.decode(), result.stdout)
 
 
 @pytest.fixture
@@ -102,9 +102,9 @@ def tool() -> Callable[..., Awaitable[Done]]:
     async def call(program: str, *words: str | Path) -> Done:
         if shutil.which(program) is None:
             pytest.skip(f"{program} is not installed")
-        done = await run(program, *words)
-        assert done.code == 0, done.err
-        return done
+        result = await run(program, *words)
+        assert result.code == 0, result.err
+        return result
 
     return call
 

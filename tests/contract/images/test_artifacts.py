@@ -40,10 +40,10 @@ def put_artifact(
     base = f"http://{registry}/v2/{repository}"
     config, layer = b"{}", f"the content of {kind}".encode()
     for blob in (config, layer):
-        place = send("POST", f"{base}/blobs/uploads/", b"")["Location"]
-        place = place if place.startswith("http") else f"http://{registry}{place}"
+        location = send("POST", f"{base}/blobs/uploads/", b"")["Location"]
+        location = location if location.startswith("http") else f"http://{registry}{location}"
         digest = f"sha256:{hashlib.sha256(blob).hexdigest()}"
-        send("PUT", f"{place}{'&' if '?' in place else '?'}digest={digest}", blob)
+        send("PUT", f"{location}{'&' if '?' in location else '?'}digest={digest}", blob)
     described = [
         {"mediaType": media_type, "digest": f"sha256:{hashlib.sha256(blob).hexdigest()}", "size": len(blob)}
         for media_type, blob in ((EMPTY, config), ("text/plain", layer))
@@ -68,8 +68,8 @@ async def test_an_artifact_passes_through_unchanged_according_to_skopeo(
 ) -> None:
     digest = await push_artifact(registry, "chart", "v1", CHART)
     name, copy = f"{registry}/chart:v1", f"{registry}/copied/chart:v1"
-    done = await runtime.ctl("pull", name)
-    assert done.code == 0 and f"Digest: {digest}" in done.out, done.err
+    result = await runtime.ctl("pull", name)
+    assert result.code == 0 and f"Digest: {digest}" in result.out, result.err
     listed = await runtime.ctl("ls", "--artifacts", "--no-trunc")
     assert digest in listed.out and CHART in listed.out, listed.out
     (document,) = json.loads((await runtime.ctl("inspect", name)).out)
@@ -99,9 +99,9 @@ async def test_referrers_are_listed_copied_and_saved(
     chart = await push_artifact(registry, "x", "", CHART, subject)
 
     async def digests(*words: str) -> set[str]:
-        done = await runtime.ctl("referrers", "--format", "json", *words)
-        assert done.code == 0, done.err
-        return {descriptor["digest"] for descriptor in json.loads(done.out)}
+        result = await runtime.ctl("referrers", "--format", "json", *words)
+        assert result.code == 0, result.err
+        return {descriptor["digest"] for descriptor in json.loads(result.out)}
 
     assert await digests(name) == set()
     assert await digests(name, "--remote") == {signature, chart}

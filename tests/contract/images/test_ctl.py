@@ -75,13 +75,13 @@ async def test_other_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> None
     text = b"FROM scratch\nLABEL a=b\n"
     assert (await runtime.ctl("build", "-t", "one", "-", stdin=text)).code == 0
     (kubia / "Other").write_text("FROM scratch\nARG X\nLABEL x=$X\nCOPY app.py /\n")
-    done = await runtime.ctl(
+    result = await runtime.ctl(
         "build", "-t", "two", "-f", "Other", "--build-arg", "X=1", "--label", "l=m", ".", cwd=kubia
     )
-    assert done.code == 0, done.err
+    assert result.code == 0, result.err
     assert runtime.subsystem.store.get("two").config.labels == {"x": "1", "l": "m"}
-    done = await runtime.ctl("build", "-t", "three", "-f", "-", kubia, stdin=b"FROM scratch\nCOPY app.py /three\n")
-    assert done.code == 0, done.err
+    result = await runtime.ctl("build", "-t", "three", "-f", "-", kubia, stdin=b"FROM scratch\nCOPY app.py /three\n")
+    assert result.code == 0, result.err
     with tarfile.open(tmp_path / "c.tar.gz", "w:gz") as tar:
         tar.add(kubia / "Other", "Dockerfile")
         tar.add(kubia / "app.py", "app.py")
@@ -100,8 +100,8 @@ async def test_additional_contexts(runtime: Any, kubia: Path, tmp_path: Path) ->
     assert (await runtime.ctl("build", "-t", "second", "-f", "-", kubia, stdin=b"FROM scratch\nCOPY . /\n")).code == 0
     before = {image.id for image in runtime.subsystem.store.images()}
     flags = ["--build-context", f"one={tmp_path}/more", "--build-context", "two=docker-image://second"]
-    done = await runtime.ctl("build", "-t", "all", "-f", "-", *flags, kubia, stdin=text)
-    assert done.code == 0, done.err
+    result = await runtime.ctl("build", "-t", "all", "-f", "-", *flags, kubia, stdin=text)
+    assert result.code == 0, result.err
     contents = {
         p.name: p.read_text() for lower in await runtime.subsystem.store.lower_dirs("all") for p in lower.iterdir()
     }
@@ -110,8 +110,8 @@ async def test_additional_contexts(runtime: Any, kubia: Path, tmp_path: Path) ->
     assert {image.id for image in runtime.subsystem.store.images()} == before | {built.id}
     again = await runtime.ctl("build", "-q", "-f", "-", "--cache-to=type=inline", *flags, kubia, stdin=text)
     assert again.out.strip() == built.id
-    done = await runtime.ctl("build", "--build-context", f"one={tmp_path}/none", kubia)
-    assert (done.code, done.err) == (1, f"error: --build-context: there is no directory {tmp_path}/none\n")
+    result = await runtime.ctl("build", "--build-context", f"one={tmp_path}/none", kubia)
+    assert (result.code, result.err) == (1, f"error: --build-context: there is no directory {tmp_path}/none\n")
 
 
 @pytest.mark.parametrize(
@@ -142,38 +142,38 @@ async def test_errors_get_a_message_and_exit_code_1(
     def fill(text: str) -> str:
         return text.replace("DIR", str(kubia)).replace("REGISTRY", registry)
 
-    done = await runtime.ctl(*map(fill, words))
-    assert done.code == 1
-    assert done.err.startswith("error: ")
-    assert fill(says) in done.err
-    assert "Traceback" not in done.err
+    result = await runtime.ctl(*map(fill, words))
+    assert result.code == 1
+    assert result.err.startswith("error: ")
+    assert fill(says) in result.err
+    assert "Traceback" not in result.err
     assert runtime.subsystem.store.images() == []
     assert not (kubia / "x").exists()
 
 
 async def test_an_unknown_instruction_is_named_with_its_line(runtime: Any, kubia: Path) -> None:
     (kubia / "Dockerfile").write_text("FROM scratch\n\nCOPPY app.py /\n")
-    done = await runtime.ctl("build", "-t", "x", kubia)
-    assert (done.code, done.err) == (1, "error: Dockerfile:3: unknown instruction COPPY; did you mean COPY?\n")
+    result = await runtime.ctl("build", "-t", "x", kubia)
+    assert (result.code, result.err) == (1, "error: Dockerfile:3: unknown instruction COPPY; did you mean COPY?\n")
 
 
 async def test_without_a_runtime_the_error_suggests_a_remedy(runtime: Any, short_dir: Path) -> None:
     runtime.endpoint = f"unix://{short_dir}/none.sock"
-    done = await runtime.ctl("ls")
-    assert done.code == 1
-    assert f"cannot connect to a container runtime at {runtime.endpoint}" in done.err
-    assert "ctl up" in done.err
+    result = await runtime.ctl("ls")
+    assert result.code == 1
+    assert f"cannot connect to a container runtime at {runtime.endpoint}" in result.err
+    assert "ctl up" in result.err
 
 
 async def test_a_build_is_exported(runtime: Any, kubia: Path, tmp_path: Path) -> None:
     (kubia / "Dockerfile").write_text("FROM scratch\nCOPY app.py /d/app.py\n")
     out = tmp_path / "out"
-    done = await runtime.ctl(
+    result = await runtime.ctl(
         "build", "--explain", "-t", "x", kubia, "-o", out, "-o", f"type=tar,dest={tmp_path}/x.tar",
         "-o", f"type=oci,dest={tmp_path}/x.oci",
     )  # fmt: skip
-    assert done.code == 0, done.err
-    assert " ---> Cache miss: no step at this position was built before\n" in done.out
+    assert result.code == 0, result.err
+    assert " ---> Cache miss: no step at this position was built before\n" in result.out
     assert (out / "d/app.py").read_text() == APP
     with tarfile.open(tmp_path / "x.tar") as tar:
         assert tar.getnames() == ["d", "d/app.py"]
@@ -188,8 +188,8 @@ async def test_a_build_is_exported(runtime: Any, kubia: Path, tmp_path: Path) ->
 async def test_lists_are_filtered_and_formatted_as_in_docker(runtime: Any, tmp_path: Path) -> None:
     async def build(name: str, *flags: str) -> str:
         ignored = ("--rm", "--cache-from", "here/one", "--provenance=false")
-        done = await runtime.ctl("build", "-q", "-t", name, *ignored, *flags, tmp_path)
-        return str(done.out.strip())
+        result = await runtime.ctl("build", "-q", "-t", name, *ignored, *flags, tmp_path)
+        return str(result.out.strip())
 
     (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /\nENV A=1\n")
     old = await build("here/one:v1", "--label", "kind=old")
@@ -197,9 +197,9 @@ async def test_lists_are_filtered_and_formatted_as_in_docker(runtime: Any, tmp_p
     await runtime.ctl("tag", "here/one:v1", "two")
 
     async def ls(*words: str) -> list[str]:
-        done = await runtime.ctl("ls", "--format", "{{.Repository}}:{{.Tag}}", *words)
-        assert done.code == 0, done.err
-        return sorted(done.out.split())
+        result = await runtime.ctl("ls", "--format", "{{.Repository}}:{{.Tag}}", *words)
+        assert result.code == 0, result.err
+        return sorted(result.out.split())
 
     assert await ls() == ["<none>:<none>", "here/one:v1", "two:latest"]
     assert await ls("--filter", "dangling=true") == await ls("--filter", "label=kind=old") == ["<none>:<none>"]

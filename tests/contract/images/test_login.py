@@ -56,8 +56,8 @@ async def test_a_login_serves_push_pull_and_build_until_the_logout(
     file = home / ".docker/config.json"
     await tool("skopeo", "inspect", "--tls-verify=false", "--authfile", file, f"docker://{guarded}/x")
 
-    gone = await runtime.ctl("logout", guarded)
-    assert (gone.code, gone.out) == (0, f"Removing login credentials for {guarded}\n")
+    logout = await runtime.ctl("logout", guarded)
+    assert (logout.code, logout.out) == (0, f"Removing login credentials for {guarded}\n")
     assert json.loads(file.read_text()) == {"auths": {}}
     assert (await runtime.ctl("pull", f"{guarded}/x")).code == 1
 
@@ -75,5 +75,5 @@ async def test_login_names_the_missing_input(
     runtime: Any, words: list[str], says: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
-    done = await runtime.ctl("login", "localhost:1", *words)
-    assert (done.code, says in done.err) == (1, True), done.err
+    result = await runtime.ctl("login", "localhost:1", *words)
+    assert (result.code, says in result.err) == (1, True), result.err

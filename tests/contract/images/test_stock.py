@@ -27,15 +27,15 @@ DOCKERFILE = 'FROM scratch\nCOPY a /d/a\nCOPY b /d/b\nENTRYPOINT ["/d/a"]\n'
 
 async def test_push_to_and_pull_from_a_stock_registry(runtime: Any, stock: str, build: Call, tool: Call) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
-    done = await runtime.ctl("push", "x", f"{stock}/a/x:v1")
-    assert done.code == 0, done.err
+    result = await runtime.ctl("push", "x", f"{stock}/a/x:v1")
+    assert result.code == 0, result.err
     again = await runtime.ctl("push", "x", f"{stock}/a/x:v1")
     assert again.out.count("Already exists") == 3
     mounted = await runtime.ctl("push", "x", f"{stock}/b/x:v1")
     assert mounted.out.count("Mounted from another repository") >= 2
     await runtime.images.Remove(pb.RemoveRequest(image=image_id, force=True))
-    done = await runtime.ctl("pull", f"{stock}/b/x:v1")
-    assert done.code == 0, done.err
+    result = await runtime.ctl("pull", f"{stock}/b/x:v1")
+    assert result.code == 0, result.err
     assert runtime.subsystem.store.get(f"{stock}/b/x:v1").id == image_id
     missing = await runtime.ctl("pull", f"{stock}/b/x:v2")
     assert (missing.code, "not found in registry" in missing.err) == (1, True)
@@ -57,15 +57,15 @@ async def test_an_image_of_a_stock_registry_moves_to_ours_and_back(
 async def test_layout_directories_both_ways(runtime: Any, build: Call, tool: Call, tmp_path: Path) -> None:
     image_id = await build("x", DOCKERFILE, FILES)
     knarr_path, skopeo_path = tmp_path / "ours", tmp_path / "theirs"
-    done = await runtime.ctl("save", "--format", "oci-dir", "-o", knarr_path, "x")
-    assert done.code == 0, done.err
+    result = await runtime.ctl("save", "--format", "oci-dir", "-o", knarr_path, "x")
+    assert result.code == 0, result.err
     assert sorted(p.name for p in knarr_path.iterdir()) == ["blobs", "index.json", "oci-layout"]
     await tool("umoci", "unpack", "--image", f"{knarr_path}:latest", f"{tmp_path}/bundle")
     assert (tmp_path / "bundle/rootfs/d/b").read_bytes() == FILES["b"]
     await tool("skopeo", "copy", f"oci:{knarr_path}:latest", f"oci:{skopeo_path}:y/z:v1")
     await runtime.images.Remove(pb.RemoveRequest(image="x"))
-    done = await runtime.ctl("load", "-i", skopeo_path)
-    assert (done.code, done.out) == (0, "Loaded image: y/z:v1\n"), done.err
+    result = await runtime.ctl("load", "-i", skopeo_path)
+    assert (result.code, result.out) == (0, "Loaded image: y/z:v1\n"), result.err
     assert runtime.subsystem.store.get("y/z:v1").id == image_id
     assert (await runtime.ctl("save", "--format", "oci-dir", "-o", knarr_path, "y/z:v1")).code == 1
     (skopeo_path / "index.json").write_text("{")
@@ -97,12 +97,12 @@ async def test_an_index_passes_through_intact(
     )
     with await asyncio.to_thread(urllib.request.urlopen, request) as response:
         assert response.status == 201
-    done = await runtime.ctl("pull", "--all-platforms", f"{registry}/x:all")
-    assert done.code == 0, done.err
-    done = await runtime.ctl("push", f"{registry}/x:all", f"{stock}/x:all")
-    assert done.code == 0, done.err
-    seen = await tool("skopeo", "inspect", "--raw", "--tls-verify=false", f"docker://{stock}/x:all")
-    assert seen.raw == index
+    result = await runtime.ctl("pull", "--all-platforms", f"{registry}/x:all")
+    assert result.code == 0, result.err
+    result = await runtime.ctl("push", f"{registry}/x:all", f"{stock}/x:all")
+    assert result.code == 0, result.err
+    inspected = await tool("skopeo", "inspect", "--raw", "--tls-verify=false", f"docker://{stock}/x:all")
+    assert inspected.raw == index
     await tool("skopeo", "copy", "--all", "--src-tls-verify=false", f"docker://{stock}/x:all", f"oci:{tmp_path}/all:x")
 
 

@@ -28,11 +28,11 @@ async def push(runtime: Any, name: str, target: str) -> str:
 async def test_skopeo_reads_what_we_pushed(runtime: Any, registry: str, build: Call, tool: Call) -> None:
     await build("x", DOCKERFILE, FILES)
     digest = await push(runtime, "x", f"{registry}/x:v1")
-    done = await tool("skopeo", "inspect", "--tls-verify=false", f"docker://{registry}/x:v1")
-    seen = json.loads(done.out)
-    assert (seen["Digest"], len(seen["Layers"]), seen["Env"][-1]) == (digest, 3, "X=y")
-    done = await tool("skopeo", "list-tags", "--tls-verify=false", f"docker://{registry}/x")
-    assert json.loads(done.out)["Tags"] == ["v1"]
+    result = await tool("skopeo", "inspect", "--tls-verify=false", f"docker://{registry}/x:v1")
+    inspected = json.loads(result.out)
+    assert (inspected["Digest"], len(inspected["Layers"]), inspected["Env"][-1]) == (digest, 3, "X=y")
+    result = await tool("skopeo", "list-tags", "--tls-verify=false", f"docker://{registry}/x")
+    assert json.loads(result.out)["Tags"] == ["v1"]
 
 
 @pytest.mark.parametrize(

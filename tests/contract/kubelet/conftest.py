@@ -47,8 +47,8 @@ NO_HOUSEKEEPING = ("--eviction-hard=", "--image-gc-high-threshold=100")
 
 
 def _closure(program: Path) -> set[Path]:
-    listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
-    return {Path(path) for path in re.findall(r"(/\S+) \(0x", listed)}
+    ldd = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
+    return {Path(path) for path in re.findall(r"(/\S+) \(0x", ldd)}
 
 
 @pytest.fixture(scope="session")
@@ -186,8 +186,8 @@ def _cri_runtime(work: Path, pod_cidr: str) -> RuntimeProcess:
 async def _load(runtime: RuntimeProcess, image: Path) -> None:
     if runtime.name == "containerd":
         command = ["ctr", "-a", str(runtime.socket), "-n", "k8s.io", "images", "import", str(image)]
-        done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
+        result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stderr
         return
     from knarr.rpc.serving import open_channel
     from protos.knarr import images_pb2, images_pb2_grpc
@@ -215,9 +215,9 @@ def work() -> Iterator[Path]:
     """The directory of a module's node."""
     if os.geteuid() != 0:
         pytest.skip("needs root")
-    place = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))  # short, because socket paths are limited in length
-    yield place
-    shutil.rmtree(place, ignore_errors=True)
+    directory = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))  # short, because socket paths are limited in length
+    yield directory
+    shutil.rmtree(directory, ignore_errors=True)
 
 
 @pytest_asyncio.fixture(params=["containerd", "cri_runtime"], scope="module", loop_scope="module")
@@ -225,9 +225,9 @@ async def runtime(request: pytest.FixtureRequest, image_tar: Path, work: Path) -
     """A running runtime that has ``IMAGE``."""
     number = NetworkNumber()
     make = {"containerd": _containerd, "cri_runtime": _cri_runtime}[request.param]
-    place = work / request.param[:3]  # each also has its own control plane, whose data is stored there
-    place.mkdir()
-    process = make(place, f"10.251.{number.value}.0/24")
+    directory = work / request.param[:3]  # each also has its own control plane, whose data is stored there
+    directory.mkdir()
+    process = make(directory, f"10.251.{number.value}.0/24")
     await process.start()
     try:
         await _load(process, image_tar)
@@ -239,7 +239,7 @@ async def runtime(request: pytest.FixtureRequest, image_tar: Path, work: Path) -
         process.kill(signal.SIGTERM)
         if process.name == "cri_runtime":
             _spawn([*process.command, "--teardown"], process.log_path).wait(60)
-        shutil.rmtree(place, ignore_errors=True)  # the disk may be small, and the next runtime uses it too
+        shutil.rmtree(directory, ignore_errors=True)  # the disk may be small, and the next runtime uses it too
         number.close()
 
 

@@ -38,11 +38,11 @@ def work() -> Iterator[Path]:
     """A small disk."""
     if os.geteuid() != 0:
         pytest.skip("needs root")
-    place = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", place], check=True)
-    yield place
-    subprocess.run(["umount", "--lazy", place], check=True)
-    shutil.rmtree(place)
+    directory = Path(tempfile.mkdtemp(prefix="kt-", dir="/tmp"))
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", directory], check=True)
+    yield directory
+    subprocess.run(["umount", "--lazy", directory], check=True)
+    shutil.rmtree(directory)
 
 
 @pytest.fixture(autouse=True)
@@ -76,7 +76,7 @@ async def _events(plane: Any, reason: str) -> list[str]:
     return [event.message for event in (await plane.client.list(core.Event)).items if event.reason == reason]
 
 
-async def _packed(folder: Path) -> bool:
+async def _has_rotated_logs(folder: Path) -> bool:
     """Whether there are a current log, a compressed older one, and the most recently rotated one."""
     names = sorted(path.name for path in folder.iterdir())
     return names[0] == "0.log" and [name.endswith(".gz") for name in names] == [False, True, False]
@@ -103,7 +103,7 @@ async def test_logs_are_rotated_and_read_as_one(plane: Any, manifest: Manifest, 
     assert received.splitlines() == expected
     uid = (await plane.pod("talker")).metadata.uid
     files = logs / f"default_talker_{uid}/main"
-    await plane.until(lambda: _packed(files))  # the kubelet may be rotating still
+    await plane.until(lambda: _has_rotated_logs(files))  # the kubelet may be rotating still
     retained = (await _log(plane, "talker")).splitlines()
     assert 300 < len(retained) < count
     assert retained == expected[-len(retained) :]

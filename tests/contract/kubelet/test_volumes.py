@@ -204,10 +204,10 @@ async def test_a_storage_driver_mounts_volumes(plane: Any, manifest: Manifest, t
 async def test_a_pod_gets_the_devices_that_it_claims(
     plane: Any, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = plane.runtime.socket.parent
+    directory = plane.runtime.socket.parent
     if plane.runtime.name == "containerd":
         pytest.skip("containerd 1.6 knows no devices by name")
-    driver = Gpus(plane.client, place / "cdi", place / "kubelet/plugins_registry/gpu.sock")
+    driver = Gpus(plane.client, directory / "cdi", directory / "kubelet/plugins_registry/gpu.sock")
     await driver.start("test-node", "a", "b")
     request = {"name": "one", "exactly": {"deviceClassName": "gpu"}}
     head = {"apiVersion": "resource.k8s.io/v1", "metadata": {"name": "gpu", "namespace": "default"}}
@@ -233,7 +233,7 @@ async def test_a_pod_gets_the_devices_that_it_claims(
     assert [call for call, _ in driver.received].count("unprepare") == 1
     for name in (first[1], third):
         await plane.client.delete(core.Pod, name, namespace="default")
-    await plane.until(lambda: _nothing_in(place / "kubelet/pods"))
+    await plane.until(lambda: _nothing_in(directory / "kubelet/pods"))
 
     async def released() -> bool:
         return not (await plane.client.list(ResourceClaim, "default")).items

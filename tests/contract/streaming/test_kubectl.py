@@ -32,7 +32,7 @@ POD = {
     "spec": {"containers": [{"name": "c", "stdin": True, "image": "i"}]},
     "status": {"phase": "Running"},
 }
-ANSWERS: dict[str, Any] = {
+RESPONSES: dict[str, Any] = {
     "/api": {"kind": "APIVersions", "versions": ["v1"]},
     "/apis": {"kind": "APIGroupList", "apiVersion": "v1", "groups": []},
     "/api/v1": {
@@ -75,8 +75,8 @@ class Cluster:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
-        if path in ANSWERS:
-            body = response(200, body=json.dumps(ANSWERS[path])).replace(b"text/plain", b"application/json")
+        if path in RESPONSES:
+            body = response(200, body=json.dumps(RESPONSES[path])).replace(b"text/plain", b"application/json")
             writer.write(body)
             return
         verb = path.rpartition("/")[2]

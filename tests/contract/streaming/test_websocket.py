@@ -125,12 +125,12 @@ async def test_a_client_that_does_not_read_blocks_the_process_instead_of_growing
     )
     session = await opened.get()
     async with asyncio.timeout(60):
-        await asyncio.to_thread(wait_until_still, session.process.pid)
+        await asyncio.to_thread(wait_until_blocked, session.process.pid)
     assert 0 < written(session.process.pid) < 50_000_000
     writer.close()
 
 
-def wait_until_still(pid: int) -> None:
+def wait_until_blocked(pid: int) -> None:
     """Wait until the process has started writing and then written nothing for a while."""
     before = 0
     while before != (before := written(pid)) or not before:

@@ -138,7 +138,7 @@ class Cluster:
         if f"run={namespace}" not in args:  # this selector stands in for the namespace, with -A
             args.insert(0, f"--namespace={namespace}")
         if client == "kubectl" or command.startswith("kubectl "):
-            done = subprocess.run(
+            result = subprocess.run(
                 [*self._kubectl, *args],
                 input="y\n",
                 capture_output=True,
@@ -148,7 +148,7 @@ class Cluster:
                 timeout=60,
                 check=False,
             )
-            code, stderr = done.returncode, done.stderr
+            code, stderr = result.returncode, result.stderr
         else:
             assert self._worker.stdin and self._worker.stdout
             flags = [f"--state-dir={self._workdir}", *([FULL_PATH] if client == "full" else [])]
