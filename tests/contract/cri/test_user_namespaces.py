@@ -15,7 +15,7 @@ pytestmark = pytest.mark.root
 FIRST, COUNT = 200_000, 65_536
 
 
-def assert_rejected(call: Any) -> grpc.StatusCode:
+def rejection_code(call: Any) -> grpc.StatusCode:
     with pytest.raises(grpc.RpcError) as caught:
         call()
     return caught.value.code()
@@ -182,13 +182,13 @@ def _pid_mode(config: cri.ContainerConfig, mode: int) -> None:
     ],
 )
 def test_invalid_user_namespaces_are_rejected(runtime: Any, fields: Any) -> None:
-    assert assert_rejected(lambda: runtime.run_sandbox(_config(runtime, **fields))) is grpc.StatusCode.INVALID_ARGUMENT
+    assert rejection_code(lambda: runtime.run_sandbox(_config(runtime, **fields))) is grpc.StatusCode.INVALID_ARGUMENT
 
 
 def test_mounts_whose_id_mappings_differ_from_the_pods_are_rejected(runtime: Any, pod: Any, tmp_path: Path) -> None:
     other = [_mapping(300_000)]
     mount = cri.Mount(container_path="/x", host_path=str(tmp_path), uidMappings=other, gidMappings=other)
     config = runtime.container_config("true", mounts=[mount])
-    assert assert_rejected(lambda: runtime.create(pod, config)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert rejection_code(lambda: runtime.create(pod, config)) is grpc.StatusCode.INVALID_ARGUMENT
     plain = runtime.run_sandbox()
-    assert assert_rejected(lambda: runtime.create(plain, config)) is grpc.StatusCode.INVALID_ARGUMENT
+    assert rejection_code(lambda: runtime.create(plain, config)) is grpc.StatusCode.INVALID_ARGUMENT

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.root
 IMAGE = "contract:1"
 
 
-def assert_rejected(call: Any) -> grpc.StatusCode:
+def rejection_code(call: Any) -> grpc.StatusCode:
     with pytest.raises(grpc.RpcError) as caught:
         call()
     return caught.value.code()
@@ -60,7 +60,7 @@ def test_an_image_volume_with_a_sub_path(runtime: Any, sandbox: Any) -> None:
 )
 def test_image_volumes_that_are_refused(runtime: Any, sandbox: Any, fields: Any, code: grpc.StatusCode) -> None:
     config = runtime.container_config("true", mounts=[_volume(**fields)])
-    assert assert_rejected(lambda: runtime.create(sandbox, config)) is code
+    assert rejection_code(lambda: runtime.create(sandbox, config)) is code
 
 
 def test_every_metric_has_the_labels_of_its_descriptor(runtime: Any, sandbox: Any) -> None:
@@ -108,7 +108,7 @@ def test_resources_of_a_pod(runtime: Any, sandbox: Any) -> None:
     request = cri.UpdatePodSandboxResourcesRequest(pod_sandbox_id=sandbox[0], resources=resources)
     runtime.cri.UpdatePodSandboxResources(request)
     request.pod_sandbox_id = "nobody"
-    assert assert_rejected(lambda: runtime.cri.UpdatePodSandboxResources(request)) is grpc.StatusCode.NOT_FOUND
+    assert rejection_code(lambda: runtime.cri.UpdatePodSandboxResources(request)) is grpc.StatusCode.NOT_FOUND
 
 
 def test_an_image_that_is_a_volume_survives_its_removal(mortal: Any) -> None:
