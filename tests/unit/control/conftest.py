@@ -28,7 +28,7 @@ from raftstore.client import Client as Etcd
 
 @pytest.fixture(scope="session")
 def workdir() -> Iterator[Path]:
-    """A short directory: unix sockets below it must fit."""
+    """A directory with a short path, because Unix socket paths have a length limit."""
     path = Path(tempfile.mkdtemp(prefix="kcp-", dir="/tmp"))
     yield path
     shutil.rmtree(path, ignore_errors=True)
@@ -75,14 +75,14 @@ class Store:
             self._process = subprocess.Popen(command, stdout=log, stderr=log)
 
     def stop(self) -> None:
-        """SIGKILL: a store must stand that."""
+        """Stop the store with SIGKILL, which it must survive."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
     async def wipe(self) -> None:
-        """Delete every key, once the store answers."""
-        async with Etcd([self.url], timeout_s=60) as etcd:  # a busy machine starts it slowly
+        """Delete every key, once the store responds."""
+        async with Etcd([self.url], timeout_s=60) as etcd:  # the store starts slowly on a busy host
             await etcd.delete_range(b"\0", b"\0")
 
 
@@ -139,8 +139,8 @@ def stores(workdir: Path) -> Iterator[dict[str, Store]]:
     """One store of each kind for the whole session, started on first use."""
     by_kind = {kind: Store(kind, workdir / kind) for kind in ("etcd", "raftstore")}
     yield by_kind
-    for each in by_kind.values():
-        each.stop()
+    for instance in by_kind.values():
+        instance.stop()
 
 
 @pytest.fixture
@@ -199,7 +199,7 @@ class Authority:
         )
 
     def issue(self, user: str, *groups: str, host: str = "localhost") -> TLS:
-        """A certificate of CN ``user`` and O ``groups``, good for ``host`` and 127.0.0.1 too."""
+        """A certificate with CN ``user`` and O ``groups``, also valid for ``host`` and 127.0.0.1."""
         key = ec.generate_private_key(ec.SECP256R1())
         attributes = [x509.NameAttribute(NameOID.ORGANIZATION_NAME, group) for group in groups]
         subject = x509.Name([*attributes, x509.NameAttribute(NameOID.COMMON_NAME, user)])
@@ -227,19 +227,19 @@ def authority(workdir: Path) -> Authority:
 
 @pytest.fixture
 def make_server() -> type[Server]:
-    """The Server class, for tests that need another than the usual one."""
+    """The Server class, for tests that need a custom configuration."""
     return Server
 
 
 @pytest.fixture(name="free_port")
 def _free_port() -> int:
-    """A port that nobody listens on."""
+    """An unused port."""
     return free_port()
 
 
 @pytest.fixture(scope="session")
 def address() -> Iterator[str]:
-    """An address of the loopback interface that does not begin with 127, for servers that stand for pods."""
+    """An address on the loopback interface outside 127.0.0.0/8, for servers that stand in for pods."""
     if os.geteuid():
         pytest.skip("adds an address to the loopback interface: run it as root")
     ip = f"198.51.{100 + os.getpid() // 250 % 100}.{1 + os.getpid() % 250}"

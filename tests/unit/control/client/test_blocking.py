@@ -1,4 +1,4 @@
-"""The client without an event loop goes through what the other one goes through, and tells the same."""
+"""The blocking client handles the same situations as the asynchronous client, and reports the same errors."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Coroutine
@@ -24,25 +24,25 @@ LARGE_BYTES = 5 << 20
 
 
 class Cluster(ClusterServicer):
-    """Knows who is connected, and no pods."""
+    """A fake API server that has no pods."""
 
     async def Version(self, request: pb.VersionRequest, context: Any) -> pb.VersionResponse:
-        """The client's address, which is its connection's."""
+        """Return the client's address, which identifies its connection."""
         return pb.VersionResponse(version=context.peer())
 
     async def Resources(self, request: pb.ResourcesRequest, context: Any) -> pb.ResourcesResponse:
-        """More than gRPC usually allows in a message."""
+        """Return a message larger than gRPC's default limit."""
         return pb.ResourcesResponse(resources=[pb.Resource(plural="x" * LARGE_BYTES)])
 
     async def Get(self, request: pb.GetRequest, context: Any) -> None:
-        """Nothing: refused in Kubernetes' words, or too late."""
+        """Fail with NotFound, or never respond."""
         if request.name == "late":
             await asyncio.Event().wait()
         await abort(context, not_found(by_name("pods"), request.name))
 
 
 class Server:
-    """Serves at one address, again and again."""
+    """A server that can be restarted at the same address."""
 
     def __init__(self, tls: TLS) -> None:
         self._tls, self.address = tls, "127.0.0.1:0"
@@ -72,11 +72,11 @@ def blocking(request: pytest.FixtureRequest) -> bool:
 
 
 def wait_for(blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
-    """The outcome of a client's call; a blocking one must not stop the server, which is in our loop."""
+    """Await a client call. A blocking call runs in a thread, because the server shares this event loop."""
     return asyncio.to_thread(run_blocking, call) if blocking else call
 
 
-async def test_calls_share_a_connection_until_the_server_starts_again(
+async def test_calls_share_a_connection_until_the_server_restarts(
     server: Server, authority: Any, blocking: bool
 ) -> None:
     client, seen = Client(server.address, authority.issue("admin"), blocking=blocking), []
@@ -89,13 +89,13 @@ async def test_calls_share_a_connection_until_the_server_starts_again(
     assert seen[0] == seen[1] != seen[2] == seen[3]
 
 
-async def test_answers_may_be_large_negative_and_late(server: Server, authority: Any, blocking: bool) -> None:
+async def test_large_responses_errors_and_timeouts_are_handled(server: Server, authority: Any, blocking: bool) -> None:
     client = Client(server.address, authority.issue("admin"), timeout_s=5, blocking=blocking)
     [resource] = await wait_for(blocking, client.resources())
     assert len(resource.plural) == LARGE_BYTES
-    with pytest.raises(errors.NotFound, match='pods "a" not found') as refused:
+    with pytest.raises(errors.NotFound, match='pods "a" not found') as caught:
         await wait_for(blocking, client.get(Pod, "a"))
-    assert refused.value.details.name == "a"
+    assert caught.value.details.name == "a"
     await client.aclose()
     client = Client(server.address, authority.issue("admin"), timeout_s=0.1, blocking=blocking)
     with pytest.raises(errors.Timeout, match="did not respond in time"):
@@ -106,51 +106,58 @@ async def test_answers_may_be_large_negative_and_late(server: Server, authority:
 async def test_a_connection_fails_unless_both_sides_trust_each_other(
     server: Server, authority: Any, tmp_path: Path, blocking: bool
 ) -> None:
-    ours, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
+    trusted, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
     messages = {
-        TLS(ours.cert, ours.key, other.ca): "SSL",
-        TLS(other.cert, other.key, ours.ca): "rejected the client certificate" if blocking else "cannot be reached",
+        TLS(trusted.cert, trusted.key, other.ca): "SSL",
+        TLS(other.cert, other.key, trusted.ca): "rejected the client certificate" if blocking else "cannot be reached",
     }
-    for tls, why in messages.items():
+    for tls, message in messages.items():
         client = Client(server.address, tls, blocking=blocking)
-        with pytest.raises(errors.Unavailable, match=why):
+        with pytest.raises(errors.Unavailable, match=message):
             await wait_for(blocking, client.version())
         await client.aclose()
 
 
-def test_a_certificate_that_cannot_be_used_is_named(authority: Any, tmp_path: Path) -> None:
-    ours, garbage = authority.issue("admin"), tmp_path / "garbage"
+def test_an_unusable_certificate_is_reported_with_its_path(authority: Any, tmp_path: Path) -> None:
+    trusted, garbage = authority.issue("admin"), tmp_path / "garbage"
     garbage.write_text("no certificate")
     for tls in (
-        TLS(garbage, ours.key, ours.ca),
-        TLS(ours.cert, ours.key, garbage),
-        TLS(ours.cert, tmp_path / "no", ours.ca),
+        TLS(garbage, trusted.key, trusted.ca),
+        TLS(trusted.cert, trusted.key, garbage),
+        TLS(trusted.cert, tmp_path / "no", trusted.ca),
     ):
         with pytest.raises(OSError, match=str(tmp_path)):
             Client("127.0.0.1:1", tls, blocking=True)
 
 
-async def test_tls_without_the_module_ssl_trusts_no_more(server: Server, authority: Any, tmp_path: Path) -> None:
-    ours, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
-    elsewhere = Server(authority.issue("stranger", host="elsewhere"))
-    await elsewhere.start()
+async def test_tls_without_the_ssl_module_still_verifies_certificates(
+    server: Server, authority: Any, tmp_path: Path
+) -> None:
+    trusted, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
+    wrong_host = Server(authority.issue("stranger", host="elsewhere"))
+    await wrong_host.start()
 
-    async def ask(address: str, cert: Path, key: Path, ca: Path) -> int:
+    async def fetch(address: str, cert: Path, key: Path, ca: Path) -> int:
         methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
         service = Service(address, methods, Files(str(cert), str(key), str(ca)))
         [resource] = (await service.Resources(pb.ResourcesRequest(), timeout=5)).resources
         service.close()
         return len(resource.plural)
 
-    def asked(*how: Any) -> Awaitable[int]:
-        return asyncio.to_thread(run_blocking, ask(*how))
+    def fetch_in_thread(*args: Any) -> Awaitable[int]:
+        return asyncio.to_thread(run_blocking, fetch(*args))
 
-    assert await asked(server.address, ours.cert, ours.key, ours.ca) == LARGE_BYTES
-    assert await asked(server.address.replace("127.0.0.1", "localhost"), ours.cert, ours.key, ours.ca) == LARGE_BYTES
+    assert await fetch_in_thread(server.address, trusted.cert, trusted.key, trusted.ca) == LARGE_BYTES
+    assert (
+        await fetch_in_thread(server.address.replace("127.0.0.1", "localhost"), trusted.cert, trusted.key, trusted.ca)
+        == LARGE_BYTES
+    )
     with pytest.raises(CallFailed, match="certificate verify failed"):
-        await asked(server.address, ours.cert, ours.key, other.ca)
+        await fetch_in_thread(server.address, trusted.cert, trusted.key, other.ca)
     with pytest.raises(CallFailed, match="ostname mismatch"):
-        await asked(elsewhere.address.replace("127.0.0.1", "localhost"), ours.cert, ours.key, ours.ca)
+        await fetch_in_thread(
+            wrong_host.address.replace("127.0.0.1", "localhost"), trusted.cert, trusted.key, trusted.ca
+        )
     with pytest.raises(CallFailed):
-        await asked(server.address, other.cert, other.key, ours.ca)
-    await elsewhere.stop()
+        await fetch_in_thread(server.address, other.cert, other.key, trusted.ca)
+    await wrong_host.stop()

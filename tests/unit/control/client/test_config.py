@@ -1,4 +1,4 @@
-"""The config file: what it says, and what is wrong with it."""
+"""Reading the config file, and reporting errors in it."""
 
 from pathlib import Path
 
@@ -44,7 +44,9 @@ def test_a_context_names_server_files_and_namespace(tmp_path: Path) -> None:
         (CONFIG.replace(", certificate-authority: pki/ca.crt", ""), None, "mutual TLS needs"),
     ],
 )
-def test_a_bad_config_is_reported_with_its_file(tmp_path: Path, text: str, context: str | None, message: str) -> None:
+def test_an_invalid_config_is_reported_with_its_path(
+    tmp_path: Path, text: str, context: str | None, message: str
+) -> None:
     path = tmp_path / "config"
     path.write_text(text)
     with pytest.raises(ConfigError, match=message) as caught:

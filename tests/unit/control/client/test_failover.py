@@ -1,4 +1,4 @@
-"""A client of several API servers goes on when the one it uses stops, dies or falls silent."""
+"""A client with several API servers fails over when the current one stops, crashes or hangs."""
 
 import asyncio
 import os
@@ -28,7 +28,7 @@ def store_kind() -> str:
 
 
 class Apiserver:
-    """One in a process of its own."""
+    """An apiserver in its own process."""
 
     def __init__(self, store_url: str, log: Path) -> None:
         self.address = f"127.0.0.1:{free_port()}"
@@ -41,8 +41,8 @@ class Apiserver:
 async def servers(store: Any, tmp_path: Path) -> AsyncIterator[list[Apiserver]]:
     instances = [Apiserver(store.url, tmp_path / "log") for _ in range(3)]
     try:
-        for each in instances:
-            async with Client(each.address) as client, asyncio.timeout(60):
+        for instance in instances:
+            async with Client(instance.address) as client, asyncio.timeout(60):
                 while True:
                     try:
                         await client.get(core.Service, "kubernetes", namespace="default")
@@ -51,9 +51,9 @@ async def servers(store: Any, tmp_path: Path) -> AsyncIterator[list[Apiserver]]:
                         await asyncio.sleep(0.1)
         yield instances
     finally:
-        for each in instances:
-            each.process.kill()
-            each.process.wait()
+        for instance in instances:
+            instance.process.kill()
+            instance.process.wait()
 
 
 def config(name: str) -> core.ConfigMap:
@@ -68,13 +68,13 @@ def stop(server: Apiserver) -> None:
     server.process.terminate()
 
 
-def silence(server: Apiserver) -> None:
+def suspend(server: Apiserver) -> None:
     os.kill(server.process.pid, signal.SIGSTOP)
 
 
 async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> None:
-    """Servers are lost in each way, while a writer goes on: every event comes once, and in order."""
-    addresses = [each.address for each in servers]
+    """One server hangs and another stops while a writer continues: every event arrives once, and in order."""
+    addresses = [server.address for server in servers]
     seen: list[str] = []
     watched: list[str] = []
     longest_s = 0.0
@@ -89,7 +89,7 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
                     watched.append(event.object.metadata.name)
 
     async def write(number: int) -> None:
-        """Create an object. After a lost answer, look whether it is there."""
+        """Create an object. If a response is lost, retry and treat AlreadyExists as success."""
         while True:
             try:
                 await client.create(config(f"c{number:03}"))
@@ -104,43 +104,43 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
         informer.add_handler(on_change)
         running = [tasks.create_task(informer.run()), tasks.create_task(watch(client))]
         await informer.synced()
-        losses: dict[int, Callable[[], None]] = {20: lambda: silence(servers[0]), 60: lambda: stop(servers[1])}
+        losses: dict[int, Callable[[], None]] = {20: lambda: suspend(servers[0]), 60: lambda: stop(servers[1])}
         for number in range(100):
             if number in losses:
                 losses[number]()
-            began = time.monotonic()
+            started = time.monotonic()
             await write(number)
-            longest_s = max(longest_s, time.monotonic() - began)
-        wanted = [f"c{number:03}" for number in range(100)]
+            longest_s = max(longest_s, time.monotonic() - started)
+        expected = [f"c{number:03}" for number in range(100)]
         deadline = time.monotonic() + 15
         while time.monotonic() < deadline and (len(seen) < 100 or len(watched) < 100):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
         for task in running:
             task.cancel()
-    assert seen == wanted and watched == wanted
+    assert seen == expected and watched == expected
     assert longest_s < 8, "a silent server is given up after 3 s"
 
 
-async def test_calls_go_on_at_once_when_a_server_dies(servers: list[Apiserver], tmp_path: Path) -> None:
-    """The second client learns of the other servers only from a file, which is written when it is open already."""
-    addresses, list_ = [each.address for each in servers], tmp_path / "apiservers"
-    async with Client(",".join(addresses)) as client, Client(addresses[0], more_servers=list_) as early:
+async def test_calls_fail_over_immediately_when_a_server_dies(servers: list[Apiserver], tmp_path: Path) -> None:
+    """The second client learns of the other servers only from a file that is written after it has connected."""
+    addresses, servers_file = [server.address for server in servers], tmp_path / "apiservers"
+    async with Client(",".join(addresses)) as client, Client(addresses[0], more_servers=servers_file) as early:
         await early.create(config("a"))
-        list_.write_text("\n".join(addresses))
+        servers_file.write_text("\n".join(addresses))
         kill(servers[0])
         servers[0].process.wait()
-        began = time.monotonic()
+        started = time.monotonic()
         assert (await early.get(core.ConfigMap, "a", namespace="default")).metadata.name == "a"
         assert (await client.get(core.ConfigMap, "a", namespace="default")).metadata.name == "a"
         await client.create(config("b"))
-        assert time.monotonic() - began < 2
+        assert time.monotonic() - started < 2
         kill(servers[1])
         kill(servers[2])
         with pytest.raises(errors.Unavailable, match="cannot be reached"):
             await client.get(core.ConfigMap, "a", namespace="default")
 
 
-def test_a_command_uses_the_server_that_answers(stores: dict[str, Any], tmp_path: Path) -> None:
+def test_a_blocking_client_uses_the_reachable_server(stores: dict[str, Any], tmp_path: Path) -> None:
     stores["raftstore"].start()
     server = Apiserver(stores["raftstore"].url, tmp_path / "log")
     client = Client([f"127.0.0.1:{free_port()}", server.address], blocking=True)
@@ -189,24 +189,24 @@ def test_a_write_is_repeated_only_if_it_was_not_sent(unsent: bool, tried: int) -
     assert run_blocking(servers.Create(None)) == "made" and calls[-1] == "b", "the next call avoids the lost server"
 
 
-def test_events_of_one_version_come_once_each() -> None:
+def test_events_of_one_revision_are_delivered_exactly_once() -> None:
     """The store can change many objects in one revision, and the connection can break between their events."""
 
     def event(version: int, is_end: bool = False) -> pb.WatchEvent:
         kind = pb.WatchEvent.BOOKMARK if is_end else pb.WatchEvent.DELETED
         return pb.WatchEvent(type=kind, resource_version=str(version), initial_events_end=is_end)
 
-    asked: list[str] = []
+    requested: list[str] = []
 
     class Server:
         def Watch(self, request: pb.WatchRequest, timeout: float | None) -> Any:
-            asked.append(request.resource_version)
+            requested.append(request.resource_version)
             return self.events(request.resource_version)
 
         async def events(self, since: str) -> Any:
             if since == "5":
                 yield event(7)
-                yield event(7)  # two of three that revision 9 brings
+                yield event(7)  # two of the three events of revision 9
                 yield event(7)
                 raise CallFailed("UNAVAILABLE", "gone")
             for version in (7, 7, 9):
@@ -214,18 +214,18 @@ def test_events_of_one_version_come_once_each() -> None:
 
     async def versions() -> list[str]:
         servers = Failover([Server, Server], None)
-        return [each.resource_version async for each in servers.Watch(pb.WatchRequest(resource_version="5"))]
+        return [item.resource_version async for item in servers.Watch(pb.WatchRequest(resource_version="5"))]
 
     assert run_blocking(versions()) == ["7", "7", "7", "9"]
-    assert asked == ["5", "7"]
+    assert requested == ["5", "7"]
 
 
-def test_a_followed_log_goes_on_after_its_last_line_elsewhere() -> None:
-    asked: list[LogRequest] = []
+def test_a_followed_log_resumes_after_its_last_line_on_another_server() -> None:
+    requests: list[LogRequest] = []
 
     class Server:
         def Log(self, request: LogRequest, timeout: float | None) -> Any:
-            asked.append(LogRequest.FromString(request.SerializeToString()))
+            requests.append(LogRequest.FromString(request.SerializeToString()))
             return self.lines(request.since_time_ns)
 
         async def lines(self, since_ns: int) -> Any:
@@ -235,17 +235,17 @@ def test_a_followed_log_goes_on_after_its_last_line_elsewhere() -> None:
                     if number == 2:
                         raise CallFailed("UNAVAILABLE", "gone")
 
-    async def read(**wanted: Any) -> list[bytes]:
+    async def read(**options: Any) -> list[bytes]:
         servers = Failover([Server, Server], None)
-        return [chunk.data async for chunk in servers.Log(LogRequest(tail_lines=9, **wanted))]
+        return [chunk.data async for chunk in servers.Log(LogRequest(tail_lines=9, **options))]
 
     assert run_blocking(read(follow=True)) == [b"0", b"1", b"2", b"3", b"4"]
-    assert [(each.since_time_ns, each.HasField("tail_lines")) for each in asked] == [(0, True), (3, False)]
-    with pytest.raises(CallFailed):  # it would seem to be whole
+    assert [(sent.since_time_ns, sent.HasField("tail_lines")) for sent in requests] == [(0, True), (3, False)]
+    with pytest.raises(CallFailed):  # otherwise the truncated log would look complete
         run_blocking(read())
 
 
-async def test_a_stream_begins_at_a_server_that_answers() -> None:
+async def test_a_stream_is_opened_on_a_reachable_server() -> None:
     class Call:
         async def write(self, message: str) -> None:
             self.heard = message
@@ -261,8 +261,8 @@ async def test_a_stream_begins_at_a_server_that_answers() -> None:
         def Exec(self) -> Call:
             return self.call
 
-    lost, living = Server(True), Server(False)
-    call = Failover([lambda: lost, lambda: living], None).Exec()
-    call.cancel()  # before it has begun
+    lost, healthy = Server(True), Server(False)
+    call = Failover([lambda: lost, lambda: healthy], None).Exec()
+    call.cancel()  # before the call has started
     await call.write("hello")
-    assert living.call.heard == "hello"
+    assert healthy.call.heard == "hello"

@@ -1,4 +1,4 @@
-"""Kubernetes' own API server answers in ways that ours does not. The answers here have its form."""
+"""Responses that kube-apiserver sends but knarr's apiserver does not, replayed through a fake transport."""
 
 import json
 from collections.abc import AsyncIterator, Sequence
@@ -15,7 +15,7 @@ from protos.k8s import core_v1_pb2 as core
 
 NODES = {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion": "7"}, "items": []}
 BUSY = {"kind": "Status", "apiVersion": "v1", "reason": "TooManyRequests", "code": 429, "message": "try again"}
-NOT_FRESH = {
+STALE_CACHE = {
     "kind": "Status",
     "apiVersion": "v1",
     "reason": "Timeout",
@@ -26,8 +26,8 @@ NOT_FRESH = {
 ADDED = {"type": "ADDED", "object": {"kind": "Node", "apiVersion": "v1", "metadata": {"name": "n1"}}}
 
 
-class Carrier:
-    """Gives the next answer to each request: a reply, or the events of a watch."""
+class FakeTransport:
+    """Returns the next canned response to each request: a reply, or the events of a watch."""
 
     def __init__(self, answers: Sequence[Any]) -> None:
         self.answers, self.calls, self.paused_s = list(answers), list[Call](), 0.0
@@ -44,7 +44,7 @@ class Carrier:
 
 
 class Body:
-    def __init__(self, carrier: Carrier, call: Call) -> None:
+    def __init__(self, carrier: FakeTransport, call: Call) -> None:
         self.carrier, self.call = carrier, call
 
     async def chunks(self) -> AsyncIterator[bytes]:
@@ -56,8 +56,8 @@ class Body:
         pass
 
 
-def client_on(carrier: Carrier) -> Client:
-    client = Client("", service=HttpCluster(carrier))  # type: ignore[arg-type]
+def client_on(transport: FakeTransport) -> Client:
+    client = Client("", service=HttpCluster(transport))  # type: ignore[arg-type]
     client._service.close = lambda: None
     return client
 
@@ -66,34 +66,34 @@ def busy(wait_s: str) -> Reply:
     return Reply(429, JSON, json.dumps(BUSY).encode(), retry_after=wait_s)
 
 
-async def test_a_request_is_repeated_when_the_server_asks_for_it() -> None:
-    carrier = Carrier([busy("1"), busy("2"), Reply(200, JSON, json.dumps(NODES).encode())])
-    async with client_on(carrier) as client:
+async def test_a_request_is_retried_according_to_retry_after() -> None:
+    transport = FakeTransport([busy("1"), busy("2"), Reply(200, JSON, json.dumps(NODES).encode())])
+    async with client_on(transport) as client:
         assert (await client.list(core.Node)).resource_version == "7"
-        assert carrier.paused_s == 3
-        for retry_after, times in (("1", RETRIES_MAX + 1), ("", 1)):  # a budget that forbids an eviction names no time
-            carrier.answers, carrier.calls = [busy(retry_after)] * times, []
+        assert transport.paused_s == 3
+        for retry_after, times in (("1", RETRIES_MAX + 1), ("", 1)):  # a blocked eviction has no Retry-After
+            transport.answers, transport.calls = [busy(retry_after)] * times, []
             with pytest.raises(errors.TooManyRequests):
                 await client.list(core.Node)
-            assert len(carrier.calls) == times
+            assert len(transport.calls) == times
 
 
-async def test_a_watch_begins_again_until_the_cache_is_fresh_enough() -> None:
-    stale = {"type": "ERROR", "object": NOT_FRESH}
-    carrier = Carrier([[stale], [stale], [ADDED, stale]])
-    async with client_on(carrier) as client, aclosing(client.watch(core.Node)) as events:
+async def test_a_watch_is_retried_until_the_cache_is_fresh_enough() -> None:
+    stale = {"type": "ERROR", "object": STALE_CACHE}
+    transport = FakeTransport([[stale], [stale], [ADDED, stale]])
+    async with client_on(transport) as client, aclosing(client.watch(core.Node)) as events:
         assert (await anext(events)).object.metadata.name == "n1"
-        with pytest.raises(errors.Timeout):  # the events go on only from a version, which the caller knows
+        with pytest.raises(errors.Timeout):  # after an event, the caller must resume from its last version
             await anext(events)
 
 
 async def test_a_watch_without_a_version_does_not_need_a_new_etcd() -> None:
-    """Kubernetes takes one with bookmarks for a list, which etcd before 3.4.31 does not support."""
-    carrier = Carrier([[ADDED]] * 3)
-    async with client_on(carrier) as client:
+    """Kubernetes treats such a watch as a list if it has bookmarks, which etcd before 3.4.31 does not support."""
+    transport = FakeTransport([[ADDED]] * 3)
+    async with client_on(transport) as client:
         for options in ({}, {"resource_version": "7"}, {"send_initial_events": True}):
             assert [event.type async for event in client.watch(core.Node, **options)] == ["ADDED"]
-    assert ["allowWatchBookmarks" in dict(call.query) for call in carrier.calls] == [False, True, True]
+    assert ["allowWatchBookmarks" in dict(call.query) for call in transport.calls] == [False, True, True]
 
 
 async def test_a_user_who_may_not_list_crds_learns_custom_kinds_from_discovery(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -106,6 +106,6 @@ async def test_a_user_who_may_not_list_crds_learns_custom_kinds_from_discovery(m
     replies = [
         Reply(code, JSON, json.dumps(body).encode()) for code, body in ((403, forbidden), (200, {}), (200, groups))
     ]
-    async with client_on(Carrier(replies)) as client:
+    async with client_on(FakeTransport(replies)) as client:
         assert await client.learn("widget")
     assert KNOWN.by_kind("a.example/v1", "Widget").namespaced

@@ -1,4 +1,4 @@
-"""Informers and leader election against a real apiserver on etcd, through restarts of it."""
+"""Informers and leader election against a real apiserver on etcd, including across apiserver restarts."""
 
 import asyncio
 import contextlib
@@ -27,7 +27,7 @@ def config_map(name: str, **labels: str) -> core.ConfigMap:
 
 
 class Recorder:
-    """A handler that writes down what it hears."""
+    """A handler that records its notifications."""
 
     def __init__(self) -> None:
         self.heard: list[tuple[str | None, str | None]] = []
@@ -45,12 +45,12 @@ class Recorder:
         return self.heard
 
 
-async def test_an_informer_follows_and_tells_in_order(client: Client) -> None:
+async def test_an_informer_tracks_changes_and_notifies_in_order(client: Client) -> None:
     await client.create(config_map("a", color="red"))
     informer, recorder = Informer(client, core.ConfigMap), Recorder()
     informer.add_handler(recorder)
     informer.add_index("color", lambda obj: [obj.metadata.labels.get("color", "")])
-    running = asyncio.create_task(informer.run())
+    task = asyncio.create_task(informer.run())
     await informer.synced()
     assert informer.get("default/a") is not None and len(informer.list()) == 1
     created = await client.create(config_map("b", color="red"))
@@ -64,66 +64,66 @@ async def test_an_informer_follows_and_tells_in_order(client: Client) -> None:
     late = Recorder()
     informer.add_handler(late)
     assert late.heard == [(None, "b")]
-    running.cancel()
+    task.cancel()
 
 
-async def test_an_informer_outlives_its_server_and_tells_only_differences(
+async def test_an_informer_survives_a_server_restart_and_reports_only_differences(
     server: Any, make_server: Any, client: Client
 ) -> None:
     for name in ("a", "b"):
         await client.create(config_map(name))
     informer, recorder = Informer(client, core.ConfigMap), Recorder()
     informer.add_handler(recorder)
-    running = asyncio.create_task(informer.run())
+    task = asyncio.create_task(informer.run())
     await recorder.until(2)
     await server.stop()
     other = make_server(server.store_url)
     await other.start()
-    async with Client(other.address) as meanwhile:
-        await meanwhile.delete(core.ConfigMap, "a", namespace="default")
-        await meanwhile.create(config_map("c"))
+    async with Client(other.address) as other_client:
+        await other_client.delete(core.ConfigMap, "a", namespace="default")
+        await other_client.create(config_map("c"))
     await other.stop()
     await server.start()
     assert sorted((await recorder.until(4))[2:], key=str) == [("a", None), (None, "c")]
-    running.cancel()
+    task.cancel()
 
 
 async def test_one_leads_and_another_takes_over_when_it_stops(client: Client) -> None:
     order: list[str] = []
-    led = asyncio.Event()
+    elected = asyncio.Event()
 
     def elector(identity: str) -> LeaderElector:
         return LeaderElector(client, "test", identity, lease_s=5, renew_deadline_s=4, retry_s=0.3)
 
     async def lead(identity: str) -> None:
         order.append(identity)
-        led.set()
+        elected.set()
         await asyncio.Event().wait()
 
     first, second = elector("one"), elector("two")
     one = asyncio.create_task(first.run(lambda: lead("one")))
     async with asyncio.timeout(60):
-        await led.wait()
-    led.clear()
+        await elected.wait()
+    elected.clear()
     two = asyncio.create_task(second.run(lambda: lead("two")))
     lease = await client.get(coordination.Lease, "test", namespace="kube-system")
     assert lease.spec.holderIdentity == "one" and first.is_leader and not second.is_leader
     one.cancel()
     async with asyncio.timeout(60):
-        await led.wait()
+        await elected.wait()
     assert order == ["one", "two"] and second.is_leader
     stolen = await client.get(coordination.Lease, "test", namespace="kube-system")
     stolen.metadata.resourceVersion = ""
     stolen.spec.holderIdentity, stolen.spec.leaseDurationSeconds = "thief", 1
     await client.update(stolen)
-    led.clear()
+    elected.clear()
     async with asyncio.timeout(60):
-        await led.wait()
+        await elected.wait()
     assert order == ["one", "two", "two"]
     two.cancel()
 
 
-class Hurried(asyncio.SelectorEventLoop):
+class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """A loop whose clock jumps to the next timer instead of waiting for it."""
 
     ahead_s = 0.0
@@ -137,8 +137,8 @@ class Hurried(asyncio.SelectorEventLoop):
         super()._run_once()  # type: ignore[misc]
 
 
-class Slowing:
-    """An apiserver that gives a lease once; then its answers come late and say no, and at last none comes."""
+class DegradingServer:
+    """An apiserver that grants a lease once, then fails slowly, and finally stops responding."""
 
     asked = 0
 
@@ -157,9 +157,9 @@ class Slowing:
     update = get
 
 
-def test_a_leader_that_hears_nothing_stops_before_another_may_start() -> None:
-    async def led_s() -> float:
-        loop, times, over = asyncio.get_running_loop(), [], asyncio.Event()
+def test_a_leader_that_cannot_renew_steps_down_before_its_lease_expires() -> None:
+    async def leadership_duration_s() -> float:
+        loop, times, stopped = asyncio.get_running_loop(), [], asyncio.Event()
 
         async def lead() -> None:
             times.append(loop.time())
@@ -167,19 +167,19 @@ def test_a_leader_that_hears_nothing_stops_before_another_may_start() -> None:
                 await asyncio.Event().wait()
             finally:
                 times.append(loop.time())
-                over.set()
+                stopped.set()
 
-        campaign = asyncio.create_task(LeaderElector(Slowing(), "test", "one").run(lead))  # type: ignore[arg-type]
-        await over.wait()
+        campaign = asyncio.create_task(LeaderElector(DegradingServer(), "test", "one").run(lead))  # type: ignore[arg-type]
+        await stopped.wait()
         campaign.cancel()
         await asyncio.gather(campaign, return_exceptions=True)
         return times[1] - times[0]
 
-    with asyncio.Runner(loop_factory=Hurried) as runner:
-        assert runner.run(led_s()) < LEASE_S
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        assert runner.run(leadership_duration_s()) < LEASE_S
 
 
-class Counting:
+class CountingServer:
     """An apiserver with one lease."""
 
     def __init__(self) -> None:
@@ -199,29 +199,29 @@ class Counting:
 
 
 def test_a_leader_renews_its_lease_with_one_request_each_five_seconds() -> None:
-    async def asked_in_a_minute() -> list[str]:
-        server = Counting()
+    async def requests_in_a_minute() -> list[str]:
+        server = CountingServer()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(59):
                 await LeaderElector(server, "test", "one").run(asyncio.Event().wait)  # type: ignore[arg-type]
         return server.asked
 
-    with asyncio.Runner(loop_factory=Hurried) as runner:
-        asked = runner.run(asked_in_a_minute())
-    assert asked[:2] == ["get", "create"]
-    assert asked.count("update") == 11 and asked.count("get") == 2  # the second one is for the release
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        requests = runner.run(requests_in_a_minute())
+    assert requests[:2] == ["get", "create"]
+    assert requests.count("update") == 11 and requests.count("get") == 2  # the second one is for the release
 
 
-class Busy(Counting):
-    """An apiserver with so many requests that each takes seconds."""
+class SlowServer(CountingServer):
+    """An overloaded apiserver: each update takes several seconds."""
 
     async def update(self, lease: Any) -> Any:
         await asyncio.sleep(4.5)
         return await super().update(lease)
 
 
-def test_a_leader_leads_on_while_the_server_is_slow() -> None:
-    async def led() -> int:
+def test_a_leader_keeps_its_lease_while_the_server_is_slow() -> None:
+    async def count_terms() -> int:
         times = 0
 
         async def lead() -> None:
@@ -231,15 +231,15 @@ def test_a_leader_leads_on_while_the_server_is_slow() -> None:
 
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(600):
-                await LeaderElector(Busy(), "test", "one").run(lead)  # type: ignore[arg-type]
+                await LeaderElector(SlowServer(), "test", "one").run(lead)  # type: ignore[arg-type]
         return times
 
-    with asyncio.Runner(loop_factory=Hurried) as runner:
-        assert runner.run(led()) == 1
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        assert runner.run(count_terms()) == 1
 
 
-class Down:
-    """An apiserver that does not answer."""
+class UnreachableServer:
+    """An unreachable apiserver."""
 
     asked = 0
 
@@ -249,9 +249,9 @@ class Down:
         yield
 
 
-def test_an_informer_asks_a_server_that_is_down_less_and_less_often() -> None:
-    async def asked_in_a_minute() -> int:
-        down = Down()
+def test_an_informer_backs_off_while_the_server_is_down() -> None:
+    async def requests_in_a_minute() -> int:
+        down = UnreachableServer()
         informer = Informer(down, core.ConfigMap)  # type: ignore[arg-type]
         informer.resource_version = "1"
         with contextlib.suppress(TimeoutError):
@@ -259,11 +259,11 @@ def test_an_informer_asks_a_server_that_is_down_less_and_less_often() -> None:
                 await informer.run()
         return down.asked
 
-    with asyncio.Runner(loop_factory=Hurried) as runner:
-        assert runner.run(asked_in_a_minute()) < 60
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        assert runner.run(requests_in_a_minute()) < 60
 
 
-async def test_a_server_that_is_not_there_is_reported_with_its_address() -> None:
+async def test_an_unreachable_server_is_reported_with_its_address() -> None:
     async with Client("127.0.0.1:1", timeout_s=5) as client:
         with pytest.raises(errors.Unavailable, match=r"the apiserver at 127.0.0.1:1 cannot be reached"):
             await client.get(core.Pod, "x", namespace="default")
@@ -280,8 +280,8 @@ def test_conditions_keep_their_transition_time_while_the_status_stays() -> None:
     assert pod.status.conditions[0].lastTransitionTime.seconds > 1 and not meta.pod_is_ready(pod)
 
 
-async def test_a_permission_that_is_missing_for_long_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
-    asked = asyncio.Event()
+async def test_a_persistent_permission_error_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    retried = asyncio.Event()
 
     class Refusing:
         tries = 0
@@ -289,13 +289,13 @@ async def test_a_permission_that_is_missing_for_long_is_reported_once(caplog: py
         async def list(self, *_: Any, **__: Any) -> Any:
             self.tries += 1
             if self.tries == 4:
-                asked.set()
+                retried.set()
             raise errors.Forbidden("nodes may not list them")
 
     informer: Informer[core.Secret] = Informer(Refusing(), core.Secret)  # type: ignore[arg-type]
-    running = asyncio.create_task(informer.run())
+    task = asyncio.create_task(informer.run())
     async with asyncio.timeout(60):
-        await asked.wait()
-    running.cancel()
+        await retried.wait()
+    task.cancel()
     causes = [vars(record).get("cause") for record in caplog.records if record.levelno >= logging.INFO]
     assert causes == ["nodes may not list them"]

@@ -1,4 +1,4 @@
-"""Every way in which a kubeconfig logs in to Kubernetes' HTTP API, against a server that requires it."""
+"""Every kubeconfig authentication method for the Kubernetes HTTP API, against a server that checks credentials."""
 
 import asyncio
 import base64
@@ -23,19 +23,19 @@ NODES = {"kind": "NodeList", "apiVersion": "v1", "metadata": {"resourceVersion":
 
 @pytest.fixture
 async def asked(authority: Any, free_port: int) -> AsyncIterator[tuple[str, list[tuple[str, str]]]]:
-    """A server, and the header and certificate with which each request logged in. It refuses the token "old"."""
+    """A server's URL, and the Authorization header and certificate of each request. It rejects the token "old"."""
     requests: list[tuple[str, str]] = []
 
-    async def answer(request: web.Request) -> web.Response:
-        shown = request.transport.get_extra_info("peercert") if request.transport else None
-        subject = dict(part[0] for part in (shown or {}).get("subject", ()))
+    async def handle(request: web.Request) -> web.Response:
+        peer_certificate = request.transport.get_extra_info("peercert") if request.transport else None
+        subject = dict(part[0] for part in (peer_certificate or {}).get("subject", ()))
         requests.append((request.headers.get("Authorization", ""), subject.get("commonName", "")))
         if request.headers.get("Authorization") == "Bearer old":
             return web.json_response({"kind": "Status", "apiVersion": "v1", "reason": "Unauthorized"}, status=401)
         return web.json_response(NODES, headers={"Warning": '299 - "say \\"please\\""'})
 
     app = web.Application()
-    app.router.add_get("/{path:.*}", answer)
+    app.router.add_get("/{path:.*}", handle)
     runner = web.AppRunner(app)
     await runner.setup()
     tls = authority.issue("http-api")
@@ -48,13 +48,13 @@ async def asked(authority: Any, free_port: int) -> AsyncIterator[tuple[str, list
 
 
 def config(path: Path, server: str, user: dict[str, Any], **cluster: Any) -> Path:
-    named = {"name": "c", "context": {"cluster": "c", "user": "u"}}
+    context = {"name": "c", "context": {"cluster": "c", "user": "u"}}
     path.write_text(
         json.dumps(
             {
                 "clusters": [{"name": "c", "cluster": {"server": server, **cluster}}],
                 "users": [{"name": "u", "user": user}],
-                "contexts": [named],
+                "contexts": [context],
                 "current-context": "c",
             }
         )
@@ -63,7 +63,7 @@ def config(path: Path, server: str, user: dict[str, Any], **cluster: Any) -> Pat
 
 
 def plugin(directory: Path, *tokens: str) -> dict[str, Any]:
-    """A login program that prints the next token each time."""
+    """An exec credential plugin that prints the next token on each run."""
     (directory / "tokens").write_text("\n".join(tokens) + "\n")
     script = directory / "login"
     script.write_text(
@@ -75,7 +75,7 @@ def plugin(directory: Path, *tokens: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_each_login_of_a_kubeconfig_works(
+async def test_each_kubeconfig_authentication_method_works(
     asked: tuple[str, list[tuple[str, str]]],
     authority: Any,
     tmp_path: Path,
@@ -83,7 +83,7 @@ async def test_each_login_of_a_kubeconfig_works(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     server, requests = asked
-    (tmp_path / "netrc").write_text("default login anonymous password for-ftp\n")  # it is not for clusters
+    (tmp_path / "netrc").write_text("default login anonymous password for-ftp\n")  # must not be sent to the cluster
     monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
     tls = authority.issue("ann", "developers")
     (tmp_path / "token").write_text("from-file\n")
@@ -96,13 +96,13 @@ async def test_each_login_of_a_kubeconfig_works(
         ({"auth-provider": {"name": "oidc", "config": {"id-token": "id"}}}, ("Bearer id", "")),
         ({}, ("", "")),
     ]
-    for user, shown in users:
+    for user, expected in users:
         path = config(tmp_path / "config", server, user, **{"certificate-authority": str(authority.ca)})
         login, warnings = read_target(path).login, []
         assert login is not None
         async with Client("", login=login, blocking=blocking, warn=warnings.append) as client:
-            await _off_the_loop(client, blocking)
-        assert requests[-1] == shown
+            await _list_nodes(client, blocking)
+        assert requests[-1] == expected
         assert warnings == ['say "please"']
 
 
@@ -114,7 +114,7 @@ async def test_a_renewed_certificate_is_used_without_a_restart(
     blocking: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As the kubelet renews the one of its node, which other programs of the machine use, too."""
+    """The kubelet renews its node's certificate, which other programs on the host also use."""
     monkeypatch.setattr(async_transport, "CHECK_S", 0.0)
     server, requests = asked
     user = {"client-certificate": "node.crt", "client-key": "node.key"}
@@ -127,20 +127,20 @@ async def test_a_renewed_certificate_is_used_without_a_restart(
             (tmp_path / "node.crt").write_bytes(tls.cert.read_bytes())
             if client is None:
                 client = await stack.enter_async_context(Client("", login=read_target(path).login, blocking=blocking))
-            await _off_the_loop(client, blocking)
-            await _off_the_loop(client, blocking)
+            await _list_nodes(client, blocking)
+            await _list_nodes(client, blocking)
         assert [name for _, name in requests] == ["old", "old", "new", "new"]
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_a_token_that_is_refused_twice_is_given_up(
+async def test_the_client_gives_up_after_a_token_is_rejected_twice(
     asked: tuple[str, list[tuple[str, str]]], authority: Any, tmp_path: Path, blocking: bool
 ) -> None:
     user = plugin(tmp_path, *["old"] * 5)
     path = config(tmp_path / "config", asked[0], user, **{"certificate-authority": str(authority.ca)})
     async with Client("", login=read_target(path).login, blocking=blocking) as client:
         with pytest.raises(errors.Unauthorized):
-            await _off_the_loop(client, blocking)
+            await _list_nodes(client, blocking)
     assert len(asked[1]) == 2
 
 
@@ -149,51 +149,53 @@ async def test_the_first_requests_share_their_connections(
 ) -> None:
     path = config(tmp_path / "config", asked[0], {}, **{"insecure-skip-tls-verify": True})
     async with Client.from_config(path) as client:
-        await asyncio.gather(*(_off_the_loop(client, False) for _ in range(5)))
+        await asyncio.gather(*(_list_nodes(client, False) for _ in range(5)))
     gc.collect()
     assert "Unclosed" not in caplog.text
 
 
-async def _off_the_loop(client: Client, blocking: bool) -> None:
+async def _list_nodes(client: Client, blocking: bool) -> None:
     from protos.k8s import core_v1_pb2 as core
 
-    async def ask() -> None:
+    async def request() -> None:
         assert (await client.list(core.Node)).resource_version == "7"
 
-    if blocking:  # the server of this test needs the loop
-        await asyncio.to_thread(asyncio.run, ask())
+    if blocking:  # the test's server needs the event loop
+        await asyncio.to_thread(asyncio.run, request())
     else:
-        await ask()
+        await request()
 
 
-async def test_a_certificate_counts_by_its_ca_and_name(
+async def test_the_server_certificate_is_verified_by_ca_and_name(
     asked: tuple[str, list[tuple[str, str]]], authority: Any, tmp_path: Path
 ) -> None:
     ca = {"certificate-authority": str(authority.ca)}
-    good: list[dict[str, Any]] = [{"insecure-skip-tls-verify": True}, {**ca, "tls-server-name": "localhost"}]
-    bad: list[dict[str, Any]] = [{}, {**ca, "tls-server-name": "elsewhere.test"}]
-    for cluster in (*good, *bad):
+    accepted: list[dict[str, Any]] = [{"insecure-skip-tls-verify": True}, {**ca, "tls-server-name": "localhost"}]
+    rejected: list[dict[str, Any]] = [{}, {**ca, "tls-server-name": "elsewhere.test"}]
+    for cluster in (*accepted, *rejected):
         login = read_target(config(tmp_path / "config", asked[0], {}, **cluster)).login
         for blocking in (False, True):
             async with Client("", login=login, blocking=blocking) as client:
-                if cluster in good:
-                    await _off_the_loop(client, blocking)
+                if cluster in accepted:
+                    await _list_nodes(client, blocking)
                     continue
                 with pytest.raises(errors.Unavailable, match="certificate verify failed"):
-                    await _off_the_loop(client, blocking)
+                    await _list_nodes(client, blocking)
 
 
-async def test_a_login_that_fails_says_why(asked: tuple[str, list[tuple[str, str]]], tmp_path: Path) -> None:
-    ways = [
+async def test_a_failing_credential_plugin_reports_the_reason(
+    asked: tuple[str, list[tuple[str, str]]], tmp_path: Path
+) -> None:
+    cases = [
         ({"command": "no-such-login", "installHint": "apt install it"}, "needs the program no-such-login.*apt install"),
         ({"command": "sh", "args": ["-c", "echo expired; exit 3", "secret"]}, "sh exited with code 3: expired$"),
         ({"command": "echo", "args": ["hello"]}, "echo printed no ExecCredential"),
     ]
-    for settings, expected in ways:
+    for settings, expected in cases:
         path = config(tmp_path / "config", asked[0], {"exec": settings}, **{"insecure-skip-tls-verify": True})
         async with Client.from_config(path) as client:
             with pytest.raises(errors.Unauthorized, match=expected):
-                await _off_the_loop(client, False)
+                await _list_nodes(client, False)
 
 
 # --- proxies ---------------------------------------------------------------------------------------------------------
@@ -203,7 +205,7 @@ async def test_a_login_that_fails_says_why(asked: tuple[str, list[tuple[str, str
 async def proxy(
     request: pytest.FixtureRequest, authority: Any, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[tuple[str, list[str]]]:
-    """The URL of a proxy with a login, and the hosts that it was asked for. It finds all of them on this machine."""
+    """The URL of an authenticating proxy, and the hosts requested from it. It resolves every host to localhost."""
     hosts: list[str] = []
 
     async def http(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> tuple[str, int] | None:
@@ -219,10 +221,10 @@ async def proxy(
         if await reader.read(100) != b"\1\3ann\4p@ss":
             return writer.write(b"\1\1")
         writer.write(b"\1\0")
-        wanted = await reader.read(300)
+        connect = await reader.read(300)
         writer.write(b"\5\0\0\1" + bytes(6))
-        host = wanted[5:-2].decode() if wanted[3] == 3 else ".".join(map(str, wanted[4:-2]))
-        return host, int.from_bytes(wanted[-2:])
+        host = connect[5:-2].decode() if connect[3] == 3 else ".".join(map(str, connect[4:-2]))
+        return host, int.from_bytes(connect[-2:])
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer), contextlib.suppress(OSError):
@@ -231,10 +233,10 @@ async def proxy(
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.closing(writer):
-            if wanted := await (socks if request.param == "socks5" else http)(reader, writer):
-                hosts.append(wanted[0])
-                far_reader, far_writer = await asyncio.open_connection("127.0.0.1", wanted[1])
-                await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+            if destination := await (socks if request.param == "socks5" else http)(reader, writer):
+                hosts.append(destination[0])
+                upstream_reader, upstream_writer = await asyncio.open_connection("127.0.0.1", destination[1])
+                await asyncio.gather(copy(reader, upstream_writer), copy(upstream_reader, writer))
 
     context, port = None, another_port()
     if request.param == "https":
@@ -246,7 +248,7 @@ async def proxy(
 
 
 @pytest.mark.parametrize("blocking", [False, True])
-async def test_a_proxy_is_used_with_its_login_unless_no_proxy_has_the_network(
+async def test_a_proxy_is_used_with_its_credentials_unless_no_proxy_matches(
     asked: tuple[str, list[tuple[str, str]]],
     proxy: tuple[str, list[str]],
     authority: Any,
@@ -256,20 +258,23 @@ async def test_a_proxy_is_used_with_its_login_unless_no_proxy_has_the_network(
 ) -> None:
     url, hosts = proxy
 
-    async def ask(host: str, **cluster: str) -> None:
+    async def connect_to(host: str, **cluster: str) -> None:
         trust = {"certificate-authority": str(authority.ca), "tls-server-name": "localhost"}
         path = config(tmp_path / "config", asked[0].replace("127.0.0.1", host), {}, **trust, **cluster)
         async with Client("", login=read_target(path).login, blocking=blocking) as client:
-            await _off_the_loop(client, blocking)
+            await _list_nodes(client, blocking)
 
-    await ask("cluster.test", **{"proxy-url": url})
+    await connect_to("cluster.test", **{"proxy-url": url})
     monkeypatch.setenv("https_proxy", url)
-    await ask("0.0.0.0")  # it leads to this machine, but is no loopback address
-    await ask("127.0.0.1")
+    await connect_to("0.0.0.0")  # reaches this host, but is not a loopback address
+    await connect_to("127.0.0.1")
     monkeypatch.setenv("no_proxy", "example.test, 0.0.0.0/8")
-    await ask("0.0.0.0")
+    await connect_to("0.0.0.0")
     assert hosts == ["cluster.test", "0.0.0.0"]
-    for wrong, expected in ((url.replace("ss@", "secret@"), "through the proxy"), ("ftp://a:secret@b", "socks5://")):
+    for invalid_url, expected in (
+        (url.replace("ss@", "secret@"), "through the proxy"),
+        ("ftp://a:secret@b", "socks5://"),
+    ):
         with pytest.raises(errors.Unavailable, match=expected) as raised:
-            await ask("cluster.test", **{"proxy-url": wrong})
+            await connect_to("cluster.test", **{"proxy-url": invalid_url})
         assert "secret" not in str(raised.value)

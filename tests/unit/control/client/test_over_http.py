@@ -1,4 +1,4 @@
-"""The control plane's components on a cluster that they reach only over Kubernetes' HTTP API."""
+"""Control plane components that reach the cluster only through the Kubernetes HTTP API."""
 
 import argparse
 import asyncio
@@ -62,9 +62,9 @@ async def test_a_deployment_becomes_pods_on_nodes(store: Any, make_server: Any, 
         await client.create(from_json(NODE))
         await client.update_status(from_json(NODE))
         await client.create(from_json(DEPLOYMENT))
-        assert await _seen(client, core.Pod, "ADDED", "MODIFIED") == {"n1"}
+        assert await _wait_for_events(client, core.Pod, "ADDED", "MODIFIED") == {"n1"}
         await client.delete(apps.Deployment, "web", "default")
-        await _seen(client, apps.ReplicaSet, "DELETED")
+        await _wait_for_events(client, apps.ReplicaSet, "DELETED")
     for task in tasks:
         task.cancel()
         with suppress(asyncio.CancelledError):
@@ -72,7 +72,7 @@ async def test_a_deployment_becomes_pods_on_nodes(store: Any, make_server: Any, 
     await server.stop()
 
 
-async def _seen(client: Client, cls: Any, *types: str) -> set[str]:
+async def _wait_for_events(client: Client, cls: Any, *types: str) -> set[str]:
     """Wait for two pods with a node, or one other object, in events of these types. Returns the nodes."""
     nodes: dict[str, str] = {}
     async with aclosing(client.watch(cls)) as events:

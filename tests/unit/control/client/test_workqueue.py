@@ -1,4 +1,4 @@
-"""The work queue's four promises, and its delays."""
+"""The work queue's four guarantees, and its delays."""
 
 import asyncio
 
@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 from control.client import WorkQueue
 
 
-async def test_keys_come_in_order_and_once() -> None:
+async def test_keys_are_deduplicated_and_returned_in_order() -> None:
     queue = WorkQueue()
     for key in ("a", "b", "a", "c", "b"):
         queue.add(key)
     assert [await queue.get() for _ in range(3)] == ["a", "b", "c"] and len(queue) == 0
 
 
-async def test_a_key_in_hand_is_given_to_nobody_else_and_comes_again() -> None:
+async def test_a_key_added_during_processing_is_requeued_when_done() -> None:
     queue = WorkQueue()
     queue.add("a")
     assert await queue.get() == "a"
@@ -52,23 +52,23 @@ async def test_failures_double_the_delay_until_forgotten() -> None:
 
 @settings(max_examples=100)
 @given(st.lists(st.tuples(st.sampled_from(["add", "get", "done"]), st.sampled_from("abc")), max_size=40))
-def test_no_key_is_ever_lost_or_in_two_hands(steps: list[tuple[str, str]]) -> None:
+def test_no_key_is_ever_lost_or_processed_concurrently(steps: list[tuple[str, str]]) -> None:
     async def play() -> None:
-        queue, wanted, held = WorkQueue(), set(), set()
+        queue, pending, processing = WorkQueue(), set(), set()
         for step, key in steps:
             if step == "add":
                 queue.add(key)
-                wanted.add(key)
+                pending.add(key)
             elif step == "get" and len(queue):
-                got = await queue.get()
-                assert got in wanted and got not in held
-                wanted.discard(got)
-                held.add(got)
-            elif step == "done" and key in held:
-                held.discard(key)
+                item = await queue.get()
+                assert item in pending and item not in processing
+                pending.discard(item)
+                processing.add(item)
+            elif step == "done" and key in processing:
+                processing.discard(key)
                 queue.done(key)
-        for key in sorted(held):
+        for key in sorted(processing):
             queue.done(key)
-        assert {await queue.get() for _ in range(len(queue))} == wanted
+        assert {await queue.get() for _ in range(len(queue))} == pending
 
     asyncio.run(play())

@@ -1,4 +1,4 @@
-"""Hollow nodes on a real API server: their pods start, become ready and end as their manifests say."""
+"""Hollow nodes on a real API server: their pods start, become ready and exit according to their manifests."""
 
 import asyncio
 import contextlib
@@ -37,7 +37,7 @@ def pod(name: str, *command: str, cpu: str = "1", **spec: Any) -> core.Pod:
         ("Never", ["sleep", "infinity"], None),
     ],
 )
-def test_a_container_lives_as_long_as_its_manifest_says(policy: str, command: list[str], end: Any) -> None:
+def test_the_simulated_exit_follows_the_manifest(policy: str, command: list[str], end: Any) -> None:
     obj = pod("a", *command, restartPolicy=policy)
     assert simulated_exit(obj, obj.spec.containers[0]) == end
 
@@ -57,44 +57,44 @@ async def hollow(client: Client) -> AsyncIterator[Client]:
         await task
 
 
-async def seen(client: Client, cls: Any, name: str, is_so: Callable[[Any], bool], namespace: str = "") -> Any:
-    """The object as soon as it is so."""
+async def wait_for(client: Client, cls: Any, name: str, predicate: Callable[[Any], bool], namespace: str = "") -> Any:
+    """Return the object as soon as it satisfies the predicate."""
     async with (
         asyncio.timeout(60),
         contextlib.aclosing(client.watch(cls, namespace=namespace, field_selector=f"metadata.name={name}")) as events,
     ):
         async for event in events:
-            if event.type != "BOOKMARK" and is_so(event.object if event.type != "DELETED" else None):
+            if event.type != "BOOKMARK" and predicate(event.object if event.type != "DELETED" else None):
                 return event.object
     raise AssertionError("the watch has ended")
 
 
-async def test_pods_run_and_end(hollow: Client) -> None:
+async def test_pods_run_and_terminate(hollow: Client) -> None:
     def is_ready(node: Any) -> bool:
         return node is not None and meta.condition_is(node.status.conditions, "Ready")
 
-    node = await seen(hollow, core.Node, "hollow-2", is_ready)
-    await seen(hollow, core.Node, "hollow-1", is_ready)
+    node = await wait_for(hollow, core.Node, "hollow-2", is_ready)
+    await wait_for(hollow, core.Node, "hollow-1", is_ready)
     assert [taint.effect for taint in node.spec.taints] == ["NoSchedule"], "pods that need containers stay away"
     with pytest.raises(errors.BadRequest, match="hollow"):
         kubelet_address(node)
     probed = pod("web")
     probed.spec.containers[0].readinessProbe.handler.exec.command.append("/no/such/program")
-    for each in (
+    for manifest in (
         probed,
         pod("done", restartPolicy="Never"),
         pod("bad", "sh", "-c", "exit 3", restartPolicy="Never"),
         pod("large", cpu="64"),
     ):
-        await hollow.create(each)
+        await hollow.create(manifest)
     pods = {
-        name: await seen(hollow, core.Pod, name, lambda each, phase=phase: each.status.phase == phase, "default")
+        name: await wait_for(hollow, core.Pod, name, lambda each, phase=phase: each.status.phase == phase, "default")
         for name, phase in {"web": "Running", "done": "Succeeded", "bad": "Failed", "large": "Failed"}.items()
     }
     assert pods["bad"].status.containerStatuses[0].state.terminated.exitCode == 3
     assert pods["large"].status.reason == "OutOfcpu"
-    web = await seen(hollow, core.Pod, "web", meta.pod_is_ready, "default")
+    web = await wait_for(hollow, core.Pod, "web", meta.pod_is_ready, "default")
     assert web.status.podIP == "198.18.0.1"
     assert (await hollow.get(Lease, "hollow-1", namespace="kube-node-lease")).spec.holderIdentity == "hollow-1"
     await hollow.delete(core.Pod, "web", namespace="default")
-    await seen(hollow, core.Pod, "web", lambda each: each is None, "default")
+    await wait_for(hollow, core.Pod, "web", lambda obj: obj is None, "default")

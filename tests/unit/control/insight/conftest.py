@@ -1,4 +1,4 @@
-"""Worlds from manifests: what an explanation may look at."""
+"""Cluster views built from manifests: the input of an explanation."""
 
 from collections.abc import Callable
 from typing import Any
@@ -25,7 +25,7 @@ status:
 
 @pytest.fixture
 def make_world() -> Callable[..., ClusterView]:
-    """A world with the objects of a text of YAML documents, without the kinds ``hidden``."""
+    """A view of the objects in a multi-document YAML string. The caller may not list the kinds in ``hidden``."""
 
     def make(text: str, hidden: tuple[str, ...] = ()) -> ClusterView:
         objects = from_yaml_documents(text)
@@ -38,8 +38,8 @@ def make_world() -> Callable[..., ClusterView]:
         def read(kind: Any, namespace: str) -> list[Any] | None:
             if kind.plural in hidden:
                 return None
-            same = [obj for obj in objects if by_message(obj) == kind]
-            return [obj for obj in same if namespace in ("", obj.metadata.namespace)]
+            of_kind = [obj for obj in objects if by_message(obj) == kind]
+            return [obj for obj in of_kind if namespace in ("", obj.metadata.namespace)]
 
         return ClusterView(read, NOW_S)
 

@@ -1,4 +1,4 @@
-"""Two versions of an object, and the words for their difference."""
+"""Descriptions of the differences between two versions of an object."""
 
 from typing import Any
 
@@ -37,13 +37,13 @@ def load(text: str) -> Any:
         ),
     ],
 )
-def test_a_difference_in_words(old: str, new: str, words: list[str]) -> None:
+def test_a_difference_is_described(old: str, new: str, words: list[str]) -> None:
     assert old in POD
     changed = POD.replace(old, new) if "{name: b" not in new else POD.replace("}]}\nstatus", "}, {name: b}]}\nstatus")
     assert changes(load(POD), load(changed)) == (words or (["spec.containers[b] added"] if "{name: b" in new else []))
 
 
-def test_the_first_and_the_last_version() -> None:
+def test_creation_and_deletion_are_described() -> None:
     assert changes(None, load(POD)) == ["created"]
     assert changes(load(POD), None) == ["deleted"]
 

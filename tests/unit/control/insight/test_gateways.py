@@ -77,7 +77,7 @@ class Cluster(Objects):
         set_content(obj, content_of(obj) | members)
 
     def world(self, *hidden: tuple[str, str]) -> ClusterView:
-        """``hidden`` has pairs of plural and namespace."""
+        """A ClusterView without the (plural, namespace) pairs in ``hidden``."""
 
         def read(kind: Any, namespace: str) -> list[Any] | None:
             if any(kind.plural == plural and namespace in ("", other) for plural, other in hidden):
@@ -153,7 +153,7 @@ MIRROR = {"filters": [{"type": "RequestMirror"}], "backendRefs": [backend()]}
         ),
     ],
 )
-def test_the_cause_and_the_first_step(manifests: list[Any], summary: str, step: str) -> None:
+def test_a_broken_route_reports_its_cause_and_next_step(manifests: list[Any], summary: str, step: str) -> None:
     cluster = Cluster(*manifests)
     response = cluster.why()
     assert response.is_problem and summary in response.summary
@@ -211,7 +211,7 @@ def test_objects_without_a_schema_may_have_any_content(junk: Any) -> None:
             assert why(obj, cluster.world()).summary and tree(obj, cluster.world(), ()).state
 
 
-def test_what_the_caller_may_not_list_is_neither_shown_nor_called_missing() -> None:
+def test_objects_that_the_caller_may_not_list_are_neither_shown_nor_reported_missing() -> None:
     shared = gateway(listener(allowedRoutes={"namespaces": {"from": "All"}}), key="infra/main")
     cluster = Cluster(shared, route("shop", parent={"namespace": "infra"}))
     hidden = [("gateways", "infra"), ("services", "infra"), ("gatewayclasses", "")]
@@ -225,7 +225,7 @@ def test_what_the_caller_may_not_list_is_neither_shown_nor_called_missing() -> N
 
 
 @pytest.mark.parametrize(("port", "age_s", "is_problem"), [(80, 20, True), (80, 300, False), (81, 20, False)])
-def test_a_port_that_cannot_be_opened(port: int, age_s: int, is_problem: bool) -> None:
+def test_a_recent_listen_failure_is_a_problem(port: int, age_s: int, is_problem: bool) -> None:
     backend_ = {"service": {"name": "web", "port": {"number": 80}}}
     cluster = Cluster(
         gateway(),
@@ -243,7 +243,7 @@ def test_a_port_that_cannot_be_opened(port: int, age_s: int, is_problem: bool) -
 
 
 @pytest.mark.parametrize(("host", "age_s", "is_problem"), [("", 10, False), ("", 30, True), ("other", 10, True)])
-def test_a_port_that_has_been_opened_since(host: str, age_s: int, is_problem: bool) -> None:
+def test_a_later_successful_listen_on_the_same_host_clears_the_problem(host: str, age_s: int, is_problem: bool) -> None:
     cluster = Cluster(gateway(), route("shop"))
     cluster.fail_to_listen("default/main-knarr", "10.98.0.1:80", 20)
     reference = reference_to(cluster.get("services", "default/main-knarr"))

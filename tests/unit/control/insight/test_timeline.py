@@ -1,4 +1,4 @@
-"""One time line from writes of the API and calls of the kubelet, and the same for OpenTelemetry."""
+"""A timeline of API writes and kubelet calls, and its export to OpenTelemetry."""
 
 from control.insight.otlp import request_of
 from control.insight.timeline import timeline
@@ -29,7 +29,7 @@ def test_a_write_without_visible_changes_is_named_by_its_verb() -> None:
     assert spans[0].name == "update status pod web-1"
 
 
-def test_the_time_between_two_writes_is_the_work_of_a_component() -> None:
+def test_the_time_between_two_writes_is_attributed_to_a_component() -> None:
     start = pb.Span(service="kubelet", name="StartContainer", begin="2026-01-01T00:00:00.500000Z", seconds=0.1)
     served = pb.Version(time="2026-01-01T00:00:01.100000Z", object=pb.ObjectRef(name="web"))
     spans = timeline([], [version(*write) for write in WRITES], [start], [served])
@@ -48,7 +48,7 @@ def test_the_time_between_two_writes_is_the_work_of_a_component() -> None:
     ]
 
 
-def test_the_form_of_opentelemetry() -> None:
+def test_spans_are_exported_in_otlp_format() -> None:
     span = pb.Span(service="kubelet", name="PullImage", begin="2026-01-01T00:00:00.500000Z", seconds=0.25, detail="a")
     [resource] = request_of(pb.TraceResponse(spans=[span], trace_id="0" * 31 + "1"))["resourceSpans"]
     assert resource["resource"]["attributes"] == [{"key": "service.name", "value": {"stringValue": "knarr-kubelet"}}]

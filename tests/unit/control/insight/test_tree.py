@@ -1,4 +1,4 @@
-"""The relations of objects: ownership, and the way of a request."""
+"""Relations between objects: ownership, and the path of a request."""
 
 from collections.abc import Callable
 
@@ -6,7 +6,7 @@ from control.insight.cluster_view import ClusterView
 from control.insight.tree import tree
 from protos.knarr import insight_pb2 as pb
 
-WORLD = """
+MANIFESTS = """
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: web, uid: d}
@@ -46,20 +46,20 @@ KINDS = ("deployments", "replicasets", "pods", "services")
 
 
 def lines(branch: pb.Branch, depth: int = 0) -> list[str]:
-    own = " ".join(filter(None, ("." * depth, branch.relation, branch.object.name, branch.state))).strip()
-    return [own, *(line for child in branch.children for line in lines(child, depth + 1))]
+    label = " ".join(filter(None, ("." * depth, branch.relation, branch.object.name, branch.state))).strip()
+    return [label, *(line for child in branch.children for line in lines(child, depth + 1))]
 
 
 def test_a_tree_begins_with_the_topmost_owner(make_world: Callable[..., ClusterView]) -> None:
-    world = make_world(WORLD)
+    view = make_world(MANIFESTS)
     expected = ["web 1/1 ready", ". owns web-a 1/1 ready", ".. owns web-a-1 Running"]
-    assert lines(tree(world.get("deployments", "default/web"), world, KINDS)) == expected
-    assert lines(tree(world.get("pods", "default/web-a-1"), world, KINDS)) == expected
+    assert lines(tree(view.get("deployments", "default/web"), view, KINDS)) == expected
+    assert lines(tree(view.get("pods", "default/web-a-1"), view, KINDS)) == expected
 
 
-def test_the_way_of_a_request(make_world: Callable[..., ClusterView]) -> None:
-    world = make_world(WORLD)
-    assert lines(tree(world.get("ingresses", "default/shop"), world, KINDS)) == [
+def test_the_tree_of_an_ingress_follows_the_request_path(make_world: Callable[..., ClusterView]) -> None:
+    view = make_world(MANIFESTS)
+    assert lines(tree(view.get("ingresses", "default/shop"), view, KINDS)) == [
         "shop",
         ". routes shop.test/ to web 10.96.0.7:80",
         ".. sends requests to web-a-1 Running",

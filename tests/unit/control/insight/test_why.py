@@ -11,7 +11,7 @@ from control.insight.why import why
 from protos.knarr import insight_pb2 as pb
 from protos.knarr.node_pb2 import Caller, Socket
 
-MakeWorld = Callable[..., ClusterView]
+MakeView = Callable[..., ClusterView]
 
 POD = """
 ---
@@ -27,28 +27,28 @@ def pod(meta: str = "", container: str = "", spec: str = "", status: str = "") -
     return POD % (meta, container, spec, status)
 
 
-def flat(reasons: Any) -> Iterator[str]:
+def flatten(reasons: Any) -> Iterator[str]:
     for reason in reasons:
         yield reason.text
-        yield from flat(reason.because)
+        yield from flatten(reason.because)
 
 
 def text_of(response: pb.WhyResponse) -> str:
     return "\n".join(
-        [response.summary, *flat(response.reasons), *(f"{s.command} # {s.purpose}" for s in response.next)]
+        [response.summary, *flatten(response.reasons), *(f"{s.command} # {s.purpose}" for s in response.next)]
     )
 
 
-def explain(world: ClusterView, plural: str, name: str, **more: Any) -> pb.WhyResponse:
-    obj = world.get(plural, name)
+def explain(view: ClusterView, plural: str, name: str, **options: Any) -> pb.WhyResponse:
+    obj = view.get(plural, name)
     assert obj is not None
-    return why(obj, world, **more)
+    return why(obj, view, **options)
 
 
-# -- where pods run ---------------------------------------------------------------------------------------------------
+# -- scheduling -------------------------------------------------------------------------------------------------------
 
 
-def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str]) -> None:
+def test_a_pending_pod_gets_a_reason_for_each_node(make_world: MakeView, node: Callable[..., str]) -> None:
     taint = "taints: [{key: gpu, value: only, effect: NoSchedule}]"
     nodes = [node("n1"), node("n2", spec="unschedulable: true"), node("n3", spec=taint), node("n4")]
     used = pod(container=", resources: {requests: {memory: 3Gi}}", spec=", nodeName: n4").replace("web-1", "other")
@@ -71,28 +71,28 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
     ]
 
 
-def test_the_label_that_is_missing_is_named(make_world: MakeWorld, node: Callable[..., str]) -> None:
+def test_the_label_that_is_missing_is_named(make_world: MakeView, node: Callable[..., str]) -> None:
     text = node("n1", "disk: hdd") + pod(spec=", nodeSelector: {disk: ssd}")
     response = explain(make_world(text), "pods", "default/web-1")
     assert response.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector requires.")
 
 
-def test_a_user_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node: Callable[..., str]) -> None:
+def test_a_user_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeView, node: Callable[..., str]) -> None:
     status = (
         "conditions: [{type: PodScheduled, status: 'False', message: '0/1 nodes are available: 1 Insufficient cpu.'}]"
     )
-    world = make_world(node("secret-node") + pod(status=status), hidden=("nodes",))
-    response = explain(world, "pods", "default/web-1")
+    view = make_world(node("secret-node") + pod(status=status), hidden=("nodes",))
+    response = explain(view, "pods", "default/web-1")
     assert "0/1 nodes are available" in response.summary
     assert "secret-node" not in text_of(response)
     assert not response.nodes
 
 
-def test_a_pod_is_where_it_has_the_most_points(make_world: MakeWorld, node: Callable[..., str]) -> None:
+def test_a_placement_is_explained_by_the_highest_score(make_world: MakeView, node: Callable[..., str]) -> None:
     ready = "phase: Running, podIP: 10.0.0.1, conditions: [{type: Ready, status: 'True'}]"
     busy = pod(container=", resources: {requests: {memory: 3Gi}}", spec=", nodeName: n1").replace("web-1", "busy")
-    world = make_world(f"{node('n1')}---{node('n2')}" + busy + pod(spec=", nodeName: n2", status=ready))
-    response = explain(world, "pods", "default/web-1", then=world)
+    view = make_world(f"{node('n1')}---{node('n2')}" + busy + pod(spec=", nodeName: n2", status=ready))
+    response = explain(view, "pods", "default/web-1", then=view)
     assert "It has the highest score of 2 nodes that fit." in text_of(response)
     assert [(n.node, n.is_chosen) for n in response.nodes] == [("n1", False), ("n2", True)]
     assert response.nodes[1].total > response.nodes[0].total
@@ -125,7 +125,9 @@ CRASH = (
         ),
     ],
 )
-def test_the_state_of_a_container(make_world: MakeWorld, node: Callable[..., str], status: str, words: str) -> None:
+def test_why_explains_the_state_of_a_container(
+    make_world: MakeView, node: Callable[..., str], status: str, words: str
+) -> None:
     response = explain(make_world(node("n1") + pod(spec=", nodeName: n1", status=status)), "pods", "default/web-1")
     assert words in text_of(response)
 
@@ -152,13 +154,13 @@ READY = "phase: Running, podIP: 10.0.0.1, conditions: [{type: Ready, status: '%s
     ],
 )
 def test_why_explains_a_service_without_endpoints(
-    make_world: MakeWorld, selector: str, port: str, ready: str, words: str
+    make_world: MakeView, selector: str, port: str, ready: str, words: str
 ) -> None:
-    world = make_world(pod(status=READY % ready) + SERVICE % (selector, port))
-    assert words in text_of(explain(world, "services", "default/web"))
+    view = make_world(pod(status=READY % ready) + SERVICE % (selector, port))
+    assert words in text_of(explain(view, "services", "default/web"))
 
 
-# -- others -----------------------------------------------------------------------------------------------------------
+# -- other kinds ------------------------------------------------------------------------------------------------------
 
 OTHERS = """
 apiVersion: v1
@@ -213,13 +215,13 @@ status: {conditions: [{type: ScalingActive, status: "False", message: "missing r
         ("storageclasses", "slow", "StorageClass slow reports no problems."),
     ],
 )
-def test_why_explains_the_faults_of_other_kinds(make_world: MakeWorld, plural: str, name: str, words: str) -> None:
+def test_why_explains_the_problems_of_other_kinds(make_world: MakeView, plural: str, name: str, words: str) -> None:
     assert words in text_of(explain(make_world(OTHERS), plural, name, namespaced=["configmaps", "pods"]))
 
 
-# -- what nodes observe -----------------------------------------------------------------------------------------------
+# -- node queries -----------------------------------------------------------------------------------------------------
 
-RUNS = READY % "True" + ", containerStatuses: [{name: main, ready: true, state: {running: {}}}]"
+RUNNING = READY % "True" + ", containerStatuses: [{name: main, ready: true, state: {running: {}}}]"
 SOCKETS, LOG = NodeQuery("sockets", "default", "web-1", "main"), NodeQuery("log", "default", "web-1", "main")
 
 
@@ -234,80 +236,87 @@ SOCKETS, LOG = NodeQuery("sockets", "default", "web-1", "main"), NodeQuery("log"
         ("", [("UDP", "0.0.0.0", 8080)], "listens on no TCP port"),
     ],
 )
-def test_a_service_is_judged_by_the_sockets_of_its_pods(
-    make_world: MakeWorld, spec: str, sockets: Any, words: str
+def test_a_service_is_checked_against_the_sockets_of_its_pods(
+    make_world: MakeView, spec: str, sockets: Any, words: str
 ) -> None:
-    world = make_world(pod(spec=spec, status=RUNS) + SERVICE % ("app: web", "8080"))
-    explain(world, "services", "default/web")
-    assert SOCKETS in world.questions
-    world.answers[SOCKETS] = sockets and [Socket(protocol=p, address=a, port=n) for p, a, n in sockets]
-    assert words in text_of(explain(world, "services", "default/web"))
+    view = make_world(pod(spec=spec, status=RUNNING) + SERVICE % ("app: web", "8080"))
+    explain(view, "services", "default/web")
+    assert SOCKETS in view.questions
+    view.answers[SOCKETS] = sockets and [Socket(protocol=p, address=a, port=n) for p, a, n in sockets]
+    assert words in text_of(explain(view, "services", "default/web"))
 
 
-def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeWorld) -> None:
-    for hidden, words in [((), "Pod web-1 in default: 5 connections."), (("pods",), "10.0.0.1: 5 connections.")]:
-        world = make_world(pod(status=RUNS) + SERVICE % ("app: web", "8080"), hidden)
+def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeView) -> None:
+    for hidden, expected in [((), "Pod web-1 in default: 5 connections."), (("pods",), "10.0.0.1: 5 connections.")]:
+        view = make_world(pod(status=RUNNING) + SERVICE % ("app: web", "8080"), hidden)
         callers = [Caller(address="10.0.0.1", connections=number) for number in (2, 3)]
-        world.answers[NodeQuery("callers", "default", "web", "")] = callers
-        assert words in text_of(explain(world, "services", "default/web"))
+        view.answers[NodeQuery("callers", "default", "web", "")] = callers
+        assert expected in text_of(explain(view, "services", "default/web"))
 
 
-REFUSAL = 'User "system:serviceaccount:%s" cannot get resource "%s" in API group "apps" at the cluster scope'
+FORBIDDEN_MESSAGE = 'User "system:serviceaccount:%s" cannot get resource "%s" in API group "apps" at the cluster scope'
 
 
 @pytest.mark.parametrize(
     ("line", "is_allowed", "command"),
     [
-        (REFUSAL % ("default:default", "deployments/scale"), False, "--verb=get --resource=deployments.apps/scale &&"),
-        (REFUSAL % ("default:default", "deployments"), True, ""),
-        (REFUSAL % ("other:default", "deployments"), False, ""),
-        (REFUSAL % ("default:default", "x;reboot"), False, ""),
+        (
+            FORBIDDEN_MESSAGE % ("default:default", "deployments/scale"),
+            False,
+            "--verb=get --resource=deployments.apps/scale &&",
+        ),
+        (FORBIDDEN_MESSAGE % ("default:default", "deployments"), True, ""),
+        (FORBIDDEN_MESSAGE % ("other:default", "deployments"), False, ""),
+        (FORBIDDEN_MESSAGE % ("default:default", "x;reboot"), False, ""),
     ],
 )
-def test_a_log_suggests_only_a_right_that_the_own_account_lacks(
-    make_world: MakeWorld, node: Callable[..., str], line: str, is_allowed: bool, command: str
+def test_a_logged_denial_suggests_only_a_permission_that_the_pods_account_lacks(
+    make_world: MakeView, node: Callable[..., str], line: str, is_allowed: bool, command: str
 ) -> None:
-    world = make_world(node("n1") + pod(spec=", nodeName: n1", status=RUNS))
-    world.answers[LOG], world.allows = [line, "trying again"], lambda *_: is_allowed
-    response = explain(world, "pods", "default/web-1")
+    view = make_world(node("n1") + pod(spec=", nodeName: n1", status=RUNNING))
+    view.answers[LOG], view.allows = [line, "trying again"], lambda *_: is_allowed
+    response = explain(view, "pods", "default/web-1")
     assert (response.is_problem, len(response.next)) == ((True, 2) if command else (False, 0))
     assert command in text_of(response)
 
 
-WAITS = "phase: Running, containerStatuses: [{name: main, state: {waiting: {reason: %s, message: '%s'}}}]"
+WAITING = "phase: Running, containerStatuses: [{name: main, state: {waiting: {reason: %s, message: '%s'}}}]"
 
 
 @pytest.mark.parametrize(
     ("status", "words"),
     [
-        (RUNS, "is not running: node n1 no longer has its container"),
-        (RUNS.replace("running: {}", "terminated: {exitCode: 137, reason: ContainerStatusUnknown}"), "no longer has"),
-        (WAITS % ("ContainerCreating", ""), "is starting on node n1"),
-        (WAITS % ("ErrImagePull", "no such host"), "ctl image build -t kubia:v1 DIRECTORY"),
-        (WAITS % ("CreateContainerConfigError", "persistent volume v: /a b is not on this node"), "COPY/. '/a b'"),
+        (RUNNING, "is not running: node n1 no longer has its container"),
+        (
+            RUNNING.replace("running: {}", "terminated: {exitCode: 137, reason: ContainerStatusUnknown}"),
+            "no longer has",
+        ),
+        (WAITING % ("ContainerCreating", ""), "is starting on node n1"),
+        (WAITING % ("ErrImagePull", "no such host"), "ctl image build -t kubia:v1 DIRECTORY"),
+        (WAITING % ("CreateContainerConfigError", "persistent volume v: /a b is not on this node"), "COPY/. '/a b'"),
     ],
 )
 def test_after_a_restore_a_pod_without_containers_does_not_count_as_running(
-    make_world: MakeWorld, node: Callable[..., str], status: str, words: str
+    make_world: MakeView, node: Callable[..., str], status: str, words: str
 ) -> None:
-    world = make_world(node("n1") + pod(spec=", nodeName: n1", status=status).replace("image: a", "image: 'kubia:v1'"))
-    world.answers[SOCKETS] = ABSENT
-    assert words in text_of(explain(world, "pods", "default/web-1"))
+    view = make_world(node("n1") + pod(spec=", nodeName: n1", status=status).replace("image: a", "image: 'kubia:v1'"))
+    view.answers[SOCKETS] = ABSENT
+    assert words in text_of(explain(view, "pods", "default/web-1"))
 
 
-# -- steps, and all problems ------------------------------------------------------------------------------------------
+# -- next steps and the overview --------------------------------------------------------------------------------------
 
 OWNED = ", ownerReferences: [{apiVersion: x/v1, kind: %s, name: %s, uid: %s, controller: true}]"
 OWNER = "\n---\n{apiVersion: %s, kind: %s, metadata: {name: %s, uid: %s%s}}"
 
 
 def owners(*kinds: str) -> str:
-    """Objects of these kinds, named after them, each the owner of the one before it."""
+    """Objects of these kinds, each named after its kind and owning the one before it."""
     versions = {"Job": "batch/v1", "CronJob": "batch/v1", "ReplicationController": "v1"}
-    above = [*(OWNED % (kind, kind.lower(), kind) for kind in kinds[1:]), ""]
+    references = [*(OWNED % (kind, kind.lower(), kind) for kind in kinds[1:]), ""]
     return "".join(
         OWNER % (versions.get(kind, "apps/v1"), kind, kind.lower(), kind, owner)
-        for kind, owner in zip(kinds, above, strict=True)
+        for kind, owner in zip(kinds, references, strict=True)
     )
 
 
@@ -320,8 +329,8 @@ def owners(*kinds: str) -> str:
         (("Job",), "ctl get job/job", " -o yaml"),
     ],
 )
-def test_a_change_goes_to_the_workload_that_can_take_it(
-    make_world: MakeWorld, node: Callable[..., str], kinds: tuple[str, ...], start: str, end: str
+def test_a_suggested_fix_targets_the_workload_that_can_apply_it(
+    make_world: MakeView, node: Callable[..., str], kinds: tuple[str, ...], start: str, end: str
 ) -> None:
     owner, limit = OWNED % (kinds[0], kinds[0].lower(), kinds[0]), ", resources: {limits: {memory: 64Mi}}"
     text = node("n1") + pod(owner, limit, ", nodeName: n1", CRASH % "exitCode: 137, reason: OOMKilled") + owners(*kinds)
@@ -329,31 +338,29 @@ def test_a_change_goes_to_the_workload_that_can_take_it(
     assert command.startswith(start) and command.endswith(end), command
 
 
-def test_a_taint_that_the_node_sets_itself_leads_to_the_nodes_condition(
-    make_world: MakeWorld, node: Callable[..., str]
-) -> None:
+def test_an_automatic_taint_is_explained_by_the_node_condition(make_world: MakeView, node: Callable[..., str]) -> None:
     full = node("n1", spec="taints: [{key: node.kubernetes.io/disk-pressure, effect: NoSchedule}]")
     full = full.replace("conditions: [", "conditions: [{type: DiskPressure, status: 'True'}, ")
     response = explain(make_world(full + pod()), "pods", "default/web-1")
     assert "Node n1 is under disk pressure" in response.summary and "taint" not in text_of(response)
 
 
-def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
-    make_world: MakeWorld, node: Callable[..., str]
+def test_the_overview_groups_pods_by_workload_with_their_last_log_line(
+    make_world: MakeView, node: Callable[..., str]
 ) -> None:
     crashing = pod(OWNED % ("ReplicaSet", "replicaset", "ReplicaSet"), "", ", nodeName: n1", CRASH % "exitCode: 1")
     text = node("n1") + SERVICE % ("app: web", "80") + crashing + owners("ReplicaSet", "Deployment")
-    world = make_world(text, hidden=("ingresses",))
-    world.answers[LOG] = ["\x1b[31mno\x07database\x1b[0m", " "]
-    response = overview(world, "default")
-    assert [(each.object.kind, each.cause.name, each.last_line) for each in response.problems] == [
+    view = make_world(text, hidden=("ingresses",))
+    view.answers[LOG] = ["\x1b[31mno\x07database\x1b[0m", " "]
+    response = overview(view, "default")
+    assert [(problem.object.kind, problem.cause.name, problem.last_line) for problem in response.problems] == [
         ("Deployment", "web-1", "no database"),
         ("Service", "web-1", "no database"),
     ]
     assert response.reasons[0].text == "You may not list ingresses, so they were not checked."
 
 
-def test_an_ingress_without_its_certificate_names_the_secret(make_world: MakeWorld) -> None:
+def test_an_ingress_without_its_certificate_names_the_secret(make_world: MakeView) -> None:
     text = """
 apiVersion: networking.k8s.io/v1
 kind: IngressClass

@@ -1,4 +1,4 @@
-"""The verbs over gRPC, on stock etcd and on raftstore; and the same over Kubernetes' HTTP API."""
+"""The CRUD verbs over gRPC, on stock etcd and on raftstore, and over the Kubernetes HTTP API."""
 
 import asyncio
 from typing import Any
@@ -45,15 +45,15 @@ async def test_names_are_unique_and_missing_or_invalid_objects_are_reported(clie
         "spec.containers[0].ports[0].containerPort",
     }
     with pytest.raises(errors.NotFound, match='namespaces "gone" not found'):
-        lost = pod()
-        lost.metadata.namespace = "gone"
-        await client.create(lost)
+        homeless = pod()
+        homeless.metadata.namespace = "gone"
+        await client.create(homeless)
 
 
 async def test_generated_names_differ_and_dry_run_stores_nothing(client: Client) -> None:
-    one = pod("")
-    one.metadata.generateName = "web-"
-    names = {(await client.create(one)).metadata.name for _ in range(5)}
+    template = pod("")
+    template.metadata.generateName = "web-"
+    names = {(await client.create(template)).metadata.name for _ in range(5)}
     assert len(names) == 5 and all(name.startswith("web-") and len(name) == 9 for name in names)
     assert (await client.create(pod("ghost"), dry_run=True)).metadata.uid
     with pytest.raises(errors.NotFound):
@@ -88,22 +88,22 @@ async def test_the_identity_of_an_object_is_immutable(client: Client) -> None:
         await client.update(stored)
 
 
-async def test_an_object_without_namespaces_loses_the_one_that_its_manifest_has(client: Client) -> None:
-    named = {"name": "high", "namespace": "shop"}
-    manifest = {"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": named, "value": 1}
+async def test_a_cluster_scoped_object_ignores_the_namespace_in_its_manifest(client: Client) -> None:
+    metadata = {"name": "high", "namespace": "shop"}
+    manifest = {"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": metadata, "value": 1}
     created = await client.create(from_json(manifest))
     created.metadata.namespace, created.description = "shop", "new"
     assert (await client.update(created)).description == "new"
     for patch_type in ("merge", "apply"):
-        patch = {**manifest, "metadata": {**named, "labels": {patch_type: "yes"}}}
+        patch = {**manifest, "metadata": {**metadata, "labels": {patch_type: "yes"}}}
         patched = await client.patch(
             type(created), "high", patch, patch_type=patch_type, field_manager="me", force=True
         )
         assert patched.metadata.labels[patch_type] == "yes" and not patched.metadata.namespace
-    assert [each.metadata.namespace for each in (await client.list(type(created))).items if each.value == 1] == [""]
+    assert [item.metadata.namespace for item in (await client.list(type(created))).items if item.value == 1] == [""]
 
 
-async def test_a_name_may_be_taken_only_until_its_object_is_gone(client: Client) -> None:
+async def test_already_exists_reports_that_the_object_is_being_deleted(client: Client) -> None:
     held = config_map("held")
     held.metadata.finalizers.append("acme.io/x")
     await client.create(held)
@@ -137,7 +137,7 @@ async def test_patches_of_each_type(client: Client) -> None:
         await client.patch(core.ReplicationController, "rc", stale, namespace="default")
 
 
-async def test_concurrent_patches_all_count(client: Client) -> None:
+async def test_concurrent_patches_are_all_applied(client: Client) -> None:
     await client.create(config_map("c"))
     await asyncio.gather(
         *(client.patch(core.ConfigMap, "c", {"data": {f"k{i}": "x"}}, namespace="default") for i in range(8))
@@ -145,7 +145,7 @@ async def test_concurrent_patches_all_count(client: Client) -> None:
     assert len((await client.get(core.ConfigMap, "c", namespace="default")).data) == 8
 
 
-async def test_services_get_addresses_and_ports_that_nobody_else_has(client: Client) -> None:
+async def test_services_get_unique_addresses_and_ports(client: Client) -> None:
     def service(name: str, type_: str = "ClusterIP", **spec: Any) -> core.Service:
         return from_json(
             {
@@ -172,13 +172,13 @@ async def test_services_get_addresses_and_ports_that_nobody_else_has(client: Cli
     with pytest.raises(errors.Invalid, match=r"spec.clusterIP"):
         await client.patch(core.Service, "s0", {"spec": {"clusterIP": "10.96.9.9"}}, namespace="default")
     await client.delete(core.Service, "s0", namespace="default")
-    again = await client.create(service("again", clusterIP=created[0].spec.clusterIP))
-    assert again.spec.clusterIP == created[0].spec.clusterIP
+    reused = await client.create(service("again", clusterIP=created[0].spec.clusterIP))
+    assert reused.spec.clusterIP == created[0].spec.clusterIP
     assert (await client.get(core.Service, "kubernetes", namespace="default")).spec.clusterIP == "10.96.0.1"
 
 
-async def test_each_cluster_ip_has_an_object_of_its_own(client: Client) -> None:
-    async def until(name: str, type_: str, since: str = "") -> IPAddress:
+async def test_each_cluster_ip_has_an_ip_address_object(client: Client) -> None:
+    async def wait_for_event(name: str, type_: str, since: str = "") -> IPAddress:
         async with asyncio.timeout(20):
             async for event in client.watch(IPAddress, resource_version=since):
                 if event.type == type_ and event.object.metadata.name == name:
@@ -195,19 +195,19 @@ async def test_each_cluster_ip_has_an_object_of_its_own(client: Client) -> None:
             assert (event.object.metadata.name, event.object.spec.cidrs) == ("kubernetes", ["10.96.0.0/16"])
             if meta.condition_is(event.object.status.conditions, "Ready"):
                 break
-    assert (await until("10.96.0.1", "ADDED")).spec.parentRef.name == "kubernetes"
+    assert (await wait_for_event("10.96.0.1", "ADDED")).spec.parentRef.name == "kubernetes"
     await service("web", "10.96.7.7")
-    added = await until("10.96.7.7", "ADDED")
+    added = await wait_for_event("10.96.7.7", "ADDED")
     assert added.spec.parentRef.name == "web"
     await client.delete(core.Service, "web", namespace="default")
-    await until("10.96.7.7", "DELETED", since=added.metadata.resourceVersion)
+    await wait_for_event("10.96.7.7", "DELETED", since=added.metadata.resourceVersion)
     parent = {"resource": "routers", "name": "ours"}
     await client.create(IPAddress(metadata={"name": "10.96.7.8"}, spec={"parentRef": parent}))
     with pytest.raises(errors.Invalid, match="already allocated"):
         await service("web", "10.96.7.8")
 
 
-async def test_an_object_that_the_store_cannot_hold_or_has_damaged_is_reported(client: Client, store: Any) -> None:
+async def test_oversized_and_corrupt_objects_are_reported(client: Client, store: Any) -> None:
     big = config_map("big", a="x" * 900_000)
     big.metadata.annotations["a"] = "x" * 200_000
     for index in range(3):
@@ -240,7 +240,7 @@ async def test_a_malformed_request_is_reported(client: Client) -> None:
         await client._call(client._stub.Get, pb.GetRequest(type=pb.TypeRef(api_version="apps/v1", kind="Pod")))
 
 
-async def test_the_server_tells_its_kinds_and_version(client: Client) -> None:
+async def test_the_server_reports_its_resources_and_version(client: Client) -> None:
     resources = {resource.type.kind: resource for resource in await client.resources()}
     assert resources["Deployment"].type.api_version == "apps/v1" and "po" in resources["Pod"].short_names
     assert resources["PodMetrics"].plural == "pods"
@@ -267,16 +267,16 @@ async def test_the_server_tells_its_kinds_and_version(client: Client) -> None:
 async def test_the_oldest_events_are_deleted_when_there_are_too_many(client: Client, monkeypatch: Any) -> None:
     monkeypatch.setattr(event_leases, "EVENTS_MAX", 10)
     monkeypatch.setattr(event_leases, "WRITES_PER_LEASE", 5)
-    about = {"kind": "Pod", "namespace": "default", "name": "busy"}
+    involved = {"kind": "Pod", "namespace": "default", "name": "busy"}
     for number in range(40):
         await client.create(
-            core.Event(metadata={"name": f"e{number:02}", "namespace": "default"}, involvedObject=about)
+            core.Event(metadata={"name": f"e{number:02}", "namespace": "default"}, involvedObject=involved)
         )
     names = [event.metadata.name for event in (await client.list(core.Event, "default")).items]
     assert 5 <= len(names) <= 20 and names == [f"e{number:02}" for number in range(40 - len(names), 40)]
 
 
-async def test_events_live_for_an_hour(client: Client, store: Any) -> None:
+async def test_events_expire_after_an_hour(client: Client, store: Any) -> None:
     event = from_json(
         {
             "apiVersion": "v1",
@@ -296,11 +296,11 @@ async def test_events_live_for_an_hour(client: Client, store: Any) -> None:
     assert 3500 < lease.TTL <= 3700
 
 
-async def test_a_deprecated_kind_is_warned_of_whether_it_is_read_or_written(
+async def test_reads_and_writes_of_a_deprecated_kind_return_a_warning(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     warnings: list[str] = []
-    warned = "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"
+    deprecation = "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"
     monkeypatch.setattr(client, "_warn", warnings.append)
     await client.list(core.ConfigMap)
     assert warnings == []
@@ -315,4 +315,4 @@ async def test_a_deprecated_kind_is_warned_of_whether_it_is_read_or_written(
     )
     for call in calls:
         await call
-    assert warnings == [warned] * 7
+    assert warnings == [deprecation] * 7

@@ -1,4 +1,4 @@
-"""Deletions and evictions over gRPC and HTTP, on stock etcd and on raftstore: who goes when, and what holds it."""
+"""Deletion and eviction over gRPC and HTTP, on stock etcd and on raftstore: grace periods, finalizers and budgets."""
 
 import asyncio
 import contextlib
@@ -33,12 +33,12 @@ async def test_a_running_pod_is_marked_then_removed_by_its_kubelet(client: Clien
         await client.get(core.Pod, "web", namespace="default")
 
 
-async def test_a_second_deletion_that_names_no_time_leaves_the_pod_its_own(client: Client) -> None:
+async def test_a_second_deletion_without_a_grace_period_keeps_the_current_one(client: Client) -> None:
     await client.create(pod())
     await client.bind("default", "web", "n1")
     await client.delete(core.Pod, "web", namespace="default", grace_period_seconds=600)
-    again = await client.delete(core.Pod, "web", namespace="default")
-    assert again.metadata.deletionGracePeriodSeconds == 600
+    repeated = await client.delete(core.Pod, "web", namespace="default")
+    assert repeated.metadata.deletionGracePeriodSeconds == 600
 
 
 @pytest.mark.parametrize(("grace_s", "expected"), [(20, (1020, 20)), (5, (1010, 1)), (-7, (1010, 1)), (0, (1010, 0))])
@@ -49,7 +49,7 @@ def test_a_shorter_grace_period_does_not_end_in_the_past(grace_s: int, expected:
     assert (marked.deletionTimestamp.seconds, marked.deletionGracePeriodSeconds) == expected
 
 
-async def test_an_unscheduled_pod_goes_at_once_and_preconditions_hold(client: Client) -> None:
+async def test_an_unscheduled_pod_is_deleted_immediately_if_preconditions_hold(client: Client) -> None:
     created = await client.create(pod())
     with pytest.raises(errors.Conflict):
         await client.delete(core.Pod, "web", namespace="default", uid="other")
@@ -58,7 +58,7 @@ async def test_an_unscheduled_pod_goes_at_once_and_preconditions_hold(client: Cl
         await client.delete(core.Pod, "web", namespace="default")
 
 
-async def test_finalizers_hold_an_object_until_the_last_is_gone(client: Client) -> None:
+async def test_finalizers_block_deletion_until_the_last_is_removed(client: Client) -> None:
     held = config_map("held")
     held.metadata.finalizers.extend(["example.com/a", "example.com/b"])
     await client.create(held)
@@ -76,8 +76,8 @@ async def test_finalizers_hold_an_object_until_the_last_is_gone(client: Client) 
 
 
 async def test_deleting_a_namespace_removes_its_contents(client: Client) -> None:
-    space = from_json({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "blue"}})
-    await client.create(space)
+    namespace = from_json({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "blue"}})
+    await client.create(namespace)
     inside = pod()
     inside.metadata.namespace = "blue"
     await client.create(inside)
@@ -96,7 +96,7 @@ async def test_deleting_a_namespace_removes_its_contents(client: Client) -> None
         await client.delete(core.Namespace, "default")
 
 
-async def test_a_terminating_namespace_deletes_pods_first_and_says_what_is_left(client: Client) -> None:
+async def test_a_terminating_namespace_deletes_pods_first_and_reports_remaining_content(client: Client) -> None:
     await client.create(from_json({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "held"}}))
     for obj in (pod("a"), pod("b"), config_map("c")):
         obj.metadata.namespace = "held"
@@ -105,9 +105,9 @@ async def test_a_terminating_namespace_deletes_pods_first_and_says_what_is_left(
     await client.delete(core.Namespace, "held")
     late = pod("late")
     late.metadata.namespace = "held"
-    with pytest.raises(errors.Forbidden, match="because it is being terminated") as refused:
+    with pytest.raises(errors.Forbidden, match="because it is being terminated") as caught:
         await client.create(late)
-    assert refused.value.details.causes[0].reason == "NamespaceTerminating"  # clients in Go look for this
+    assert caught.value.details.causes[0].reason == "NamespaceTerminating"  # Go clients check this reason
 
     async def has_condition(type_: str, message: str) -> None:
         async with asyncio.timeout(30):
@@ -134,7 +134,7 @@ async def test_a_terminating_namespace_deletes_pods_first_and_says_what_is_left(
                 break
 
 
-async def test_a_pod_that_wants_for_ever_to_stop_can_be_deleted(client: Client) -> None:
+async def test_a_pod_with_the_maximum_grace_period_can_be_deleted(client: Client) -> None:
     await client.create(pod(terminationGracePeriodSeconds=2**63 - 1))
     await client.bind("default", "web", "n1")
     marked = await client.delete(core.Pod, "web", namespace="default")
@@ -143,7 +143,7 @@ async def test_a_pod_that_wants_for_ever_to_stop_can_be_deleted(client: Client) 
     assert to_json(shorter)["metadata"]["deletionTimestamp"] < "2090"
 
 
-async def test_a_disruption_budget_says_not_now(client: Client) -> None:
+async def test_a_disruption_budget_blocks_evictions(client: Client) -> None:
     for name in ("web", "twin", "pending"):
         await client.create(pod(name))
         await client.bind("default", name, "n1")
@@ -154,7 +154,7 @@ async def test_a_disruption_budget_says_not_now(client: Client) -> None:
         await client.update_status(running)
     budget = policy.PodDisruptionBudget()
     budget.metadata.name, budget.metadata.namespace = "b", "default"
-    budget.spec.selector.SetInParent()  # an empty one selects all
+    budget.spec.selector.SetInParent()  # an empty selector matches all pods
     created = await client.create(budget)
     with pytest.raises(errors.TooManyRequests, match="disruption budget") as caught:
         await client.evict("default", "web")
@@ -163,37 +163,37 @@ async def test_a_disruption_budget_says_not_now(client: Client) -> None:
     created.status.observedGeneration, created.status.disruptionsAllowed = created.metadata.generation, 1
     created.status.currentHealthy, created.status.desiredHealthy = 2, 1
     await client.update_status(created)
-    tried = pb.EvictRequest(namespace="default", pod="web", options=pb.DeleteOptions(dry_run=True))
-    await client._call(client._stub.Evict, tried)
+    dry_run_request = pb.EvictRequest(namespace="default", pod="web", options=pb.DeleteOptions(dry_run=True))
+    await client._call(client._stub.Evict, dry_run_request)
     await client.evict("default", "web")
     evicted = await client.get(core.Pod, "web", namespace="default")
     assert meta.is_deleting(evicted) and meta.condition_is(evicted.status.conditions, "DisruptionTarget")
-    spent = await client.get(policy.PodDisruptionBudget, "b", namespace="default")
-    assert (spent.status.disruptionsAllowed, list(spent.status.disruptedPods)) == (0, ["web"])
+    exhausted = await client.get(policy.PodDisruptionBudget, "b", namespace="default")
+    assert (exhausted.status.disruptionsAllowed, list(exhausted.status.disruptedPods)) == (0, ["web"])
     with pytest.raises(errors.TooManyRequests) as caught:
         await client.evict("default", "twin")
     assert caught.value.details.retry_after_seconds == 0, "clients in Go would repeat the request without a word"
     assert "does not allow evicting pods currently" in caught.value.details.causes[0].message
-    spent.status.currentHealthy = 1
-    await client.update_status(spent)
+    exhausted.status.currentHealthy = 1
+    await client.update_status(exhausted)
     with pytest.raises(errors.TooManyRequests) as caught:
         await client.evict("default", "twin")
     assert "needs 1 healthy pods and has 1 currently" in caught.value.details.causes[0].message
-    await client.evict("default", "pending")  # which serves nobody yet
+    await client.evict("default", "pending")  # a pending pod is not subject to the budget
 
 
 @pytest.mark.parametrize(("policy_", "healthy", "goes"), [("", 1, True), ("", 0, False), ("AlwaysAllow", 0, True)])
-async def test_a_pod_that_is_not_ready_goes_if_the_others_suffice(
+async def test_eviction_of_an_unready_pod_follows_the_unhealthy_pod_policy(
     client: Client, policy_: str, healthy: int, goes: bool
 ) -> None:
     await client.create(pod())
     await client.bind("default", "web", "n1")
-    broken = await client.get(core.Pod, "web", namespace="default")
-    broken.status.phase = "Running"
-    await client.update_status(broken)
+    unready = await client.get(core.Pod, "web", namespace="default")
+    unready.status.phase = "Running"
+    await client.update_status(unready)
     budget = policy.PodDisruptionBudget()
     budget.metadata.name, budget.metadata.namespace = "b", "default"
-    budget.spec.selector.SetInParent()  # an empty one selects all
+    budget.spec.selector.SetInParent()  # an empty selector matches all pods
     if policy_:
         budget.spec.unhealthyPodEvictionPolicy = policy_
     created = await client.create(budget)

@@ -19,7 +19,7 @@ def pod(name: str, **labels: str) -> core.Pod:
     return core.Pod(metadata=metadata, spec={"containers": [{"name": "c", "image": "i"}]})
 
 
-async def test_writes_name_their_manager(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_writes_record_their_field_manager(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     assert managers(await client.get(core.Namespace, "default")) == {("kube-apiserver", "")}
     [(agent, _)] = managers(await client.create(pod("anonymous")))
     assert agent in ("knarr", "Python")

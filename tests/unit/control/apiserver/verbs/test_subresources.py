@@ -10,7 +10,7 @@ from protos.k8s import core_v1_pb2 as core
 from raftstore.client import Client as Etcd
 
 
-async def test_spec_and_status_are_written_apart_and_generation_counts_the_spec(client: Client) -> None:
+async def test_spec_and_status_are_updated_separately_and_generation_tracks_the_spec(client: Client) -> None:
     created = await client.create(controller("rc"))
     assert created.metadata.generation == 1 and created.spec.selector == {"app": "rc"}
     created.status.replicas = 5
@@ -23,8 +23,8 @@ async def test_spec_and_status_are_written_apart_and_generation_counts_the_spec(
     assert (after.spec.replicas, after.status.replicas, after.metadata.generation) == (3, 3, 2)
 
 
-async def test_a_subresource_that_is_no_part_of_an_object_changes_none(client: Client) -> None:
-    """A user who may use it may not thereby change the object."""
+async def test_streaming_subresources_cannot_be_patched(client: Client) -> None:
+    """Permission to use such a subresource must not allow changes to the object."""
     await client.create(pod())
     for name in ("log", "exec"):
         with pytest.raises(
@@ -33,26 +33,26 @@ async def test_a_subresource_that_is_no_part_of_an_object_changes_none(client: C
             await client.patch(core.Pod, "web", {"metadata": {"labels": {"a": "b"}}}, "default", subresource=name)
 
 
-async def test_ephemeral_containers_are_added_to_a_pod_and_stay(client: Client) -> None:
+async def test_ephemeral_containers_can_be_added_but_not_changed(client: Client) -> None:
     created = await client.create(pod())
 
     async def add(**fields: Any) -> core.Pod:
         patch = {"spec": {"ephemeralContainers": [{"image": "busybox", **fields}]}}
-        where = {"namespace": "default", "subresource": "ephemeralcontainers"}
-        return await client.patch(core.Pod, "web", patch, patch_type="strategic", **where)
+        options = {"namespace": "default", "subresource": "ephemeralcontainers"}
+        return await client.patch(core.Pod, "web", patch, patch_type="strategic", **options)
 
     assert [c.ephemeralContainerCommon.name for c in (await add(name="d1")).spec.ephemeralContainers] == ["d1"]
     added = await add(name="d2", targetContainerName="c")
     assert len(added.spec.ephemeralContainers) == 2 and added.metadata.generation > created.metadata.generation
     assert added.spec.ephemeralContainers[1].ephemeralContainerCommon.imagePullPolicy == "Always"
-    for wrong, message in (
+    for invalid, message in (
         ({"name": "d1", "image": "other"}, 'existing ephemeral containers "d1" may not be changed'),
         ({"name": "c"}, 'Duplicate value: "c"'),
         ({"name": "d3", "targetContainerName": "x"}, "targetContainerName: Not found"),
         ({"name": "d3", "ports": [{"containerPort": 80}]}, "cannot be set for an Ephemeral Container"),
     ):
         with pytest.raises(errors.Invalid, match=message):
-            await add(**wrong)
+            await add(**invalid)
 
 
 async def test_the_resources_of_containers_are_resized(client: Client) -> None:
@@ -72,7 +72,7 @@ async def test_the_resources_of_containers_are_resized(client: Client) -> None:
     assert (changed.resources.limits["cpu"].string, changed.resources.requests["cpu"].string) == ("300m", "100m")
     assert (changed.image, after.spec.nodeName) == (obj.spec.containers[0].image, obj.spec.nodeName)
     assert after.metadata.generation == obj.metadata.generation + 1
-    for wrong, message in (
+    for invalid, message in (
         ({"limits": {"cpu": "50m"}}, "must be less than or equal to cpu limit of 50m"),
         (
             {"limits": {"cpu": None}},
@@ -82,7 +82,7 @@ async def test_the_resources_of_containers_are_resized(client: Client) -> None:
         ({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "1", "memory": "1Gi"}}, "QoS class may not"),
     ):
         with pytest.raises(errors.Invalid, match=message):
-            await resize({"resources": wrong})
+            await resize({"resources": invalid})
     with pytest.raises(errors.Invalid, match="a resize may not add, remove, rename or reorder containers"):
         await resize({"name": "another", "image": "busybox"})
     with pytest.raises(errors.Invalid, match='supported values: "NotRequired", "RestartContainer"'):
@@ -112,7 +112,7 @@ async def test_scale_is_read_written_and_patched(client: Client) -> None:
 
 
 @pytest.mark.parametrize("way", ["etcd"])
-async def test_a_binding_comes_with_its_event(client: Client, store: Any) -> None:
+async def test_a_binding_creates_the_scheduled_event(client: Client, store: Any) -> None:
     created = await client.create(pod())
     assert await client.bind("default", "web", "n1", with_event=True)
     assert (await client.get(core.Pod, "web", namespace="default")).spec.nodeName == "n1"
@@ -127,12 +127,12 @@ async def test_a_binding_comes_with_its_event(client: Client, store: Any) -> Non
     quota.spec.hard["count/events"].string = "1"
     await client.create(quota)
     await client.create(pod("other"))
-    assert not await client.bind("default", "other", "n1", with_event=True)  # the scheduler creates it as any other
+    assert not await client.bind("default", "other", "n1", with_event=True)  # left for the scheduler to create
     assert len((await client.list(core.Event, namespace="default")).items) == 1
 
 
 @pytest.mark.parametrize("way", ["etcd"])
-async def test_a_status_written_over_grpc_leaves_labels_and_annotations_alone(client: Client) -> None:
+async def test_a_status_update_over_grpc_does_not_change_labels_or_annotations(client: Client) -> None:
     created = await client.create(pod())
     created.metadata.labels.clear()
     created.metadata.annotations["a"] = "b"
@@ -145,7 +145,7 @@ async def test_a_status_written_over_grpc_leaves_labels_and_annotations_alone(cl
 async def test_a_pod_gets_the_zone_and_region_of_its_node(client: Client) -> None:
     topology = {"topology.kubernetes.io/zone": "a", "topology.kubernetes.io/region": "north"}
     await client.create(core.Node(metadata={"name": "n1", "labels": {**topology, "topology.kubernetes.io/rack": "7"}}))
-    await client.create(core.Namespace(metadata={"name": "sync"}))  # returns once the caches show it, and so the node
+    await client.create(core.Namespace(metadata={"name": "sync"}))  # returns once the caches have it, and thus the node
     direct, scheduled = pod("direct"), pod("scheduled")
     direct.spec.nodeName = "n1"
     scheduled.metadata.labels["topology.kubernetes.io/zone"] = "forged"
