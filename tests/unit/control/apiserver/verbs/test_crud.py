@@ -45,9 +45,9 @@ async def test_names_are_unique_and_missing_or_invalid_objects_are_reported(clie
         "spec.containers[0].ports[0].containerPort",
     }
     with pytest.raises(errors.NotFound, match='namespaces "gone" not found'):
-        homeless = pod()
-        homeless.metadata.namespace = "gone"
-        await client.create(homeless)
+        misplaced = pod()
+        misplaced.metadata.namespace = "gone"
+        await client.create(misplaced)
 
 
 async def test_generated_names_differ_and_dry_run_stores_nothing(client: Client) -> None:
