@@ -25,13 +25,13 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 async def plain(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Our registry as it is."""
+    """Pass the request to our registry unchanged."""
     return await handler(request)
 
 
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A certificate for this machine that no system trusts; its key is beside it."""
+    """A self-signed certificate for localhost; its key is in the same directory."""
     directory = tmp_path_factory.mktemp("certificate")
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 1 -subj /CN=localhost"
     command += f" -addext subjectAltName=IP:127.0.0.1 -keyout {directory}/own.key -out {directory}/own.crt"
@@ -39,8 +39,8 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory / "own.crt"
 
 
-def serving(certificate: Path, asks_clients: bool = False) -> ssl.SSLContext:
-    """A server's TLS, perhaps for clients with the same certificate only."""
+def server_context(certificate: Path, asks_clients: bool = False) -> ssl.SSLContext:
+    """A server's TLS context, which optionally requires clients to present the same certificate."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(certificate, certificate.with_suffix(".key"))
     if asks_clients:
@@ -50,24 +50,24 @@ def serving(certificate: Path, asks_clients: bool = False) -> ssl.SSLContext:
 
 
 def registries(tmp_path: Path, text: str) -> Registries:
-    """The registries of a file, without the machine's own directories."""
+    """The registries of a file, ignoring the host's own ``certs.d`` directories."""
     (tmp_path / "registries.toml").write_text(text)
     return Registries(load_registries(tmp_path / "registries.toml").tables, (tmp_path / "certs.d",))
 
 
 @pytest.mark.root
-async def test_an_insecure_registry_speaks_tls_or_not(
+async def test_an_insecure_registry_works_with_or_without_tls(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any, certificate: Path
 ) -> None:
     await add("docker.io/library/kubia:latest")
-    secure = serving(certificate)
+    secure = server_context(certificate)
     async with (
         faulty(tmp_path / "a", plain, secure) as tls,
         faulty(tmp_path / "b", plain) as none,
         Session() as session,
     ):
         insecure = registries(tmp_path, f'["{tls}"]\ninsecure = true\n["{none}"]\ninsecure = true\n')
-        for hosts in (insecure, Registries()):  # a registry of this machine needs no word
+        for hosts in (insecure, Registries()):  # a loopback registry needs no configuration
             session.schemes.clear()
             for address in (tls, none):
                 await Pusher(store, hosts, session).push("kubia", f"{address}/k")
@@ -78,7 +78,7 @@ async def test_an_insecure_registry_speaks_tls_or_not(
 async def test_a_certificate_that_is_not_trusted_is_reported_with_its_remedy(
     tmp_path: Path, faulty: Any, certificate: Path
 ) -> None:
-    async with faulty(tmp_path / "a", plain, serving(certificate)) as address, Session() as session:
+    async with faulty(tmp_path / "a", plain, server_context(certificate)) as address, Session() as session:
         hosts = registries(tmp_path, f'["x.test"]\nmirrors = ["https://{address}"]')
         remote = Remote(session, hosts.endpoints("x.test")[0], "k")
         with pytest.raises(
@@ -100,20 +100,23 @@ async def test_a_registry_without_tls_is_reported_with_its_remedy(tmp_path: Path
 
 @pytest.mark.root
 @pytest.mark.parametrize("layout", ["docker", "containerd", "file"])
-async def test_a_registry_that_knows_its_clients_by_certificate(
+async def test_a_registry_that_requires_client_certificates(
     layout: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any, certificate: Path
 ) -> None:
     key = certificate.with_suffix(".key")
     await add("docker.io/library/kubia:latest")
-    async with faulty(tmp_path / "a", plain, serving(certificate, asks_clients=True)) as address, Session() as session:
-        place, text = tmp_path / "certs.d" / address, ""
-        place.mkdir(parents=True)
+    async with (
+        faulty(tmp_path / "a", plain, server_context(certificate, asks_clients=True)) as address,
+        Session() as session,
+    ):
+        directory, text = tmp_path / "certs.d" / address, ""
+        directory.mkdir(parents=True)
         if layout == "docker":
             for name, source in (("ca.crt", certificate), ("client.cert", certificate), ("client.key", key)):
-                (place / name).write_bytes(source.read_bytes())
+                (directory / name).write_bytes(source.read_bytes())
         elif layout == "containerd":
             pair = f'ca = "{certificate}"\nclient = [["{certificate}", "{key}"]]\n'
-            (place / "hosts.toml").write_text(f'server = "https://{address}"\n{pair}')
+            (directory / "hosts.toml").write_text(f'server = "https://{address}"\n{pair}')
         else:
             text = f'["{address}"]\nca = "{certificate}"\ncert = "{certificate}"\nkey = "{key}"\n'
         hosts = registries(tmp_path, text)
@@ -138,20 +141,20 @@ server = "https://docker.io"
 
 
 def test_containerds_hosts(tmp_path: Path) -> None:
-    place = tmp_path / "certs.d/docker.io"
-    place.mkdir(parents=True)
-    (place / "hosts.toml").write_bytes(HOSTS.replace("\n", "\r\n").encode("utf-8-sig"))
+    directory = tmp_path / "certs.d/docker.io"
+    directory.mkdir(parents=True)
+    (directory / "hosts.toml").write_bytes(HOSTS.replace("\n", "\r\n").encode("utf-8-sig"))
     endpoints = registries(tmp_path, "").endpoints("docker.io", Auth("me", "x"))
-    assert [each.api for each in endpoints] == [
+    assert [endpoint.api for endpoint in endpoints] == [
         "https://first.test/v2",
         "https://second.test/v2/hub",
         "http://third.test/path/v2",
         "https://registry-1.docker.io/v2",
     ]
-    assert [each.resolves for each in endpoints] == [False, True, True, True]
+    assert [endpoint.resolves for endpoint in endpoints] == [False, True, True, True]
     assert endpoints[1].headers == {"x-team": "a, b"}
     assert endpoints[2].tls is False
-    assert [each.auth.username for each in endpoints] == ["", "", "", "me"]
+    assert [endpoint.auth.username for endpoint in endpoints] == ["", "", "", "me"]
 
 
 @pytest.mark.parametrize("name", ["r.test:5000", "r.test_5000_", "_default"])
@@ -159,7 +162,10 @@ def test_names_of_directories(tmp_path: Path, name: str) -> None:
     (tmp_path / "certs.d" / name).mkdir(parents=True)
     (tmp_path / "certs.d" / name / "hosts.toml").write_text('[host."m.test"]\n')
     hosts = registries(tmp_path, "")
-    assert [each.api for each in hosts.endpoints("r.test:5000")] == ["https://m.test/v2", "https://r.test:5000/v2"]
+    assert [endpoint.api for endpoint in hosts.endpoints("r.test:5000")] == [
+        "https://m.test/v2",
+        "https://r.test:5000/v2",
+    ]
     assert len(hosts.endpoints("localhost:5000")) == 1
 
 
@@ -175,16 +181,16 @@ def test_names_of_directories(tmp_path: Path, name: str) -> None:
         ("ca.crt", "no PEM", r"CA file .*ca\.crt"),
     ],
 )
-def test_mistakes_in_directories_are_named(tmp_path: Path, name: str, text: str, says: str) -> None:
-    place = tmp_path / "certs.d/r.test"
-    place.mkdir(parents=True)
-    (place / name).write_text(text)
+def test_errors_in_certs_directories_are_reported(tmp_path: Path, name: str, text: str, says: str) -> None:
+    directory = tmp_path / "certs.d/r.test"
+    directory.mkdir(parents=True)
+    (directory / name).write_text(text)
     with pytest.raises(RegistriesFileError, match=says):
         registries(tmp_path, "").endpoints("r.test")
 
 
 def basic(user: str, password: str) -> str:
-    """The header of a basic login."""
+    """The Authorization header for basic authentication."""
     return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
 
@@ -193,8 +199,8 @@ def basic(user: str, password: str) -> str:
 async def test_a_mirror_with_a_path_and_a_login(
     prefix: str, add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
-    """As Harbor's and Artifactory's: the path before the repository, or before the API."""
-    asked: set[str] = set()
+    """As in Harbor and Artifactory: the path precedes the repository, or the API root."""
+    namespaces: set[str] = set()
 
     async def harbor(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.headers.get("Authorization") != basic("robot$me", "s3cret"):
@@ -202,7 +208,7 @@ async def test_a_mirror_with_a_path_and_a_login(
         before = "/api/docker/hub/v2/" if prefix == "/api/docker/hub" else "/v2/hub/"
         if not request.path.startswith(before):
             return web.Response(text="<html>", content_type="text/html")
-        asked.add(request.query["ns"])
+        namespaces.add(request.query["ns"])
         rest = request.path.removeprefix(before)
         raise web.HTTPTemporaryRedirect(f"http://{address}/v2/{rest}")
 
@@ -217,11 +223,11 @@ async def test_a_mirror_with_a_path_and_a_login(
         for number, text in enumerate(both):
             puller = Puller(ImageStore(tmp_path / f"o{number}"), registries(tmp_path, text), session)
             assert (await puller.pull("gone.test/me/kubia:v1")).id == image.id
-    assert asked == {"gone.test"}
+    assert namespaces == {"gone.test"}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_the_file_as_people_save_it(tmp_path: Path, encoding: str) -> None:
+def test_the_file_may_use_common_encodings_and_spellings(tmp_path: Path, encoding: str) -> None:
     text = """
 [Registry.K8s.IO]
 mirrors = ["http://127.0.0.1:5000"]
@@ -257,19 +263,19 @@ async def test_a_login_is_checked(tmp_path: Path, faulty: Any, store: ImageStore
 
     async with faulty(tmp_path / "r", guard) as address, Session() as session:
         puller = Puller(store, Registries(), session)
-        for each in ("basic", "token", "open"):
-            kind = each
+        for auth_kind in ("basic", "token", "open"):
+            kind = auth_kind
             await puller.check_login(address, Auth("me", "right"))
             with pytest.raises(RegistryDenied, match="rejected the credentials of user me") as caught:
                 await puller.check_login(address, Auth("me", "wr0ng"))
             assert "wr0ng" not in str(caught.value)
 
 
-async def test_a_password_does_not_go_where_anybody_may_listen(tmp_path: Path, faulty: Any, certificate: Path) -> None:
+async def test_a_password_is_not_sent_unencrypted(tmp_path: Path, faulty: Any, certificate: Path) -> None:
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         return web.Response(status=401, headers={"WWW-Authenticate": 'Bearer realm="http://localhost:1/token"'})
 
-    async with faulty(tmp_path / "r", guard, serving(certificate)) as address, Session() as session:
+    async with faulty(tmp_path / "r", guard, server_context(certificate)) as address, Session() as session:
         hosts = registries(tmp_path, f'["{address}"]\nca = "{certificate}"')
         remote = Remote(session, hosts.endpoints(address, Auth("me", "x"))[-1], "k")
         with pytest.raises(RegistryError, match="be sent unencrypted"):
@@ -280,10 +286,10 @@ async def test_a_password_does_not_go_where_anybody_may_listen(tmp_path: Path, f
 async def test_the_environments_proxy_is_used_and_named(
     tmp_path: Path, faulty: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked: list[str] = []
+    proxied_hosts: list[str] = []
 
     async def proxy(request: web.Request, handler: Handler) -> web.StreamResponse:
-        asked.append(request.headers["Host"])
+        proxied_hosts.append(request.headers["Host"])
         return web.Response()
 
     hosts = registries(tmp_path, '["x.test"]\nmirrors = ["http://mirror.test"]')
@@ -291,9 +297,12 @@ async def test_the_environments_proxy_is_used_and_named(
         remote = Remote(session, hosts.endpoints("x.test")[0], "k")
         monkeypatch.setenv("http_proxy", f"http://{address}")
         async with remote.request("GET", remote.url("manifests/v1"), "k"):
-            assert asked == ["mirror.test"]
-        for value, says in (("http://127.0.0.1:1", "the proxy 127.0.0.1:1, which"), ("socks5://127.0.0.1:1", "socks5")):
+            assert proxied_hosts == ["mirror.test"]
+        for value, message in (
+            ("http://127.0.0.1:1", "the proxy 127.0.0.1:1, which"),
+            ("socks5://127.0.0.1:1", "socks5"),
+        ):
             monkeypatch.setenv("http_proxy", value)
-            with pytest.raises(RegistryError, match=says):
+            with pytest.raises(RegistryError, match=message):
                 async with remote.request("GET", remote.url("manifests/v1"), "k"):
                     pass

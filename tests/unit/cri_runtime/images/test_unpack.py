@@ -1,4 +1,4 @@
-"""Unpacking hostile and honest layers. Needs root: owners, device nodes, trusted attributes."""
+"""Unpacking malicious and well-formed layers. Needs root: owners, device nodes, trusted attributes."""
 
 import gzip
 import os
@@ -21,7 +21,7 @@ Make = Callable[..., Any]
 
 
 def is_whiteout(path: Path) -> bool:
-    """Whether overlayfs takes ``path`` for absence."""
+    """Whether overlayfs treats ``path`` as deleted."""
     st = path.lstat()
     return stat.S_ISCHR(st.st_mode) and st.st_rdev == 0
 
@@ -38,8 +38,8 @@ def test_files_keep_owner_mode_time_and_content(tar: Make, e: Make, unpacked: Ma
     )
     st = (root / "etc/app").stat()
     assert (st.st_mode & 0o7777, st.st_uid, st.st_gid, st.st_mtime_ns) == (0o4755, 1, 2, 99_123_456_789)
-    folder = (root / "etc").stat()
-    assert (folder.st_mode & 0o7777, folder.st_uid, folder.st_gid, folder.st_mtime) == (0o700, 7, 8, 1234)
+    directory = (root / "etc").stat()
+    assert (directory.st_mode & 0o7777, directory.st_uid, directory.st_gid, directory.st_mtime) == (0o700, 7, 8, 1234)
     assert (root / "etc/hard").stat().st_ino == st.st_ino
     assert (root / "etc/link").readlink() == Path("app")
     assert stat.S_ISFIFO((root / "fifo").stat().st_mode)
@@ -54,7 +54,9 @@ def test_names_that_leave_the_root_are_refused(name: str, tar: Make, e: Make, un
 
 
 @pytest.mark.parametrize("target", ["/", "/etc", "../../../../../../tmp", "..", "../outside"])
-def test_a_link_does_not_lead_writes_out(target: str, tar: Make, e: Make, unpacked: Make, tmp_path: Path) -> None:
+def test_writes_through_a_symlink_stay_in_the_root(
+    target: str, tar: Make, e: Make, unpacked: Make, tmp_path: Path
+) -> None:
     outside = tmp_path / "outside"
     outside.mkdir()
     root, _ = unpacked(tar(e("door", type=tarfile.SYMTYPE, linkname=target), e("door/pwned-by-test", b"x")))
@@ -73,7 +75,7 @@ def test_a_file_over_a_link_replaces_the_link(tar: Make, e: Make, unpacked: Make
 
 
 @pytest.mark.parametrize("target", ["/etc/passwd", "../../../../etc/passwd", "nowhere", "d", "door/passwd"])
-def test_hard_links_do_not_reach_out(target: str, tar: Make, e: Make, unpacked: Make) -> None:
+def test_hard_links_cannot_escape_the_root(target: str, tar: Make, e: Make, unpacked: Make) -> None:
     with pytest.raises(UnsafeLayer):
         unpacked(
             tar(
@@ -106,9 +108,9 @@ def test_overlay_attributes_of_an_image_are_dropped(tar: Make, e: Make, unpacked
         "SCHILY.xattr.user.kept": "yes",
     }
     root, _ = unpacked(tar(e("f", b"", pax_headers=headers)))
-    kept = {key for key in os.listxattr(root / "f") if "selinux" not in key}
-    assert kept <= {"user.kept", "security.capability"}
-    assert "security.capability" in kept
+    xattrs = {key for key in os.listxattr(root / "f") if "selinux" not in key}
+    assert xattrs <= {"user.kept", "security.capability"}
+    assert "security.capability" in xattrs
 
 
 def test_a_base_layer_has_no_whiteouts(tar: Make, e: Make, unpacked: Make) -> None:
@@ -117,7 +119,7 @@ def test_a_base_layer_has_no_whiteouts(tar: Make, e: Make, unpacked: Make) -> No
     assert OPAQUE_XATTR not in os.listxattr(root / "d")
 
 
-def test_whiteouts_hide_what_lies_below(tar: Make, e: Make, unpacked: Make) -> None:
+def test_whiteouts_hide_entries_of_lower_layers(tar: Make, e: Make, unpacked: Make) -> None:
     low, _ = unpacked(tar(e("gone", b"x"), e("dir"), e("dir/old", b"x"), e("again"), e("again/old", b"x")))
     top, _ = unpacked(
         tar(
@@ -137,7 +139,7 @@ def test_whiteouts_hide_what_lies_below(tar: Make, e: Make, unpacked: Make) -> N
     assert not (top / ".wh..wh.plnk").exists()
 
 
-def test_a_whiteout_spares_what_its_own_layer_has(tar: Make, e: Make, unpacked: Make) -> None:
+def test_a_whiteout_does_not_affect_its_own_layer(tar: Make, e: Make, unpacked: Make) -> None:
     """layer.md: whiteouts apply to lower layers only, whatever the order in the tar."""
     low, _ = unpacked(tar(e("f", b"old"), e("d"), e("d/old", b"")))
     top, _ = unpacked(tar(e("f", b"new"), e(".wh.f", b""), e("d"), e("d/new", b""), e(".wh.d", b"")), [low])
@@ -161,10 +163,10 @@ def test_entries_follow_links_of_lower_layers(tar: Make, e: Make, unpacked: Make
     assert (top / "usr/lib/x").read_bytes() == b"x"
     assert not (top / "lib").exists()
     st = (top / "usr/lib").stat()
-    assert (st.st_mode & 0o7777, st.st_uid) == (0o711, 5)  # the merged directory keeps what it had
+    assert (st.st_mode & 0o7777, st.st_uid) == (0o711, 5)  # the merged directory keeps its attributes
 
 
-def test_a_hard_link_to_a_lower_layers_file_brings_it_up(tar: Make, e: Make, unpacked: Make) -> None:
+def test_a_hard_link_to_a_lower_layers_file_copies_it_up(tar: Make, e: Make, unpacked: Make) -> None:
     low, _ = unpacked(tar(e("d"), e("d/f", b"data", mode=0o600, uid=3)))
     top, _ = unpacked(tar(e("h", type=tarfile.LNKTYPE, linkname="d/f")), [low])
     assert (top / "h").read_bytes() == b"data"
@@ -228,7 +230,7 @@ def test_sparse_and_long_names(tmp_path: Path, unpacked: Make) -> None:
     assert copy.stat().st_blocks * 512 < 1 << 20
 
 
-def test_a_later_entry_takes_the_place_of_an_earlier_one(tar: Make, e: Make, unpacked: Make) -> None:
+def test_a_later_entry_replaces_an_earlier_one(tar: Make, e: Make, unpacked: Make) -> None:
     root, _ = unpacked(
         tar(
             e("twice", b"old"),
@@ -251,8 +253,8 @@ def test_a_later_entry_takes_the_place_of_an_earlier_one(tar: Make, e: Make, unp
     assert {p.name: p.read_bytes() for p in (root / "many").iterdir()} == {str(n): str(n).encode() for n in range(500)}
 
 
-def test_a_whiteout_in_a_directory_that_is_no_more(tar: Make, e: Make, unpacked: Make, tmp_path: Path) -> None:
-    """Whiteouts wait for the layers below; what they were in may be gone when those are there."""
+def test_a_whiteout_in_a_replaced_directory_is_ignored(tar: Make, e: Make, unpacked: Make, tmp_path: Path) -> None:
+    """Whiteouts are deferred until the lower layers are unpacked; by then their directory may have been replaced."""
     outside = tmp_path / "outside"
     outside.mkdir()
     low, _ = unpacked(tar(e("d"), e("d/x", b"1"), e("o"), e("o/y", b"2"), e("l"), e("l/z", b"3")))
@@ -280,7 +282,7 @@ def test_a_link_that_an_opaque_directory_hides_is_not_followed(tar: Make, e: Mak
     assert (top / "d/link/x").read_bytes() == b"x"
 
 
-def test_a_set_group_id_directory_does_not_hand_on_its_group(tar: Make, e: Make, unpacked: Make) -> None:
+def test_the_group_of_a_setgid_directory_is_not_inherited(tar: Make, e: Make, unpacked: Make) -> None:
     root, _ = unpacked(tar(e("d", mode=0o2775, gid=77), e("d/f", b"x", mode=0o640), e("d/sub", mode=0o755)))
     assert ((root / "d/f").stat().st_gid, (root / "d/sub").stat().st_gid) == (0, 0)
     assert stat.S_IMODE((root / "d/sub").stat().st_mode) == 0o755
@@ -297,7 +299,7 @@ def test_modes_do_not_depend_on_the_umask(tar: Make, e: Make, unpacked: Make) ->
     assert modes == [0o1777, 0o666, 0o755, 0o644]
 
 
-def test_more_directories_than_are_remembered(tar: Make, e: Make, unpacked: Make) -> None:
+def test_more_directories_than_are_cached(tar: Make, e: Make, unpacked: Make) -> None:
     count = 6000
     entries = [e(f"d{number}", mtime=number) for number in range(count)]
     root, usage = unpacked(tar(*entries, *(e(f"d{number}/f", b"") for number in range(0, count, 500))))
@@ -319,15 +321,15 @@ def test_the_depth_is_bounded(tar: Make, e: Make, unpacked: Make) -> None:
 
 
 def test_a_truncated_layer_is_refused(tar: Make, e: Make, unpacked: Make) -> None:
-    whole = tar(e("f", b"x" * 2000), e("g", b"y" * 2000))
+    complete = tar(e("f", b"x" * 2000), e("g", b"y" * 2000))
     for cut in (700, 1024 + 2048 + 700):
         with pytest.raises(UnsafeLayer):
-            unpacked(whole[:cut])
+            unpacked(complete[:cut])
     with pytest.raises(UnsafeLayer, match="expected an entry or the end"):
         unpacked(tar(e("f", b""))[:512] + b"garbage!" * 200)
 
 
-def test_a_small_layer_does_not_copy_a_lower_file_again_and_again(unpacked: Make, tar: Make, e: Make) -> None:
+def test_a_small_layer_cannot_copy_a_lower_file_repeatedly(unpacked: Make, tar: Make, e: Make) -> None:
     lower, _ = unpacked(tar(e("d"), e("d/big", b"x" * 100_000)))
     link = {"type": tarfile.LNKTYPE, "linkname": "d/big"}
     once = [e("a", **link), e("b", **link)]

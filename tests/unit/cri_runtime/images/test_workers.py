@@ -1,4 +1,4 @@
-"""Layers unpacked side by side by processes. Needs root."""
+"""Parallel unpacking of layers by worker processes. Needs root."""
 
 import asyncio
 import os
@@ -22,15 +22,15 @@ pytestmark = pytest.mark.root
 
 Make = Callable[..., Any]
 LARGE = os.urandom(300_000)
-"""Random bytes do not compress: its layer is worth a process."""
+"""Random bytes do not compress, so a layer with them is large enough for a worker process."""
 
 
 def snapshot_paths(store: ImageStore, layers: list[bytes]) -> list[Path]:
-    """Where the layers of a stack lie."""
+    """The snapshot directories of a stack of layers."""
     return [store.snapshots.path(chain_id) for chain_id in chain_ids([Digest.of(layer) for layer in layers])]
 
 
-async def test_layers_that_need_those_below_wait_for_them(
+async def test_layers_that_depend_on_lower_layers_wait_for_them(
     lab: Any, store: ImageStore, tmp_path: Path, add: Make, tar: Make, e: Make
 ) -> None:
     layers = [
@@ -58,8 +58,8 @@ async def test_layers_that_need_those_below_wait_for_them(
     assert (first / "big0").read_bytes() == LARGE
     assert (second / "usr/lib/x").read_bytes() == b"through the link"
     assert not (second / "lib").exists()
-    folder = (second / "usr/lib").stat()
-    assert (folder.st_mode & 0o7777, folder.st_uid) == (0o711, 5)
+    directory = (second / "usr/lib").stat()
+    assert (directory.st_mode & 0o7777, directory.st_uid) == (0o711, 5)
     assert stat.S_ISCHR((second / "gone").lstat().st_mode)
     assert os.getxattr(third / "old", "trusted.overlay.opaque") == b"y"
     assert (third / "h").samefile(third / "usr/lib/x")
@@ -68,8 +68,8 @@ async def test_layers_that_need_those_below_wait_for_them(
     assert [*(other.root / "unpacking").iterdir()] == []
 
 
-class Held:
-    """An unpacking in a process that waits for the layer below until ``go``, and is killed then, ``kills`` times."""
+class PausedUnpack:
+    """An unpack in a worker that waits for the lower layer until ``go``, and is then killed ``kills`` times."""
 
     def __init__(self, store: ImageStore, layer: bytes, kills: int = 0) -> None:
         self.kills = kills
@@ -81,7 +81,7 @@ class Held:
         self.diff_id = Digest.of(layer)
 
     async def below(self) -> None:
-        """The layer below comes, empty."""
+        """Provide the lower layer, which is empty."""
         self.asked.set()
         await self.go.wait()
         self.snapshots.path(self.chain[0]).mkdir(exist_ok=True)
@@ -96,10 +96,10 @@ class Held:
 
 
 def children() -> list[int]:
-    """Processes that unpack for this one."""
+    """The PIDs of this process's unpack workers."""
     pids = []
     for path in Path("/proc/self/task").glob("*/children"):
-        with suppress(FileNotFoundError, ProcessLookupError):  # a thread or a process has ended
+        with suppress(FileNotFoundError, ProcessLookupError):  # a thread or a process has exited
             for pid in path.read_text().split():
                 if b"cri_runtime.images.worker" in Path("/proc", pid, "cmdline").read_bytes():
                     pids.append(int(pid))
@@ -107,7 +107,7 @@ def children() -> list[int]:
 
 
 async def test_a_killed_process_is_replaced(store: ImageStore, tar: Make, e: Make) -> None:
-    held = Held(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1)
+    held = PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1)
     held.go.set()
     await held.run()
     assert children() == [] and [*held.scratch.iterdir()] == []
@@ -119,7 +119,11 @@ async def test_a_killed_process_is_replaced_before_layers_that_wait_for_its_own(
 ) -> None:
     monkeypatch.setattr(os, "cpu_count", lambda: 1)
     store = ImageStore(tmp_path / "store")
-    held, begun, done = Held(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1), asyncio.Event(), asyncio.Event()
+    held, started, done = (
+        PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")), kills=1),
+        asyncio.Event(),
+        asyncio.Event(),
+    )
     above = tar(e("big", LARGE), e("a/c", b"y"))
     chain = [*held.chain, Digest.of(b"above")]
 
@@ -127,11 +131,11 @@ async def test_a_killed_process_is_replaced_before_layers_that_wait_for_its_own(
         await done.wait()
 
     async def first() -> None:
-        await store.snapshots.ensure(held.blob, held.diff_id, held.chain, held.below, begun.set)
+        await store.snapshots.ensure(held.blob, held.diff_id, held.chain, held.below, started.set)
         done.set()
 
     async def second() -> None:
-        await begun.wait()
+        await started.wait()
         await store.snapshots.ensure(store.blobs.put(above), Digest.of(above), chain, below)
 
     held.go.set()
@@ -141,7 +145,7 @@ async def test_a_killed_process_is_replaced_before_layers_that_wait_for_its_own(
 
 
 async def test_a_process_killed_again_is_an_error_and_leaves_nothing(store: ImageStore, tar: Make, e: Make) -> None:
-    held = Held(store, tar(e("big", LARGE), e("a/b", b"x")), kills=2)
+    held = PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")), kills=2)
     held.go.set()
     with pytest.raises(OSError, match=r"was killed \(status -9\)"):
         await held.run()
@@ -149,8 +153,8 @@ async def test_a_process_killed_again_is_an_error_and_leaves_nothing(store: Imag
     assert store.snapshots.get(held.chain[-1]) is None
 
 
-async def test_a_cancelled_pull_ends_its_processes(store: ImageStore, tar: Make, e: Make) -> None:
-    held = Held(store, tar(e("big", LARGE), e("a/b", b"x")))
+async def test_a_cancelled_pull_terminates_its_workers(store: ImageStore, tar: Make, e: Make) -> None:
+    held = PausedUnpack(store, tar(e("big", LARGE), e("a/b", b"x")))
     task = asyncio.create_task(held.run())
     await held.asked.wait()
     assert children()
@@ -160,8 +164,8 @@ async def test_a_cancelled_pull_ends_its_processes(store: ImageStore, tar: Make,
     assert children() == [] and [*held.scratch.iterdir()] == []
 
 
-async def test_a_process_says_what_is_wrong_with_a_layer(store: ImageStore, tar: Make, e: Make) -> None:
-    held = Held(store, tar(e("big", LARGE), e("../evil", b"x")))
+async def test_a_worker_reports_an_unsafe_layer(store: ImageStore, tar: Make, e: Make) -> None:
+    held = PausedUnpack(store, tar(e("big", LARGE), e("../evil", b"x")))
     held.go.set()
     with pytest.raises(UnsafeLayer, match=r'"../evil": escapes the root'):
         await held.run()

@@ -1,4 +1,4 @@
-"""The images that workloads name. Needs root."""
+"""The images that workloads reference. Needs root."""
 
 import asyncio
 from contextlib import aclosing

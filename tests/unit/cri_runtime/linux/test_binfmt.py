@@ -1,4 +1,4 @@
-"""Which architectures have an emulator, from what binfmt_misc says."""
+"""Which architectures have an emulator, according to binfmt_misc."""
 
 import platform
 
@@ -21,16 +21,14 @@ mask ffffffffffffff00fffffffffffffffffeffffff
         ("arm64", "enabled", "POCF", True),
         ("riscv64", "enabled", "POCF", False),
         ("arm64", "disabled", "POCF", False),
-        ("arm64", "enabled", "P", False),  # it would be looked for in the image
+        ("arm64", "enabled", "P", False),  # the kernel would look for the interpreter in the image
         ("nosuch", "enabled", "F", False),
     ],
 )
-def test_an_interpreter_takes_programs_by_their_header(
-    architecture: str, state: str, flags: str, expected: bool
-) -> None:
+def test_an_interpreter_is_matched_by_the_elf_header(architecture: str, state: str, flags: str, expected: bool) -> None:
     python = "enabled\\ninterpreter /usr/bin/python3\\nflags: \\noffset 0\\nmagic a70d0d0a\\n"
     assert has_interpreter(architecture, [python, QEMU.format(state=state, flags=flags)]) == expected
 
 
-def test_this_machines_own_programs_run() -> None:
+def test_native_programs_can_run() -> None:
     assert can_run({"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine()))

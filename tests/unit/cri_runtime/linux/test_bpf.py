@@ -1,4 +1,4 @@
-"""The seccomp assembler, judged by an interpreter of classic BPF that only knows the kernel's rules."""
+"""The seccomp assembler, checked by an independent classic BPF interpreter that follows the kernel's rules."""
 
 import json
 import re
@@ -49,14 +49,14 @@ def call(program: bytes, abi: str, name: str | int, *args: int) -> int:
     return run(program, number, args, bpf.AUDIT_ARCH[abi])
 
 
-def compiled(*rules: dict, capabilities: tuple[str, ...] = (), **fields: object) -> bytes:
+def compile_profile(*rules: dict, capabilities: tuple[str, ...] = (), **fields: object) -> bytes:
     """The program of a JSON profile for x86-64 and Linux 6.1, which allows calls by default."""
     text = json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": rules, **fields})
     return bpf.assemble(seccomp_profiles.parse_profile(text, set(capabilities), "x86_64", "6.1.0-amd64"), "x86_64")
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-def test_the_default_profile_answers_each_call_as_its_list_says(machine: str) -> None:
+def test_the_default_profile_allows_exactly_the_listed_calls(machine: str) -> None:
     program = seccomp_profiles.default_program(frozenset(), machine)
     always = set(seccomp_profiles.ALWAYS.split())
     for name in NUMBERS:
@@ -80,8 +80,8 @@ def test_the_default_profile_allows_the_same_calls_as_containerds(abi: str) -> N
     only_arm = {"arm_fadvise64_64", "arm_sync_file_range", "breakpoint", "cacheflush", "set_tls"}
     for capability in {row[0] for row in CONTAINERD} | seccomp_profiles.BY_CAPABILITY.keys():
         program = seccomp_profiles.default_program(frozenset({capability}), ABIS[abi])
-        theirs = {row[1] for row in CONTAINERD if row[0] in ("always", capability)} | only_arm
-        assert {name for name in names if call(program, abi, name) == ALLOW} == theirs & names, capability
+        expected = {row[1] for row in CONTAINERD if row[0] in ("always", capability)} | only_arm
+        assert {name for name in names if call(program, abi, name) == ALLOW} == expected & names, capability
 
 
 @pytest.mark.parametrize("abi", ABIS)
@@ -103,7 +103,7 @@ def test_32_bit_numbers_are_those_of_the_kernels_headers(abi: str, header: str) 
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-def test_sockets_of_two_families_are_refused_whatever_the_upper_half_says(machine: str) -> None:
+def test_two_socket_families_are_refused_regardless_of_the_upper_32_bits(machine: str) -> None:
     program, number = seccomp_profiles.default_program(frozenset(), machine), number_of("socket", machine) or 0
     for family in (38, 40, 1 << 32 | 38, 1 << 32 | 40):  # AF_ALG, AF_VSOCK; the kernel takes an int
         assert run(program, number, (family,), bpf.AUDIT_ARCH[machine]) == ERRNO | EPERM
@@ -148,7 +148,7 @@ def test_new_namespaces_need_a_capability() -> None:
     ],
 )
 def test_rules_apply_to_the_abis_of_a_profile_and_others_are_killed(fields: dict, allowed: set[str]) -> None:
-    program = compiled({"names": ["ptrace"], "action": "SCMP_ACT_ERRNO"}, **fields)
+    program = compile_profile({"names": ["ptrace"], "action": "SCMP_ACT_ERRNO"}, **fields)
     for abi in ABIS:
         expected = (ALLOW, ERRNO | EPERM) if abi in {"x86_64", *allowed} else (KILL_PROCESS, KILL_PROCESS)
         assert (call(program, abi, "read"), call(program, abi, "ptrace")) == expected
@@ -158,12 +158,12 @@ def test_rules_apply_to_the_abis_of_a_profile_and_others_are_killed(fields: dict
 def test_socketcall_and_ipc_follow_the_rules_for_their_operations() -> None:
     vsock = {"names": ["socket"], "action": "SCMP_ACT_ERRNO", "args": [{"index": 0, "op": "SCMP_CMP_EQ", "value": 40}]}
     refusals = {"names": ["connect", "shmget", "accept"], "action": "SCMP_ACT_ERRNO"}
-    program = compiled(vsock, refusals, architectures=["SCMP_ARCH_X86"])
+    program = compile_profile(vsock, refusals, architectures=["SCMP_ARCH_X86"])
     assert [number for number in range(25) if call(program, "x86", "socketcall", number) != ALLOW] == [1, 3, 5]
     assert call(program, "x86", "socketcall", 1 << 32 | 3) == call(program, "x86", "ipc", 1 << 16 | 23) == ERRNO | EPERM
     assert call(program, "x86", "ipc", 21) == ALLOW
     allowed = {"names": ["bind"], "action": "SCMP_ACT_ALLOW"}
-    program = compiled(allowed, architectures=["SCMP_ARCH_X86"], defaultAction="SCMP_ACT_ERRNO")
+    program = compile_profile(allowed, architectures=["SCMP_ARCH_X86"], defaultAction="SCMP_ACT_ERRNO")
     assert [number for number in range(25) if call(program, "x86", "socketcall", number) == ALLOW] == [2]
     assert call(seccomp_profiles.default_program(frozenset(), "x86_64"), "x86", "socketcall", 1) == ALLOW
 
@@ -184,7 +184,7 @@ def test_socketcall_and_ipc_follow_the_rules_for_their_operations() -> None:
     ],
 )
 def test_includes_need_all_conditions_and_excludes_any(conditions: dict, included: bool, excluded: bool) -> None:
-    program = compiled(
+    program = compile_profile(
         {"names": ["read"], "action": "SCMP_ACT_LOG", "includes": conditions},
         {"names": ["write"], "action": "SCMP_ACT_LOG", "excludes": conditions},
         capabilities=("KILL",),
@@ -194,7 +194,7 @@ def test_includes_need_all_conditions_and_excludes_any(conditions: dict, include
 
 def test_two_tests_of_one_argument_are_alternatives() -> None:
     args = [{"index": 0, "op": "SCMP_CMP_EQ", "value": value} for value in (1, 2)]
-    program = compiled({"names": ["read"], "action": "SCMP_ACT_ERRNO", "args": args})
+    program = compile_profile({"names": ["read"], "action": "SCMP_ACT_ERRNO", "args": args})
     assert [call(program, "x86_64", "read", value) for value in (1, 2, 3)] == [ERRNO | EPERM, ERRNO | EPERM, ALLOW]
 
 
@@ -211,7 +211,7 @@ def test_two_tests_of_one_argument_are_alternatives() -> None:
 )
 def test_an_invalid_rule_is_explained(change: dict, message: str) -> None:
     with pytest.raises(seccomp_profiles.InvalidProfile, match=message):
-        compiled({"names": ["read"], "action": "SCMP_ACT_ERRNO", **change})
+        compile_profile({"names": ["read"], "action": "SCMP_ACT_ERRNO", **change})
 
 
 HOLDS = {

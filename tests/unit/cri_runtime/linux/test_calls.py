@@ -1,4 +1,4 @@
-"""Lists of system calls, carried out by the kernel's rules."""
+"""Programs built from lists of system calls, run on the real kernel."""
 
 import errno
 import gc
@@ -15,7 +15,7 @@ ECHO = Call("execve", b"/bin/sh", (b"sh", b"-c", b"echo $WORD", 0), (b"WORD=ther
 
 
 def run(*rows: Call) -> tuple[int, bytes, bytes]:
-    """The exit code, the output, and what was reported, of a program of these calls."""
+    """Run a program of these calls; return its exit code, output and report."""
     program = sealed_memfd("test", calls.program([*rows], MACHINE))
     out_read, out_write = os.pipe()
     report_read, report_write = os.pipe()
@@ -32,7 +32,7 @@ def test_calls_are_made_in_order_and_the_last_executes() -> None:
     assert run(Call("write", 1, b"from\n", 5), ECHO) == (0, b"from\nthere\n", b"")
 
 
-def test_a_tolerated_errno_is_no_failure_and_any_other_is_reported() -> None:
+def test_a_tolerated_errno_is_ignored_and_any_other_is_reported() -> None:
     bad = errno.EBADF
     close = Call("close", 99, tolerated=calls.errnos(errno.ENOENT, bad))
     assert run(close, Call("close", 99, tolerated=calls.ANY), ECHO)[1] == b"there\n"
@@ -48,8 +48,8 @@ def test_arguments_are_numbers_bytes_and_arrays_of_them() -> None:
     assert struct.unpack_from("<2Q", data, array) == (7, row[2])
 
 
-def test_nothing_is_left_for_a_collector() -> None:
-    """Supervisors start processes for as long as their pod lives, and are to stay small."""
+def test_encoding_creates_no_reference_cycles() -> None:
+    """Supervisors start processes for as long as their pod lives, and must stay small."""
     gc.collect()
     gc.disable()
     try:
@@ -59,7 +59,7 @@ def test_nothing_is_left_for_a_collector() -> None:
         gc.enable()
 
 
-def test_a_program_has_a_place_to_read_into() -> None:
-    opened = Call("openat", AT_FDCWD, b"/proc/version", os.O_RDONLY, 0)  # as 4
+def test_a_program_has_a_scratch_buffer() -> None:
+    opened = Call("openat", AT_FDCWD, b"/proc/version", os.O_RDONLY, 0)  # becomes descriptor 4
     rows = opened, Call("read", calls.REPORT_FD + 1, elf.SCRATCH, 5), Call("write", 1, elf.SCRATCH, 5)
     assert run(*rows, ECHO)[1] == b"Linuxthere\n"

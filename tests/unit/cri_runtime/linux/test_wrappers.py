@@ -1,4 +1,4 @@
-"""Each system call wrapper, on the real kernel, in a child that is thrown away."""
+"""Each system call wrapper, on the real kernel, in a disposable child process."""
 
 import os
 import socket
@@ -27,7 +27,7 @@ if pid == 0:
     os._exit(os.path.basename(sys.argv[1]) not in open("/proc/self/cgroup").read())
 sys.exit(os.waitpid(pid, 0)[1] != 0)
 """
-"""In an interpreter of its own: a forked child may have threads of gRPC, and clone3 is for who has one."""
+"""Runs in a new interpreter: a forked child may have gRPC threads, and clone3 needs a single-threaded caller."""
 CLONE_PID = """
 import os, signal, sys
 from cri_runtime.linux import namespace
@@ -41,11 +41,11 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 """
 
 
-def test_clone3_makes_namespaces_and_a_pidfd() -> None:
+def test_clone3_creates_namespaces_and_a_pidfd() -> None:
     assert subprocess.run([sys.executable, "-c", CLONE_PID], timeout=60).returncode == 7
 
 
-def test_clone3_begins_in_a_cgroup() -> None:
+def test_clone3_starts_the_child_in_a_cgroup() -> None:
     rows = (line.split() for line in Path("/proc/mounts").read_text().splitlines())
     top = next((Path(row[1]) for row in rows if row[2] == "cgroup2"), None)
     if top is None:
@@ -61,11 +61,11 @@ def test_clone3_begins_in_a_cgroup() -> None:
 def test_setns_enters_by_descriptor() -> None:
     def work() -> None:
         before = str(Path("/proc/self/ns/uts").readlink())
-        home = os.open("/proc/self/ns/uts", os.O_RDONLY)
+        original = os.open("/proc/self/ns/uts", os.O_RDONLY)
         namespace.unshare(c.CLONE_NEWUTS)
         namespace.sethostname("elsewhere")
         assert socket.gethostname() == "elsewhere" and str(Path("/proc/self/ns/uts").readlink()) != before
-        namespace.setns(home, c.CLONE_NEWUTS)
+        namespace.setns(original, c.CLONE_NEWUTS)
         assert str(Path("/proc/self/ns/uts").readlink()) == before
 
     in_child(work)

@@ -1,4 +1,4 @@
-"""A node in a network namespace of its own, and pods that are namespaces held by a process."""
+"""A node in its own network namespace, and pods that are namespaces held by a process."""
 
 import ctypes
 import os
@@ -21,7 +21,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @dataclass
 class Pod:
-    """A network namespace, as a sandbox has one."""
+    """A network namespace like that of a sandbox."""
 
     process: subprocess.Popen[bytes]
     sandbox_id: str = field(default_factory=lambda: secrets.token_hex(32))
@@ -31,7 +31,7 @@ class Pod:
         return Path(f"/proc/{self.process.pid}/ns/net")
 
     def run(self, *command: str) -> str:
-        """Run a command inside and return what it printed."""
+        """Run a command in the namespace and return its output."""
         enter = ["nsenter", f"--net={self.netns}", *command]
         return subprocess.run(enter, check=True, capture_output=True, text=True).stdout
 
@@ -44,16 +44,16 @@ class Pod:
 
 
 class within:
-    """This thread in another network namespace, for the length of the block."""
+    """Moves this thread into another network namespace for the duration of the block."""
 
     def __init__(self, netns: Path) -> None:
         self._netns = netns
 
     def __enter__(self) -> None:
         self._home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        there = os.open(self._netns, os.O_RDONLY)
-        assert _libc.setns(there, CLONE_NEWNET) == 0
-        os.close(there)
+        target = os.open(self._netns, os.O_RDONLY)
+        assert _libc.setns(target, CLONE_NEWNET) == 0
+        os.close(target)
 
     def __exit__(self, *exc: object) -> None:
         assert _libc.setns(self._home, CLONE_NEWNET) == 0
@@ -65,18 +65,18 @@ def node() -> Iterator[None]:
     """The test's own thread, and every thread it starts, in a fresh network namespace: nothing can be left behind."""
     if os.geteuid() != 0:
         pytest.skip("needs root: makes network namespaces")
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+    original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     assert _libc.unshare(CLONE_NEWNET) == 0
     with Netlink() as kernel:
         kernel.request(set_link_up(1))
     yield
-    assert _libc.setns(home, CLONE_NEWNET) == 0
-    os.close(home)
+    assert _libc.setns(original, CLONE_NEWNET) == 0
+    os.close(original)
 
 
 @pytest.fixture
 def make_pod(node: None) -> Iterator[Callable[[], Pod]]:
-    """Makes network namespaces; they end with the test."""
+    """Creates network namespaces, which are removed after the test."""
     pods: list[Pod] = []
 
     def make() -> Pod:
@@ -95,7 +95,7 @@ def make_pod(node: None) -> Iterator[Callable[[], Pod]]:
 
 @pytest.fixture
 def make_network(node: None, tmp_path: Path) -> Callable[[], BridgeNetwork]:
-    """Another daemon over the same records."""
+    """Creates another daemon's network over the same records."""
     return lambda: BridgeNetwork("ktest0", "10.250.1.0/24", tmp_path / "network")
 
 

@@ -1,4 +1,4 @@
-"""A node that learns its range of pod addresses after it has started."""
+"""A node whose pod CIDR is assigned after it has started."""
 
 import asyncio
 from collections.abc import Callable
@@ -21,7 +21,7 @@ async def test_pods_start_once_the_range_is_known(make_pod: Callable, tmp_path: 
     network, pod = AssignedNetwork(tmp_path / "range", make), make_pod()
     assert network.ready()[:2] == (False, "NetworkPluginNotReady")
     await network.reconcile(set())
-    keeping = asyncio.create_task(network.keep())
+    monitor = asyncio.create_task(network.keep())
     with pytest.raises(NetworkError, match="has not assigned a pod CIDR"):
         await network.attach(pod.sandbox_id, pod.netns, POD)
     for bad in ("10.250.1.7/24", "fd00::/64", "all"):
@@ -33,7 +33,7 @@ async def test_pods_start_once_the_range_is_known(make_pod: Callable, tmp_path: 
     await network.assign("10.250.7.0/24")  # again, as after a restart of the kubelet
     with pytest.raises(NetworkError, match="run 'ctl down' and 'ctl up'"):
         await network.assign("10.250.8.0/24")
-    keeping.cancel()
+    monitor.cancel()
     await network.aclose()
     after = AssignedNetwork(tmp_path / "range", make)
     await after.setup()

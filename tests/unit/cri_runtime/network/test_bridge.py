@@ -1,4 +1,4 @@
-"""The built-in network, against the kernel: packets decide."""
+"""The built-in network, tested with real packets against the kernel."""
 
 import asyncio
 import json
@@ -23,12 +23,12 @@ pytestmark = pytest.mark.root
 
 POD = PodIdentity("default", "kubia", "uid-1")
 Pod = Any
-"""A namespace made by the fixture ``make_pod``."""
+"""A namespace created by the fixture ``make_pod``."""
 
 
 @dataclass(frozen=True)
 class Mapping:
-    """CRI's PortMapping, by shape."""
+    """A stand-in with the fields of CRI's PortMapping."""
 
     container_port: int
     host_port: int
@@ -61,7 +61,7 @@ def nft_table() -> str:
     return run("nft", "list", "ruleset")
 
 
-async def test_a_pod_reaches_the_node_and_another_pod_at_once(
+async def test_a_pod_reaches_the_node_and_another_pod_immediately(
     network: BridgeNetwork, make_pod: Callable[[], Pod]
 ) -> None:
     one, two = make_pod(), make_pod()
@@ -76,23 +76,21 @@ async def test_a_pod_reaches_the_node_and_another_pod_at_once(
         assert connect(one.socket(), *server.getsockname(), server) == "10.250.1.2"
 
 
-async def test_the_attachment_tells_what_the_pod_has(network: BridgeNetwork, make_pod: Callable[[], Pod]) -> None:
+async def test_the_attachment_describes_the_pods_interface(network: BridgeNetwork, make_pod: Callable[[], Pod]) -> None:
     pod = make_pod()
     attachment = await network.attach(pod.sandbox_id, pod.netns, POD)
     links = {link["ifname"]: link for link in json.loads(pod.run("ip", "-j", "address"))}
     assert set(links) == {"lo", attachment.interface}
     assert links["eth0"]["address"] == attachment.mac
     assert links["eth0"]["mtu"] == 1500
-    # None of IPv6's: who announces one is heard by all pods of the bridge.
+    # No IPv6 address: its announcement would reach all pods on the bridge.
     assert [a["local"] for a in links["eth0"]["addr_info"]] == attachment.ips
     assert "UP" in links["lo"]["flags"]
     (route,) = json.loads(pod.run("ip", "-j", "route", "show", "default"))
     assert (route["gateway"], route["metrics"]) == ("10.250.1.1", [{"mtu": 1420}]), "packets fit through any tunnel"
 
 
-async def test_a_pod_leaves_the_node_under_the_nodes_address(
-    network: BridgeNetwork, make_pod: Callable[[], Pod], node: None
-) -> None:
+async def test_outbound_traffic_is_masqueraded(network: BridgeNetwork, make_pod: Callable[[], Pod], node: None) -> None:
     pod, outside = make_pod(), make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD)
     run("ip", "link", "add", "up0", "type", "veth", "peer", "up1", "netns", str(outside.process.pid))
@@ -105,7 +103,7 @@ async def test_a_pod_leaves_the_node_under_the_nodes_address(
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "10.250.1.1"])
-async def test_a_host_port_leads_to_the_pod_from_this_machine(
+async def test_a_host_port_is_reachable_from_the_host(
     network: BridgeNetwork, make_pod: Callable[[], Pod], host: str
 ) -> None:
     pod = make_pod()
@@ -114,7 +112,7 @@ async def test_a_host_port_leads_to_the_pod_from_this_machine(
         assert connect(socket.socket(), host, 8080, server) == "10.250.1.1"
 
 
-async def test_a_host_port_leads_to_the_pod_from_pods_even_its_own(
+async def test_a_host_port_is_reachable_from_pods_including_its_own(
     network: BridgeNetwork, make_pod: Callable[[], Pod]
 ) -> None:
     pod, other = make_pod(), make_pod()
@@ -183,7 +181,9 @@ async def test_a_pod_cannot_reach_the_nodes_loopback(network: BridgeNetwork, mak
             server.accept()
 
 
-async def test_service_addresses_are_no_host_ports(network: BridgeNetwork, make_pod: Callable[[], Pod]) -> None:
+async def test_host_ports_do_not_apply_to_service_addresses(
+    network: BridgeNetwork, make_pod: Callable[[], Pod]
+) -> None:
     pod = make_pod()
     run("ip", "route", "add", "local", "10.96.0.0/16", "dev", "lo")
     await network.attach(pod.sandbox_id, pod.netns, POD, [Mapping(80, 8080)])
@@ -191,7 +191,7 @@ async def test_service_addresses_are_no_host_ports(network: BridgeNetwork, make_
         assert connect(socket.socket(), "10.96.0.7", 8080, service) == "10.96.0.7"
 
 
-async def test_nodes_on_one_machine_have_the_same_host_port_at_their_own_addresses(
+async def test_nodes_on_one_host_can_use_the_same_host_port_at_their_own_addresses(
     node: None, make_pod: Callable[[], Pod], tmp_path: Path
 ) -> None:
     for number in (0, 1):
@@ -242,7 +242,7 @@ async def test_detach_frees_everything_and_may_be_repeated(
     assert devices() == {"lo", "ktest0"}
 
 
-async def test_many_pods_come_and_go_at_once(
+async def test_many_pods_attach_and_detach_concurrently(
     devices: Callable[[], set[str]], network: BridgeNetwork, make_pod: Callable[[], Pod], tmp_path: Path
 ) -> None:
     pods = [make_pod() for _ in range(12)]
@@ -261,12 +261,12 @@ async def test_a_restarted_daemon_adopts_pods_and_frees_what_a_crash_left(
     make_pod: Callable[[], Pod],
     tmp_path: Path,
 ) -> None:
-    alive, dead, half_made = make_pod(), make_pod(), make_pod()
+    alive, dead, half_attached = make_pod(), make_pod(), make_pod()
     await network.attach(alive.sandbox_id, alive.netns, POD, [Mapping(80, 8080)])
     await network.attach(dead.sandbox_id, dead.netns, POD, [Mapping(80, 8081)])
-    with Netlink() as kernel:  # killed after the pair was made, before anything else
+    with Netlink() as kernel:  # killed right after the veth pair was created
         bridge = parse_link(kernel.request(get_link("ktest0"))[0]).index
-        kernel.request(add_veth(device_of(half_made.sandbox_id), bridge, 1500, "eth9", b"\2\0\0\0\0\1"))
+        kernel.request(add_veth(device_of(half_attached.sandbox_id), bridge, 1500, "eth9", b"\2\0\0\0\0\1"))
     successor = make_network()
     await successor.setup()
     await successor.reconcile({alive.sandbox_id})
@@ -287,9 +287,7 @@ async def test_an_interrupted_attach_can_be_repeated(network: BridgeNetwork, mak
         connect(socket.socket(), again.ips[0], 80, server)
 
 
-async def test_setup_restores_a_table_that_somebody_flushed(
-    network: BridgeNetwork, make_pod: Callable[[], Pod]
-) -> None:
+async def test_setup_restores_a_flushed_table(network: BridgeNetwork, make_pod: Callable[[], Pod]) -> None:
     pod = make_pod()
     await network.attach(pod.sandbox_id, pod.netns, POD, [Mapping(80, 8080)])
     before = nft_table()
@@ -314,7 +312,7 @@ async def test_teardown_leaves_the_node_as_it_was(
     assert (devices(), nft_table(), forwarding.read_text()) == ({"lo"}, "", "0\n")
 
 
-async def test_packets_are_forwarded_until_the_last_network_goes(node: None, tmp_path: Path) -> None:
+async def test_packets_are_forwarded_until_the_last_network_is_removed(node: None, tmp_path: Path) -> None:
     forwarding = Path("/proc/sys/net/ipv4/ip_forward")
     forwarding.write_text("0")
     first, second = (BridgeNetwork(f"ktest{n}", f"10.250.{n}.0/24", tmp_path / str(n)) for n in (1, 2))
@@ -329,24 +327,24 @@ async def test_packets_are_forwarded_until_the_last_network_goes(node: None, tmp
     assert run("nft", "list", "tables") == ""
 
 
-async def test_a_network_that_comes_while_the_last_one_goes_has_its_packets_forwarded(
+async def test_forwarding_stays_enabled_for_a_network_set_up_during_the_last_teardown(
     node: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     forwarding = Path("/proc/sys/net/ipv4/ip_forward")
     forwarding.write_text("0")
     first, second = (BridgeNetwork(f"ktest{n}", f"10.250.{n}.0/24", tmp_path / str(n)) for n in (1, 2))
     await first.setup()
-    loop, coming = asyncio.get_running_loop(), []
+    loop, setups = asyncio.get_running_loop(), []
 
     def look() -> list[str]:
         bridges = pod_bridges()
-        coming.append(asyncio.run_coroutine_threadsafe(second.setup(), loop))
-        wait(coming, timeout=0.5)  # it must not get further than this look at the bridges
+        setups.append(asyncio.run_coroutine_threadsafe(second.setup(), loop))
+        wait(setups, timeout=0.5)  # the setup must block while the teardown checks the bridges
         return bridges
 
     monkeypatch.setattr("cri_runtime.network.node.pod_bridges", look)
     await first.teardown()
-    await asyncio.wrap_future(coming[0])
+    await asyncio.wrap_future(setups[0])
     assert forwarding.read_text() == "1\n"
     monkeypatch.undo()
     await second.teardown()
@@ -381,9 +379,7 @@ async def test_a_missing_namespace_is_an_error_that_names_it(network: BridgeNetw
     assert not any((tmp_path / "network/addresses").iterdir())
 
 
-async def test_the_last_address_gone_is_an_error_that_says_so(
-    node: None, tmp_path: Path, make_pod: Callable[[], Pod]
-) -> None:
+async def test_address_exhaustion_is_reported(node: None, tmp_path: Path, make_pod: Callable[[], Pod]) -> None:
     network = BridgeNetwork("ktest0", "10.250.1.0/30", tmp_path / "network")
     await network.setup()
     one, two = make_pod(), make_pod()

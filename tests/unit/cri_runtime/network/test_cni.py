@@ -24,7 +24,7 @@ needs_plugins = [
 
 @dataclass(frozen=True)
 class Mapping:
-    """CRI's PortMapping, by shape."""
+    """A stand-in with the fields of CRI's PortMapping."""
 
     container_port: int
     host_port: int
@@ -40,7 +40,7 @@ def write_config(directory: Path, *plugins: dict[str, Any], version: str = "1.0.
 
 
 def plugin(directory: Path, name: str, script: str) -> None:
-    """A plugin of our own."""
+    """Write a plugin that runs a shell script."""
     directory.mkdir(exist_ok=True)
     path = directory / name
     path.write_text(f"#!/bin/sh\n{script}\n")
@@ -141,7 +141,9 @@ class TestReferencePlugins:
 
 
 @pytest.mark.root
-async def test_plugins_get_what_the_specification_says(make_pod: Callable[[], Any], tmp_path: Path, node: None) -> None:
+async def test_plugins_are_invoked_according_to_the_specification(
+    make_pod: Callable[[], Any], tmp_path: Path, node: None
+) -> None:
     capabilities = {"portMappings": True, "bandwidth": True}
     write_config(tmp_path / "conf", {"type": "a", "x": 1, "capabilities": capabilities}, {"type": "b"})
     dump = f'env > "{tmp_path}/$CNI_COMMAND.$NAME.env"; cat > "{tmp_path}/$CNI_COMMAND.$NAME.json"'
@@ -178,7 +180,7 @@ async def test_plugins_get_what_the_specification_says(make_pod: Callable[[], An
     ("script", "complaint"),
     [("echo oops >&2; exit 3", "oops"), ("exit 3", "exit code 3"), ("echo no json", "not JSON")],
 )
-async def test_a_plugin_that_breaks_the_rules_is_named(
+async def test_a_misbehaving_plugin_is_named_in_the_error(
     make_pod: Callable[[], Any], tmp_path: Path, script: str, complaint: str
 ) -> None:
     write_config(tmp_path / "conf", {"type": "odd"})
@@ -208,7 +210,7 @@ async def test_a_network_that_disables_checks_is_not_checked(
 
 
 @pytest.mark.root
-async def test_a_plugin_that_is_not_there_is_named(make_pod: Callable[[], Any], tmp_path: Path) -> None:
+async def test_a_missing_plugin_is_reported(make_pod: Callable[[], Any], tmp_path: Path) -> None:
     write_config(tmp_path / "conf", {"type": "nowhere"})
     network = CNINetwork(tmp_path / "conf", tmp_path / "bin", tmp_path / "network")
     await network.setup()
@@ -226,7 +228,7 @@ def test_without_a_configuration_the_network_is_not_ready(tmp_path: Path) -> Non
     assert network.ready() == (True, "", "")
 
 
-def test_the_first_configuration_by_name_counts(tmp_path: Path) -> None:
+def test_the_first_configuration_by_name_is_used(tmp_path: Path) -> None:
     write_config(tmp_path, {"type": "listed"})
     (tmp_path / "05-single.conf").write_text('{"cniVersion": "0.4.0", "name": "one", "type": "single"}')
     (tmp_path / "00-notes.txt").write_text("not a configuration")
@@ -240,7 +242,7 @@ def test_the_first_configuration_by_name_counts(tmp_path: Path) -> None:
     ["{", "[]", "{}", '{"name": "n", "plugins": []}', '{"name": "n", "plugins": [{"type": "../evil"}]}',
      '{"name": "n", "cniVersion": "9.9", "plugins": [{"type": "t"}]}'],
 )  # fmt: skip
-def test_a_bad_configuration_is_named(tmp_path: Path, text: str) -> None:
+def test_an_invalid_configuration_is_reported_with_its_path(tmp_path: Path, text: str) -> None:
     path = tmp_path / "a.conflist"
     path.write_text(text)
     with pytest.raises(ConfigInvalid, match=str(path)):

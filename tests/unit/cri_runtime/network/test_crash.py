@@ -1,4 +1,4 @@
-"""SIGKILL at any instant: what the next daemon finds by its records and the kernel, it frees."""
+"""After a SIGKILL at any moment, the next daemon frees everything that it finds in its records and the kernel."""
 
 import asyncio
 import random
@@ -49,7 +49,7 @@ async def test_nothing_leaks_over_many_kills(
     devices: Callable[[], set[str]],
     tmp_path: Path,
 ) -> None:
-    chance = random.Random(4)
+    rng = random.Random(4)
     pods = [make_pod() for _ in range(4)]
     arguments = [f"{pod.sandbox_id}={pod.netns}" for pod in pods]
     for _ in range(8):
@@ -57,7 +57,7 @@ async def test_nothing_leaks_over_many_kills(
         daemon = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         assert await daemon.stdout.readline() == b"up\n"
-        await asyncio.sleep(chance.uniform(0, 0.05))
+        await asyncio.sleep(rng.uniform(0, 0.05))
         daemon.send_signal(signal.SIGKILL)
         await daemon.wait()
     network = make_network()

@@ -27,7 +27,7 @@ POD = PodIdentity("default", "web", "uid-1")
 NODE, NEIGHBOR, FORGED = "192.168.77.1", "192.168.77.2", "10.250.9.9"
 CLUSTER = ("10.250.0.0/16",)
 KINDS = (socket.SOCK_STREAM, socket.SOCK_DGRAM)
-SILENCE_S, PATIENCE_S = 0.05, 10.0
+SILENCE_S, TIMEOUT_S = 0.05, 10.0
 
 
 def sh(script: str) -> None:
@@ -60,7 +60,7 @@ def arrivals(client: Any, address: str, port: int, server: Any, wait_s: float, s
 
 
 def is_open(client: Any, address: str, port: int, server: Any) -> bool:
-    return all(arrivals(client, address, port, server, PATIENCE_S))
+    return all(arrivals(client, address, port, server, TIMEOUT_S))
 
 
 def is_closed(client: Any, address: str, port: int, server: Any, source: str = "") -> bool:

@@ -1,4 +1,4 @@
-"""Pods beside the packet filters of others: what reaches what, after a reload too, and what is left at the end."""
+"""Pods with third-party firewalls: connectivity, also after a reload, and cleanup at teardown."""
 
 import asyncio
 import shutil
@@ -24,12 +24,12 @@ pytestmark = [
 
 POD = PodIdentity("default", "kubia", "uid-1")
 NODE, WORLD, BANNED = "192.168.77.1", "192.168.77.2", "198.51.100.66"
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 
 
 @dataclass(frozen=True)
 class Mapping:
-    """CRI's PortMapping, by shape."""
+    """A stand-in with the fields of CRI's PortMapping."""
 
     container_port: int = 80
     host_port: int = 8080
@@ -38,15 +38,15 @@ class Mapping:
 
 
 @dataclass
-class Place:
-    """A node with two pods, and a world behind its uplink. Each pod and the world listen on port 80."""
+class Topology:
+    """A node with two pods, and an external host (``world``) behind its uplink. All three listen on port 80."""
 
     one: Any
     two: Any
     world: Any
 
     def answers(self, end: Any, host: str, port: int = 80, source: str = "", patience_s: float = 3.5) -> bool:
-        """Whether ``end``, the node when None, gets a connection. A lost first packet is sent again after 1 s."""
+        """Whether ``end`` (the node if None) can connect. A lost first packet is retransmitted after 1 s."""
         sock = end.socket() if end else socket.socket()
         with sock:
             sock.settimeout(patience_s)
@@ -58,8 +58,8 @@ class Place:
             return True
 
     def silent(self, patience_s: float = 3.5) -> list[str]:
-        """The paths that should answer and do not."""
-        answered = {
+        """The paths that should connect but do not."""
+        reachable = {
             "pod to pod": self.answers(self.one, "10.250.1.3", patience_s=patience_s),
             "pod to world": self.answers(self.one, WORLD, patience_s=patience_s),
             "world to published port": self.answers(self.world, NODE, 8080, patience_s=patience_s),
@@ -67,7 +67,7 @@ class Place:
             "node to pod": self.answers(None, "10.250.1.2", patience_s=patience_s),
             "node to published port": self.answers(None, "127.0.0.1", 8080, patience_s=patience_s),
         }
-        return [what for what, is_answered in answered.items() if not is_answered]
+        return [path for path, is_reachable in reachable.items() if not is_reachable]
 
 
 def run(*command: str | bytes) -> None:
@@ -76,7 +76,7 @@ def run(*command: str | bytes) -> None:
 
 @contextmanager
 def listening(*ends: Any) -> Iterator[None]:
-    """Each accepts connections on port 80; the kernel does, and nobody looks at them."""
+    """Listen on port 80 in each namespace. The kernel completes the handshakes; nothing accepts the connections."""
     socks = [end.socket() for end in ends]
     for sock in socks:
         sock.bind(("", 80))
@@ -87,8 +87,8 @@ def listening(*ends: Any) -> Iterator[None]:
 
 
 @pytest.fixture
-async def place(make_network: Callable[[], BridgeNetwork], make_pod: Callable[[], Any]) -> AsyncIterator[Place]:
-    """Without its network: the test makes that, by ``attach``."""
+async def place(make_network: Callable[[], BridgeNetwork], make_pod: Callable[[], Any]) -> AsyncIterator[Topology]:
+    """The topology without its network, which the test sets up with ``attach``."""
     world = make_pod()
     run("ip", "link", "add", "uplink0", "type", "veth", "peer", "name", "eth0", "netns", str(world.process.pid))
     run("ip", "address", "add", f"{NODE}/24", "dev", "uplink0")
@@ -97,38 +97,38 @@ async def place(make_network: Callable[[], BridgeNetwork], make_pod: Callable[[]
     for address in (f"{WORLD}/24", f"{BANNED}/32"):
         world.run("ip", "address", "add", address, "dev", "eth0")
     world.run("ip", "link", "set", "eth0", "up")
-    instance = Place(make_pod(), make_pod(), world)
+    instance = Topology(make_pod(), make_pod(), world)
     with listening(instance.one, instance.two, world):
         yield instance
 
 
-async def attach(network: BridgeNetwork, place: Place) -> None:
+async def attach(network: BridgeNetwork, place: Topology) -> None:
     await network.attach(place.one.sandbox_id, place.one.netns, POD)
     await network.attach(place.two.sandbox_id, place.two.netns, POD, [Mapping()])
 
 
 @pytest.mark.parametrize("name", FIREWALLS)
 async def test_pods_reach_what_they_should(
-    name: str, place: Place, make_network: Callable[[], BridgeNetwork], monkeypatch: pytest.MonkeyPatch
+    name: str, place: Topology, make_network: Callable[[], BridgeNetwork], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kernel, "RECHECK_LEGACY_S", 0.1)
     load(name)
     before = saved(), FORWARDING.read_text()
     network = make_network()
     await network.setup()
-    keeping = asyncio.create_task(network.keep())
+    monitor = asyncio.create_task(network.keep())
     await attach(network, place)
     try:
         assert await asyncio.to_thread(place.silent) == []
         load(name)  # as a reload does
-        assert not place.answers(place.one, WORLD, patience_s=0.01)  # in the same moment: nobody has looked yet
-        async with asyncio.timeout(PATIENCE_S):
+        assert not place.answers(place.one, WORLD, patience_s=0.01)  # the network has not noticed the reload yet
+        async with asyncio.timeout(TIMEOUT_S):
             while await asyncio.to_thread(place.silent, 0.1):
                 pass
         assert kernel.find_obstacles(pod_packets("ktest0", "10.250.1.2", "uplink0")) == []
     finally:
-        keeping.cancel()
-        await asyncio.wait([keeping])
+        monitor.cancel()
+        await asyncio.wait([monitor])
         await network.teardown()
         await network.aclose()
     assert (saved(), FORWARDING.read_text()) == before
@@ -146,27 +146,27 @@ DAMAGES = {
 
 
 async def test_damage_to_the_network_by_other_software_is_repaired(
-    place: Place, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
+    place: Topology, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.1)
     await attach(network, place)
     for name, damage in DAMAGES.items():
         run("sh", "-ec", damage)
         assert place.silent(0.02), f"{name}: no harm is done"
-        keeping = asyncio.create_task(network.keep())
+        monitor = asyncio.create_task(network.keep())
         try:
             async with asyncio.timeout(10):
                 while await asyncio.to_thread(place.silent, 0.1):
                     pass
         finally:
-            keeping.cancel()
-            await asyncio.wait([keeping])
+            monitor.cancel()
+            await asyncio.wait([monitor])
     run("sh", "-c", "bridge -d link | grep 'hairpin on'")
 
 
 @pytest.mark.parametrize("name", ["docker", "ufw", "nftables"])
-async def test_an_explicitly_banned_address_stays_out(
-    name: str, place: Place, make_network: Callable[[], BridgeNetwork]
+async def test_an_explicitly_banned_address_stays_blocked(
+    name: str, place: Topology, make_network: Callable[[], BridgeNetwork]
 ) -> None:
     load(name)
     network = make_network()
@@ -178,7 +178,7 @@ async def test_an_explicitly_banned_address_stays_out(
 
 
 async def test_only_published_ports_are_opened_to_the_world(
-    place: Place, make_network: Callable[[], BridgeNetwork]
+    place: Topology, make_network: Callable[[], BridgeNetwork]
 ) -> None:
     load("docker")
     network = make_network()
@@ -189,28 +189,28 @@ async def test_only_published_ports_are_opened_to_the_world(
     await network.aclose()
 
 
-async def test_a_check_that_fails_is_made_again(
-    place: Place, make_network: Callable[[], BridgeNetwork], caplog: pytest.LogCaptureFixture
+async def test_a_failed_check_is_retried(
+    place: Topology, make_network: Callable[[], BridgeNetwork], caplog: pytest.LogCaptureFixture
 ) -> None:
     network = make_network()
     await network.setup()
-    keeping = asyncio.create_task(network.keep())
+    monitor = asyncio.create_task(network.keep())
     await asyncio.sleep(0.1)  # it listens for changes
     run("ip", "link", "delete", "ktest0")
     run("nft", "delete", "table", "inet", "knarr_ktest0")  # which cannot be restored without the bridge
-    async with asyncio.timeout(PATIENCE_S):
-        while not caplog.records and not keeping.done():  # noqa: ASYNC110 - a log record has no Event
+    async with asyncio.timeout(TIMEOUT_S):
+        while not caplog.records and not monitor.done():  # noqa: ASYNC110 - a log record has no Event
             await asyncio.sleep(0.01)
-    assert not keeping.done()
+    assert not monitor.done()
     assert "cannot check the firewalls" in caplog.text
-    keeping.cancel()
-    await asyncio.wait([keeping])
+    monitor.cancel()
+    await asyncio.wait([monitor])
     await network.aclose()
 
 
 @pytest.mark.parametrize("tool", ["iptables-legacy", "iptables-nft"])
-async def test_rules_of_others_may_have_any_text_and_mask(
-    tool: str, place: Place, make_network: Callable[[], BridgeNetwork]
+async def test_third_party_rules_may_have_any_comment_and_mask(
+    tool: str, place: Topology, make_network: Callable[[], BridgeNetwork]
 ) -> None:
     if not shutil.which(tool):
         pytest.skip(f"needs {tool}")

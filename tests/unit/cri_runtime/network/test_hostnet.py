@@ -23,13 +23,13 @@ BRIDGE, NODE, KUBELET = "10.250.1.1", "10.250.1.6", 10250
 
 
 class Namespace:
-    """Opens sockets in the namespace at ``path``; by default that of the machine."""
+    """Opens sockets in the namespace at ``path``; by default that of the underlying host."""
 
     def __init__(self, path: Path | str = netns.CURRENT) -> None:
         self.path = path
 
     def socket(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
-        with netns.opened(self.path) as there, netns.entered(there):
+        with netns.opened(self.path) as namespace, netns.entered(namespace):
             sock = socket.socket(socket.AF_INET, kind)
         sock.settimeout(20)
         return sock
@@ -100,7 +100,9 @@ async def test_the_node_has_its_own_ports_and_address(start: Any, host: Namespac
     for port in (KUBELET, 30000, 32767):
         assert source_seen(pod, (NODE, port), MACHINE, (BRIDGE, port)) == ip
         assert source_seen(MACHINE, (NODE, port), MACHINE, (BRIDGE, port)) == BRIDGE
-        assert {source_seen(host, (each, port), MACHINE, (BRIDGE, port)) for each in (NODE, "127.0.0.1")} == {NODE}
+        assert {source_seen(host, (address, port), MACHINE, (BRIDGE, port)) for address in (NODE, "127.0.0.1")} == {
+            NODE
+        }
 
 
 async def test_no_pod_gets_the_nodes_address(start: Any, make_pod: Any) -> None:
@@ -111,7 +113,7 @@ async def test_no_pod_gets_the_nodes_address(start: Any, make_pod: Any) -> None:
         await network.attach(last.sandbox_id, last.netns, POD)
 
 
-async def test_host_ports_are_ports_of_the_node_and_not_of_the_machine(
+async def test_host_ports_belong_to_the_node_and_not_to_the_underlying_host(
     start: Any, host: Namespace, make_pod: Any
 ) -> None:
     network, local, public = await start(), make_pod(), make_pod()
@@ -153,7 +155,7 @@ async def test_a_declared_port_of_a_host_network_pod_is_not_a_node_port(start: A
     assert source_seen(host, (NODE, 32400), MACHINE, (BRIDGE, 32400)) == NODE
 
 
-async def test_it_survives_restarts_and_damage_and_is_removed_by_a_teardown(
+async def test_the_host_network_survives_restarts_and_damage_and_is_removed_by_a_teardown(
     start: Any, host: Namespace, make_pod: Any, devices: Any
 ) -> None:
     before, pod = devices(), make_pod()

@@ -22,16 +22,16 @@ def test_the_first_host_address_is_the_gateways(tmp_path: Path) -> None:
     assert pool(tmp_path).allocate("a") == IPv4Interface("10.250.1.2/29")
 
 
-def test_a_freed_address_rests_until_the_others_were_used(tmp_path: Path) -> None:
+def test_a_freed_address_is_reused_last(tmp_path: Path) -> None:
     addresses = pool(tmp_path)
     first = addresses.allocate("a")
     addresses.release("a")
-    given_next = [addresses.allocate(owner) for owner in "bcde"]
-    assert first not in given_next[:4]
+    allocated = [addresses.allocate(owner) for owner in "bcde"]
+    assert first not in allocated[:4]
     assert addresses.allocate("f") == first
 
 
-def test_it_rests_over_a_restart_too(tmp_path: Path) -> None:
+def test_a_freed_address_is_reused_last_after_a_restart(tmp_path: Path) -> None:
     before = pool(tmp_path)
     for owner in "abc":
         before.allocate(owner)
@@ -39,7 +39,7 @@ def test_it_rests_over_a_restart_too(tmp_path: Path) -> None:
     assert str(pool(tmp_path).allocate("d").ip) == "10.250.1.5"
 
 
-def test_the_owner_that_asks_again_gets_the_same(tmp_path: Path) -> None:
+def test_allocation_is_idempotent_per_owner(tmp_path: Path) -> None:
     addresses = pool(tmp_path)
     assert addresses.allocate("a") == addresses.allocate("a") == pool(tmp_path).allocate("a")
 

@@ -1,4 +1,4 @@
-"""Adjustments as CRI has them."""
+"""Applying NRI adjustments to CRI configs."""
 
 import pytest
 
@@ -9,35 +9,35 @@ from protos.cri import nri_pb2 as nri
 from protos.cri import runtime_pb2 as cri
 
 
-def adjusted(wanted: nri.ContainerAdjustment, **config: object) -> cri.ContainerConfig:
+def apply_adjustment(adjustment: nri.ContainerAdjustment, **config: object) -> cri.ContainerConfig:
     result = cri.ContainerConfig(**config)  # type: ignore[arg-type]
-    Adjuster(result).apply("p", wanted)
+    Adjuster(result).apply("p", adjustment)
     return result
 
 
 def test_an_adjustment_replaces_or_removes_existing_values() -> None:
     envs = [cri.KeyValue(key="A", value=b"1"), cri.KeyValue(key="B", value=b"2")]
-    wanted = nri.ContainerAdjustment(env=[nri.KeyValue(key="-A"), nri.KeyValue(key="B", value="3")])
-    assert [(e.key, e.value) for e in adjusted(wanted, envs=envs).envs] == [("B", b"3")]
+    adjustment = nri.ContainerAdjustment(env=[nri.KeyValue(key="-A"), nri.KeyValue(key="B", value="3")])
+    assert [(e.key, e.value) for e in apply_adjustment(adjustment, envs=envs).envs] == [("B", b"3")]
     mounts = [cri.Mount(container_path="/a", host_path="/x"), cri.Mount(container_path="/b", host_path="/y")]
-    wanted = nri.ContainerAdjustment(mounts=[nri.Mount(destination="-/a")])
-    wanted.mounts.add(destination="/b", source="/z", type="bind", options=["bind", "rslave", "ro"])
-    (mount,) = adjusted(wanted, mounts=mounts).mounts
+    adjustment = nri.ContainerAdjustment(mounts=[nri.Mount(destination="-/a")])
+    adjustment.mounts.add(destination="/b", source="/z", type="bind", options=["bind", "rslave", "ro"])
+    (mount,) = apply_adjustment(adjustment, mounts=mounts).mounts
     assert (mount.host_path, mount.readonly) == ("/z", True)
     assert mount.propagation == cri.PROPAGATION_HOST_TO_CONTAINER
-    wanted = nri.ContainerAdjustment(annotations={"-a": "", "b": "2"})
-    assert dict(adjusted(wanted, annotations={"a": "1"}).annotations) == {"b": "2"}
-    wanted = nri.ContainerAdjustment(args=["new", "words"])
-    result = adjusted(wanted, command=["old"], args=["x"])
+    adjustment = nri.ContainerAdjustment(annotations={"-a": "", "b": "2"})
+    assert dict(apply_adjustment(adjustment, annotations={"a": "1"}).annotations) == {"b": "2"}
+    adjustment = nri.ContainerAdjustment(args=["new", "words"])
+    result = apply_adjustment(adjustment, command=["old"], args=["x"])
     assert (list(result.command), list(result.args)) == (["new", "words"], [])
 
 
-def test_limits_are_laid_over_those_that_are_there() -> None:
+def test_limits_are_merged_with_the_existing_ones() -> None:
     resources = cri.LinuxContainerResources(cpu_shares=2, memory_limit_in_bytes=5, cpuset_cpus="0")
     resources.hugepage_limits.add(page_size="2MB", limit=1)
-    wanted = nri.LinuxResources(cpu=nri.LinuxCPU(quota=nri.OptionalInt(value=7), mems="1"), unified={"cpu.weight": "9"})
-    wanted.hugepage_limits.add(page_size="2MB", limit=4)
-    change_resources("p", resources, wanted)
+    update = nri.LinuxResources(cpu=nri.LinuxCPU(quota=nri.OptionalInt(value=7), mems="1"), unified={"cpu.weight": "9"})
+    update.hugepage_limits.add(page_size="2MB", limit=4)
+    change_resources("p", resources, update)
     assert (resources.cpu_shares, resources.cpu_quota, resources.memory_limit_in_bytes) == (2, 7, 5)
     assert (resources.cpuset_cpus, resources.cpuset_mems, dict(resources.unified)) == ("0", "1", {"cpu.weight": "9"})
     assert [limit.limit for limit in resources.hugepage_limits] == [4]
@@ -65,7 +65,7 @@ def test_limits_are_laid_over_those_that_are_there() -> None:
 )
 def test_an_unsupported_adjustment_is_refused(wanted: nri.ContainerAdjustment) -> None:
     with pytest.raises(PluginRefused, match="plugin p"):
-        adjusted(wanted)
+        apply_adjustment(wanted)
 
 
 def test_two_plugins_may_change_different_things() -> None:

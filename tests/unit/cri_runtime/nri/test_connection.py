@@ -11,13 +11,13 @@ from cri_runtime.nri.errors import PluginGone
 
 
 async def call_after_the_loss() -> None:
-    ours, theirs = socket.socketpair()
-    reader, writer = await asyncio.open_unix_connection(sock=ours)
+    local, peer = socket.socketpair()
+    reader, writer = await asyncio.open_unix_connection(sock=local)
     connection = Connection(reader, writer, {})
-    theirs.close()
+    peer.close()
     await reader.read()
     writer.transport.abort()
-    await asyncio.sleep(0)  # the transport is closed; nobody has told the connection
+    await asyncio.sleep(0)  # the transport is closed, but the connection has not been notified
     with pytest.raises(PluginGone, match="closed its connection"):
         await connection.call("service", "method", b"", 10)
 

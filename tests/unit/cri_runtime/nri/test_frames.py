@@ -1,4 +1,4 @@
-"""The framings: whatever the pieces, the same messages; whatever the bytes, an error or a message."""
+"""NRI framing: messages decode the same however they are split, and any bytes yield messages or an error."""
 
 import struct
 
@@ -18,7 +18,7 @@ messages = st.builds(
 
 
 @given(st.lists(messages, max_size=8), st.data())
-def test_messages_come_back_from_any_pieces(sent: list[Message], data: st.DataObject) -> None:
+def test_messages_round_trip_however_they_are_split(sent: list[Message], data: st.DataObject) -> None:
     decoder, decoded = Decoder(), []
     stream = b"".join(map(encode, sent))
     while stream:
@@ -56,6 +56,6 @@ def test_a_frame_that_is_too_long_is_refused() -> None:
         encode(Message(PLUGIN, 1, 1, bytes(MESSAGE_MAX + 1)))
 
 
-def test_other_connections_are_passed_over() -> None:
+def test_frames_of_other_connections_are_skipped() -> None:
     known = Message(RUNTIME, 1, 1, b"x")
     assert list(Decoder().feed(struct.pack(">II", 9, 3) + b"abc" + encode(known))) == [known]

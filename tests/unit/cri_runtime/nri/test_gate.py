@@ -1,12 +1,12 @@
-"""Making and looking never meet."""
+"""Creations and reads of the state exclude each other."""
 
 import asyncio
 
 from cri_runtime.nri.gate import Gate
 
 
-async def turns() -> None:
-    """Let every task go on until it waits."""
+async def settle() -> None:
+    """Let every task run until it blocks."""
     for _ in range(20):
         await asyncio.sleep(0)
 
@@ -29,21 +29,21 @@ async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
     seen = asyncio.Event()
     async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
         first = tasks.create_task(make("first", finish))
-        await turns()
+        await settle()
         tasks.create_task(look(seen))
-        await turns()
+        await settle()
         tasks.create_task(make("second"))
-        await turns()
+        await settle()
         assert log == ["first begins"]
         finish.set()
         await first
-        await turns()
+        await settle()
         assert log == ["first begins", "first ends", "look"]
         seen.set()
     assert log[3:] == ["second begins", "second ends"]
 
 
-async def test_a_cancelled_waiter_blocks_nobody() -> None:
+async def test_a_cancelled_waiter_does_not_block_others() -> None:
     gate = Gate()
     async with gate.for_creation():
         waiting = asyncio.ensure_future(gate.looking().__aenter__())

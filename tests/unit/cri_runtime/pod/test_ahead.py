@@ -1,4 +1,4 @@
-"""The sandboxes that wait for their pods: how many, who gets them, and what becomes of them when nobody does."""
+"""The pool of spare sandboxes: its size, which pods get them, and the cleanup of unused ones."""
 
 import asyncio
 from types import SimpleNamespace
@@ -18,8 +18,8 @@ def pod(pid: Any = cri.POD, **fields: Any) -> cri.PodSandboxConfig:
     return config
 
 
-class Maker:
-    """Makes sandboxes that are no more than objects, and remembers which are there."""
+class FakeFactory:
+    """Creates fake sandboxes and tracks those that exist."""
 
     def __init__(self) -> None:
         self.there: list[Any] = []
@@ -39,106 +39,106 @@ class Maker:
         self.there.remove(sandbox)
 
 
-async def test_the_next_pod_of_the_kind_gets_it_and_one_after_it_does_not() -> None:
-    maker = Maker()
-    maker.ahead.prepare(pod())
-    maker.ahead.prepare(pod())
-    assert await maker.ahead.take(pod(hostname="other")) is maker.there[0]
-    assert await maker.ahead.take(pod()) is None
-    assert len(maker.there) == 1
+async def test_only_the_next_pod_of_the_same_kind_gets_the_spare_sandbox() -> None:
+    factory = FakeFactory()
+    factory.ahead.prepare(pod())
+    factory.ahead.prepare(pod())
+    assert await factory.ahead.take(pod(hostname="other")) is factory.there[0]
+    assert await factory.ahead.take(pod()) is None
+    assert len(factory.there) == 1
 
 
 async def settle() -> None:
-    """Let what is made ahead be made: it takes turns of the loop, and no time."""
+    """Let the pool fill, which takes event loop iterations but no time."""
     for _ in range(10 * POOL_SIZE_MAX):
         await asyncio.sleep(0)
 
 
-async def come(maker: Maker, count: int) -> None:
-    """So many pods at once; then all of them run, and what they make ahead is made."""
+async def start_pods(factory: FakeFactory, count: int) -> None:
+    """Start ``count`` pods at once, then let the pool refill."""
     for _ in range(count):
-        await maker.ahead.take(pod())
-    maker.there.clear()
-    maker.ahead.prepare(pod())
+        await factory.ahead.take(pod())
+    factory.there.clear()
+    factory.ahead.prepare(pod())
     await settle()
 
 
-async def test_as_many_wait_as_came_at_once_within_the_last_minute(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_pool_size_follows_the_largest_burst_of_the_last_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox_pool, "SURPLUS_S", 0.1)
-    maker = Maker()
-    await come(maker, 5)
-    assert len(maker.there) == 5
-    await maker.ahead.take(pod())
-    maker.ahead.prepare(pod())
+    factory = FakeFactory()
+    await start_pods(factory, 5)
+    assert len(factory.there) == 5
+    await factory.ahead.take(pod())
+    factory.ahead.prepare(pod())
     await settle()
-    assert len(maker.there) == 6  # one of them has its pod
+    assert len(factory.there) == 6  # one of them belongs to a pod
     await asyncio.sleep(0.2)
-    assert len(maker.there) == 2
-    maker.ahead.prepare(pod())
+    assert len(factory.there) == 2
+    factory.ahead.prepare(pod())
     await settle()
-    assert len(maker.there) == 2
+    assert len(factory.there) == 2
 
 
-async def test_there_is_a_bound() -> None:
-    maker = Maker()
-    await come(maker, POOL_SIZE_MAX + 1)
-    assert len(maker.there) == POOL_SIZE_MAX
+async def test_the_pool_size_is_bounded() -> None:
+    factory = FakeFactory()
+    await start_pods(factory, POOL_SIZE_MAX + 1)
+    assert len(factory.there) == POOL_SIZE_MAX
 
 
-async def test_none_is_made_while_pods_come() -> None:
-    maker = Maker()
-    await come(maker, 3)
-    maker.go.clear()
-    maker.ahead.prepare(pod())
-    await maker.ahead.take(pod())
-    maker.ahead.prepare(pod())
+async def test_the_pool_is_not_refilled_while_pods_arrive() -> None:
+    factory = FakeFactory()
+    await start_pods(factory, 3)
+    factory.go.clear()
+    factory.ahead.prepare(pod())
+    await factory.ahead.take(pod())
+    factory.ahead.prepare(pod())
     await settle()
-    await maker.ahead.take(pod())
-    maker.go.set()
+    await factory.ahead.take(pod())
+    factory.go.set()
     await settle()
-    assert len(maker.there) == 4  # the one that was being made already
+    assert len(factory.there) == 4  # the one whose creation had already started
 
 
 async def test_a_spare_sandbox_of_another_kind_is_discarded() -> None:
-    maker = Maker()
-    maker.ahead.prepare(pod(cri.POD))
-    assert await maker.ahead.take(pod(cri.CONTAINER)) is None
-    await maker.ahead.aclose()
-    assert maker.there == []
+    factory = FakeFactory()
+    factory.ahead.prepare(pod(cri.POD))
+    assert await factory.ahead.take(pod(cri.CONTAINER)) is None
+    await factory.ahead.aclose()
+    assert factory.there == []
 
 
 async def test_a_request_that_is_cancelled_during_the_creation_leaves_nothing() -> None:
-    maker = Maker()
-    maker.go.clear()
-    maker.ahead.prepare(pod())
-    taking = asyncio.create_task(maker.ahead.take(pod()))
+    factory = FakeFactory()
+    factory.go.clear()
+    factory.ahead.prepare(pod())
+    taking = asyncio.create_task(factory.ahead.take(pod()))
     await asyncio.sleep(0)
     taking.cancel()
     with pytest.raises(asyncio.CancelledError):
         await taking
-    maker.go.set()
-    await maker.ahead.aclose()
-    assert maker.there == []
+    factory.go.set()
+    await factory.ahead.aclose()
+    assert factory.there == []
 
 
-async def test_one_whose_supervisor_died_is_not_given_away() -> None:
-    maker = Maker()
-    maker.ahead.prepare(pod())
+async def test_a_spare_sandbox_whose_supervisor_died_is_not_used() -> None:
+    factory = FakeFactory()
+    factory.ahead.prepare(pod())
     await settle()
-    maker.there[0].connection.closed = True
-    assert await maker.ahead.take(pod()) is None
-    await maker.ahead.aclose()
-    assert maker.there == []
+    factory.there[0].connection.closed = True
+    assert await factory.ahead.take(pod()) is None
+    await factory.ahead.aclose()
+    assert factory.there == []
 
 
 async def test_a_spare_sandbox_whose_supervisor_died_is_removed_at_once() -> None:
-    maker = Maker()
-    await come(maker, 3)
-    dead = maker.there[1]
+    factory = FakeFactory()
+    await start_pods(factory, 3)
+    dead = factory.there[1]
     dead.connection.closed = True
-    maker.ahead.discard_dead()
+    factory.ahead.discard_dead()
     await settle()
-    assert dead not in maker.there and len(maker.there) == 2
+    assert dead not in factory.there and len(factory.there) == 2
 
 
 async def test_a_failed_spare_sandbox_leaves_the_creation_to_the_next_pod() -> None:
@@ -148,13 +148,13 @@ async def test_a_failed_spare_sandbox_leaves_the_creation_to_the_next_pod() -> N
     async def unmake(sandbox: Any) -> None:
         pytest.fail("there is nothing")
 
-    ahead = SandboxPool(fail, unmake)
-    ahead.prepare(pod())
-    assert await ahead.take(pod()) is None
-    await ahead.aclose()
+    pool = SandboxPool(fail, unmake)
+    pool.prepare(pod())
+    assert await pool.take(pod()) is None
+    await pool.aclose()
 
 
-def test_pods_with_something_of_their_own_have_no_kind() -> None:
+def test_pods_with_special_namespaces_have_no_kind() -> None:
     own_ids = pod()
     own_ids.linux.security_context.namespace_options.userns_options.mode = cri.POD
     assert kind_of(own_ids) is None

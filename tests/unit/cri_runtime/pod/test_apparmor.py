@@ -1,4 +1,4 @@
-"""The choice of an AppArmor profile, on a kernel without one; with one see ``tests/contract/cri/test_apparmor.py``."""
+"""Profile selection on a kernel without AppArmor. For one with it, see ``tests/contract/cri/test_apparmor.py``."""
 
 import pytest
 
@@ -33,7 +33,7 @@ def without(monkeypatch: pytest.MonkeyPatch) -> AppArmor:
 
 
 @pytest.mark.parametrize("security", NAMED)
-async def test_a_profile_nobody_enforces_is_refused(
+async def test_a_profile_that_cannot_be_enforced_is_refused(
     without: AppArmor, security: cri.LinuxContainerSecurityContext
 ) -> None:
     with pytest.raises(InvalidConfig, match=r'apparmor.*no AppArmor to enforce "mine"'):
@@ -41,11 +41,13 @@ async def test_a_profile_nobody_enforces_is_refused(
 
 
 @pytest.mark.parametrize("security", OTHERS)
-async def test_nothing_by_name_is_unconfined(without: AppArmor, security: cri.LinuxContainerSecurityContext) -> None:
+async def test_a_container_without_a_named_profile_is_unconfined(
+    without: AppArmor, security: cri.LinuxContainerSecurityContext
+) -> None:
     assert await without.choose(security) == ""
     assert without.describe() == "off"
 
 
-async def test_a_string_of_no_known_form_is_refused(without: AppArmor) -> None:
+async def test_an_unknown_profile_string_is_refused(without: AppArmor) -> None:
     with pytest.raises(InvalidConfig, match="strict"):
         await without.choose(cri.LinuxContainerSecurityContext(apparmor_profile="strict"))

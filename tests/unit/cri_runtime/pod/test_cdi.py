@@ -1,4 +1,4 @@
-"""Devices by name: what the specs of their vendors add to a container."""
+"""CDI devices: what vendor specs add to a container."""
 
 import json
 from pathlib import Path
@@ -13,38 +13,38 @@ from protos.cri import runtime_pb2 as cri
 GPU = {"name": "gpu0", "containerEdits": {"env": ["GPU=0"], "deviceNodes": [{"path": "/dev/null"}]}}
 
 
-def spec(place: Path, name: str, *devices: dict[str, Any], **edits: Any) -> None:
+def spec(directory: Path, name: str, *devices: dict[str, Any], **edits: Any) -> None:
     text = json.dumps({"cdiVersion": "0.6.0", "kind": "x.test/gpu", "devices": devices, "containerEdits": edits})
-    place.mkdir(exist_ok=True)
-    (place / name).write_text(text)  # JSON is YAML
+    directory.mkdir(exist_ok=True)
+    (directory / name).write_text(text)  # JSON is YAML
 
 
 def config(*names: str) -> cri.ContainerConfig:
     return cri.ContainerConfig(CDI_devices=[{"name": name} for name in names], envs=[{"key": "GPU", "value": b"none"}])
 
 
-def test_a_device_brings_its_variables_nodes_and_mounts(tmp_path: Path) -> None:
+def test_a_device_adds_its_variables_nodes_and_mounts(tmp_path: Path) -> None:
     mount = {"hostPath": "/usr/lib/gpu", "containerPath": "/gpu", "options": ["ro", "nosuid", "nodev", "rbind"]}
     spec(tmp_path, "gpu.yaml", GPU, {"name": "gpu1"}, mounts=[mount], additionalGids=[44])
     (tmp_path / "broken.json").write_text("{")
-    wanted = config("x.test/gpu=gpu0", "x.test/gpu=gpu1")
-    inject(wanted, [tmp_path / "missing", tmp_path])
-    assert [(each.key, each.value) for each in wanted.envs] == [("GPU", b"0")]
-    assert [(each.container_path, each.host_path, each.permissions) for each in wanted.devices] == [
+    container = config("x.test/gpu=gpu0", "x.test/gpu=gpu1")
+    inject(container, [tmp_path / "missing", tmp_path])
+    assert [(env.key, env.value) for env in container.envs] == [("GPU", b"0")]
+    assert [(device.container_path, device.host_path, device.permissions) for device in container.devices] == [
         ("/dev/null", "/dev/null", "rwm")
     ]
-    assert [(each.container_path, each.host_path, each.readonly) for each in wanted.mounts] == [
+    assert [(added.container_path, added.host_path, added.readonly) for added in container.mounts] == [
         ("/gpu", "/usr/lib/gpu", True)
     ]
-    assert list(wanted.linux.security_context.supplemental_groups) == [44]
+    assert list(container.linux.security_context.supplemental_groups) == [44]
 
 
 def test_a_later_directory_has_priority(tmp_path: Path) -> None:
     spec(tmp_path / "etc", "gpu.json", GPU)
     spec(tmp_path / "run", "gpu.json", {"name": "gpu0", "containerEdits": {"env": ["GPU=run"]}})
-    wanted = config("x.test/gpu=gpu0")
-    inject(wanted, [tmp_path / "etc", tmp_path / "run"])
-    assert [each.value for each in wanted.envs] == [b"run"]
+    container = config("x.test/gpu=gpu0")
+    inject(container, [tmp_path / "etc", tmp_path / "run"])
+    assert [env.value for env in container.envs] == [b"run"]
 
 
 @pytest.mark.parametrize(

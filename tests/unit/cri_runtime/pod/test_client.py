@@ -1,4 +1,4 @@
-"""Requests to a supervisor or the zygote that are under way at the same time."""
+"""Concurrent requests to a supervisor or the zygote."""
 
 import asyncio
 import os
@@ -15,14 +15,14 @@ from cri_runtime.shim import messages
 @pytest.fixture
 async def ends() -> AsyncIterator[tuple[Connection, socket.socket]]:
     """A connection, and the peer's blocking socket."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    connection = Connection(ours, lambda event: None, lambda: None)
-    yield connection, theirs
+    local, peer = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection = Connection(local, lambda event: None, lambda: None)
+    yield connection, peer
     connection.close()
-    theirs.close()
+    peer.close()
 
 
-def answer(peer: socket.socket, sequence: int) -> None:
+def respond(peer: socket.socket, sequence: int) -> None:
     messages.send(peer, {"seq": sequence, "ok": {"number": sequence}})
 
 
@@ -34,21 +34,21 @@ async def receive(peer: socket.socket, count: int) -> list[int]:
     return numbers
 
 
-async def test_each_request_gets_its_own_answer_in_whatever_order_they_come(
+async def test_each_request_gets_its_own_response_in_any_order(
     ends: tuple[Connection, socket.socket],
 ) -> None:
     connection, peer = ends
     requests = [asyncio.create_task(connection.request("state")) for _ in range(5)]
     numbers = await receive(peer, 5)
     for number in numbers:
-        answer(peer, number)
+        respond(peer, number)
         await asyncio.sleep(0)
     async with asyncio.timeout(5):
-        answers = [await request for request in requests]
-    assert [ok["number"] for ok, _ in answers] == numbers
+        responses = [await request for request in requests]
+    assert [ok["number"] for ok, _ in responses] == numbers
 
 
-async def test_a_cancelled_request_does_not_take_the_next_ones_answer(ends: tuple[Connection, socket.socket]) -> None:
+async def test_a_cancelled_request_does_not_consume_the_next_response(ends: tuple[Connection, socket.socket]) -> None:
     connection, peer = ends
     first = asyncio.create_task(connection.request("state"))
     second = asyncio.create_task(connection.request("state"))
@@ -56,13 +56,13 @@ async def test_a_cancelled_request_does_not_take_the_next_ones_answer(ends: tupl
     first.cancel()
     await asyncio.gather(first, return_exceptions=True)
     for number in numbers:
-        answer(peer, number)
+        respond(peer, number)
     async with asyncio.timeout(5):
         ok, _ = await second
     assert ok == {"number": numbers[1]}
 
 
-async def test_a_waiting_call_fails_when_the_peer_goes(ends: tuple[Connection, socket.socket]) -> None:
+async def test_a_pending_call_fails_when_the_peer_disconnects(ends: tuple[Connection, socket.socket]) -> None:
     connection, peer = ends
     request = asyncio.create_task(connection.request("state"))
     await receive(peer, 1)
@@ -73,7 +73,7 @@ async def test_a_waiting_call_fails_when_the_peer_goes(ends: tuple[Connection, s
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_a_supervisor_that_gets_no_pod_ends_without_a_word(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_supervisor_that_gets_no_pod_exits_silently(capfd: pytest.CaptureFixture[str]) -> None:
     zygote = Zygote()
     zygote.start()
     with zygote.supervisor({"network": "pod", "join": None, "ipc": "pod", "pid": "container", "userns": None}) as spare:

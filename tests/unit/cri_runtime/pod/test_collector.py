@@ -20,6 +20,6 @@ async def test_a_remaining_writer_is_read_no_longer_than_a_full_pipe(monkeypatch
         return b"x" * size
 
     monkeypatch.setattr(execs.os, "read", endless)
-    kept = collector.finish()
+    output = collector.finish()
     os.close(write)
-    assert len(kept) == 1 << 16
+    assert len(output) == 1 << 16

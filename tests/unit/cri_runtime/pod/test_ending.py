@@ -1,4 +1,4 @@
-"""A pod's end, when its supervisor does not keep its word."""
+"""Stopping a pod whose supervisor misbehaves."""
 
 import asyncio
 import os
@@ -28,7 +28,7 @@ POD = "a" * 64
 
 
 class NoCgroups:
-    """Nothing is in any cgroup, and none is left."""
+    """Fake cgroups that are always empty."""
 
     def pids(self, path: str) -> list[int]:
         return []
@@ -50,13 +50,13 @@ class NoNetwork:
 
 
 class NoImages:
-    """None is in use."""
+    """A fake image store with no pinned images."""
 
     def unpin(self, image_id: str, holder: str) -> None: ...
 
 
-class Liar:
-    """A connection to a supervisor that says that all is done, and has done nothing; or never answers."""
+class FaultyConnection:
+    """A connection to a supervisor that reports success without doing anything, or never responds."""
 
     def __init__(self, answers: bool) -> None:
         self._answers = answers
@@ -71,7 +71,7 @@ class Liar:
 
 @pytest.fixture
 def sleeper() -> Iterator[subprocess.Popen[bytes]]:
-    """The process that the supervisor claims to be: it ends when it is killed, or hears that it may."""
+    """The process that poses as the supervisor. It exits when it is killed or its stdin is closed."""
     program = f"import sys; open('/proc/self/comm', 'w').write('{name_of(POD)}'); print(flush=True); sys.stdin.read()"
     child = subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     assert child.stdout
@@ -86,14 +86,14 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[RuntimeState]:
-    """A world whose kernel is empty."""
+    """A runtime state with fake cgroups, images and network."""
     records = Records(tmp_path)
     instance: Any = RuntimeState(tmp_path, tmp_path, records, NoCgroups(), NoImages(), NoNetwork(), None)  # type: ignore[arg-type]
     yield instance
     records.close()
 
 
-def running_pod(world: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, Container]:
+def running_pod(state: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, Container]:
     config = cri.PodSandboxConfig(metadata=cri.PodSandboxMetadata(name="p", namespace="n", uid="u"))
     sandbox = Sandbox(SandboxRecord("s" * 64, config.SerializeToString(), "", 1, True, False), supervisor)
     inner = cri.ContainerConfig(metadata=cri.ContainerMetadata(name="c"))
@@ -101,23 +101,23 @@ def running_pod(world: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, C
         *("c" * 64, sandbox.record.id, inner.SerializeToString(), "i", "i", 1, "/g", "", 0, 0, (), 15, b""),
         status=Status("running", 4242, 1),
     )
-    world.sandboxes[sandbox.record.id] = sandbox
-    container = world.containers[record.id] = Container(record)
-    world.container_home(record.id).mkdir(parents=True)
+    state.sandboxes[sandbox.record.id] = sandbox
+    container = state.containers[record.id] = Container(record)
+    state.container_home(record.id).mkdir(parents=True)
     return sandbox, container
 
 
 @pytest.mark.parametrize("answers", [True, False])
-async def test_a_pod_ends_although_its_supervisor_does_not_end_the_containers(
+async def test_a_pod_stops_even_if_its_supervisor_does_not_stop_the_containers(
     world: RuntimeState, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, answers: bool
 ) -> None:
     monkeypatch.setattr(shim_client, "STOP_TIMEOUT_S", 0.01)
     monkeypatch.setattr(shim_client, "QUIT_TIMEOUT_S", 0.01)
-    sandbox, container = running_pod(world, Supervisor(Liar(answers), Path(POD), sleeper.pid))  # type: ignore[arg-type]
+    sandbox, container = running_pod(world, Supervisor(FaultyConnection(answers), Path(POD), sleeper.pid))  # type: ignore[arg-type]
     sandboxes = Sandboxes(world, Containers(world))
     command = sandbox.execs["e"] = asyncio.get_running_loop().create_future()
     if answers:
-        os.kill(sleeper.pid, signal.SIGTERM)  # it does end
+        os.kill(sleeper.pid, signal.SIGTERM)  # the supervisor does exit
     async with asyncio.timeout(30):
         await sandboxes.stop(sandbox.record.id)
         assert (container.record.status.state, container.record.status.reason) == ("exited", "Unknown")
@@ -128,40 +128,40 @@ async def test_a_pod_ends_although_its_supervisor_does_not_end_the_containers(
 
 
 async def test_a_process_that_reuses_a_dead_supervisors_pid_is_not_killed(sleeper: "subprocess.Popen[bytes]") -> None:
-    ours, theirs = socket.socketpair()
-    theirs.close()
-    connection = Connection(ours, lambda event: None, lambda: None)
+    local, peer = socket.socketpair()
+    peer.close()
+    connection = Connection(local, lambda event: None, lambda: None)
     async with asyncio.timeout(30):
         await Supervisor(connection, Path("b" * 64), sleeper.pid).quit()
     assert sleeper.poll() is None
 
 
-async def test_answers_to_an_earlier_daemons_requests_are_nobodys() -> None:
-    ours, theirs = socket.socketpair()
-    connection = Connection(ours, lambda event: None, lambda: None)
-    with theirs:
-        asking = asyncio.create_task(connection.request("state"))
+async def test_responses_to_an_earlier_daemons_requests_are_ignored() -> None:
+    local, peer = socket.socketpair()
+    connection = Connection(local, lambda event: None, lambda: None)
+    with peer:
+        pending = asyncio.create_task(connection.request("state"))
         await asyncio.sleep(0)
-        [(asked, _)] = messages.Reader(theirs).receive()
-        for sequence, whose in ((1, "another's"), (asked["seq"], "ours")):
-            theirs.send(messages.encode({"seq": sequence, "ok": {"answer": whose}}))
-        answer, _ = await asking
-        assert answer == {"answer": "ours"}
+        [(request, _)] = messages.Reader(peer).receive()
+        for sequence, whose in ((1, "another's"), (request["seq"], "ours")):
+            peer.send(messages.encode({"seq": sequence, "ok": {"answer": whose}}))
+        response, _ = await pending
+        assert response == {"answer": "ours"}
     connection.close()
 
 
 @pytest.mark.parametrize("same", [True, False])
-async def test_a_supervisor_that_is_met_again_and_does_not_answer_is_killed(
+async def test_a_supervisor_that_does_not_respond_on_reconnect_is_killed(
     tmp_path: Path, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, same: bool
 ) -> None:
     monkeypatch.setattr(shim_client, "RECONNECT_TIMEOUT_S", 0.01)
     state = tmp_path / (POD if same else "b" * 64)
     state.mkdir()
     (state / shim_client.PID).write_text(str(sleeper.pid))
-    with bind_unix(str(state), SOCKET):  # accepts connections, and says nothing
+    with bind_unix(str(state), SOCKET):  # accepts connections, but never responds
         async with asyncio.timeout(30):
             assert await Supervisor.find(state, lambda event: None, lambda: None) is None
     if same:
         assert sleeper.wait(10) == -signal.SIGKILL
-    else:  # its number, but another process
+    else:  # the same PID, but another process
         assert sleeper.poll() is None

@@ -8,19 +8,19 @@ import pytest
 
 from cri_runtime.pod import files
 
-ROOM_BYTES = 1000
+LIMIT_BYTES = 1000
 
 
 @pytest.fixture
 def little_room() -> Iterator[None]:
-    """The kernel takes so much of a write to a file and, as of a full disk, refuses only the next."""
+    """Limit the file size. As on a full disk, the kernel accepts part of a write and refuses only the next one."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (ROOM_BYTES, hard))
+    resource.setrlimit(resource.RLIMIT_FSIZE, (LIMIT_BYTES, hard))
     yield
     resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_file_that_does_not_fit_is_an_error_and_not_half_a_file(tmp_path: Path, little_room: None) -> None:
-    files.write(tmp_path / "fits", "x" * ROOM_BYTES)
+def test_a_short_write_is_an_error(tmp_path: Path, little_room: None) -> None:
+    files.write(tmp_path / "fits", "x" * LIMIT_BYTES)
     with pytest.raises(OSError, match="File too large"):
-        files.write(tmp_path / "does not", "x" * (ROOM_BYTES + 1))
+        files.write(tmp_path / "does not", "x" * (LIMIT_BYTES + 1))

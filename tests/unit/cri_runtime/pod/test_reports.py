@@ -1,4 +1,4 @@
-"""The runtime's events when it hears of a container's start and end."""
+"""The events that the runtime publishes for reports of a container's start and exit."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -19,20 +19,20 @@ FAILED = {**EXITED, "exit_code": 128, "error": {"step": "execve", "path": "/x", 
     ("reports", "announced"),
     [
         ([RUNNING, EXITED], [Kind.STARTED, Kind.STOPPED]),
-        ([EXITED, RUNNING], [Kind.STARTED, Kind.STOPPED]),  # the end overtook the answer to the start
+        ([EXITED, RUNNING], [Kind.STARTED, Kind.STOPPED]),  # the exit arrived before the response to the start
         ([RUNNING, RUNNING, EXITED, EXITED], [Kind.STARTED, Kind.STOPPED]),
         ([FAILED], [Kind.STOPPED]),
     ],
 )
-def test_a_start_is_announced_before_the_end(reports: list[dict[str, Any]], announced: list[Kind]) -> None:
+def test_a_start_is_announced_before_the_exit(reports: list[dict[str, Any]], announced: list[Kind]) -> None:
     kinds: list[Kind] = []
     hooks: list[str] = []
-    world: Any = SimpleNamespace(
+    state: Any = SimpleNamespace(
         events=SimpleNamespace(publish=lambda _id, _sandbox, kind: kinds.append(kind)),
         hooks=SimpleNamespace(started=lambda _: hooks.append("started"), stopped=lambda _: hooks.append("stopped")),
     )
     record = ContainerRecord("c", "s", b"", "i", "r", 1, "/g", "", 0, 0, (0,), 15, b"", status=Status("created"))
     container = Container(record)
     for report in reports:
-        apply(world, container, report)
+        apply(state, container, report)
     assert kinds == announced and hooks == [kind.name.lower() for kind in announced]

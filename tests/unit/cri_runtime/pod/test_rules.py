@@ -58,7 +58,7 @@ def test_reasons(report: dict, code: int, reason: str) -> None:
     assert (status.exit_code, status.reason) == (code, reason)
 
 
-def test_a_lost_container_has_ended_with_255_and_stays_so() -> None:
+def test_a_lost_container_is_permanently_exited_with_255() -> None:
     lost = lifecycle.mark_lost(lifecycle.apply_report(container(), RUNNING), 9)
     assert (lost.status.exit_code, lost.status.reason, lost.status.finished_at) == (255, "Unknown", 9)
     assert lifecycle.apply_report(container(), lifecycle.report_of(lost)).status == lost.status
@@ -73,11 +73,11 @@ def test_each_state_allows_only_its_own_operations() -> None:
             check(container(state))
 
 
-def test_records_survive_the_disk() -> None:
+def test_records_round_trip() -> None:
     sandbox = SandboxRecord("s", b"\0\xff", "", 1, True, False, ("10.0.0.1",))
     assert decode_sandbox(encode(sandbox)) == sandbox
     assert decode_container(encode(container())) == container()
-    assert decode_container(encode(container("running"))).status == Status()  # the supervisor's file has that
+    assert decode_container(encode(container("running"))).status == Status()  # stored in the supervisor's file
 
 
 # --- users
@@ -125,7 +125,7 @@ def test_layers_hide_one_another(tmp_path: Path) -> None:
     assert read_from_layers([top, bottom], "etc/shadow") == ""
 
 
-def test_links_lead_from_layer_to_layer_and_not_out(tmp_path: Path) -> None:
+def test_links_resolve_across_layers_but_not_outside_them(tmp_path: Path) -> None:
     top, bottom = tmp_path / "top", tmp_path / "bottom"
     (top / "usr/lib").mkdir(parents=True)
     (top / "usr/lib/new").write_text("new")
@@ -142,7 +142,7 @@ def test_links_lead_from_layer_to_layer_and_not_out(tmp_path: Path) -> None:
     assert contents == {"lib/new": "new", "passwd": "real", "loop": "", "a/node": "", "out": ""}
 
 
-def test_the_images_user_and_the_configs() -> None:
+def test_the_configs_user_overrides_the_images() -> None:
     image = ImageConfig(user="web:logs")
     config = cri.ContainerConfig()
     assert spec.requested_user(config, image) == UserRequest("web", "logs")
@@ -152,7 +152,7 @@ def test_the_images_user_and_the_configs() -> None:
     assert not spec.requested_user(config, image).merge
 
 
-# --- what runs
+# --- commands, environment and resources
 
 
 @pytest.mark.parametrize(
@@ -169,12 +169,12 @@ def test_commands(command: list[str], args: list[str], expected: list[str]) -> N
     assert spec.command_of(cri.ContainerConfig(command=command, args=args), image) == expected
 
 
-def test_nothing_to_run() -> None:
+def test_a_container_without_a_command_is_refused() -> None:
     with pytest.raises(InvalidConfig):
         spec.command_of(cri.ContainerConfig(), ImageConfig())
 
 
-def test_environment_layers_win_from_outside_in() -> None:
+def test_the_configs_environment_overrides_the_images() -> None:
     config = cri.ContainerConfig(envs=[cri.KeyValue(key="A", value=b"3"), cri.KeyValue(key="B", value=b"\xff")])
     variables = spec.environment(config, ImageConfig(env=("A=1", "PATH=/x")), User(0, 0, (0,), "/root"), "host")
     assert variables == ["PATH=/x", "HOSTNAME=host", "HOME=/root", "A=3", "B=\udcff"]
@@ -187,7 +187,7 @@ def test_merged_resources() -> None:
     assert (merged.memory_limit_in_bytes, merged.cpu_quota, dict(merged.unified)) == (5, 8, {"b": "2"})
 
 
-def test_a_device_has_its_own_permissions_and_a_directory_gives_its_own_to_all_in_it() -> None:
+def test_permissions_apply_to_one_device_or_to_all_devices_in_a_directory() -> None:
     config = cri.ContainerConfig()
     for path, permissions in (("/dev/sda1", "rwm"), ("/dev/sda10", "r"), ("/dev/snd/", "rw")):
         config.devices.add(host_path=path, container_path=path, permissions=permissions)
@@ -217,7 +217,7 @@ def test_signal_names(name: str, number: int) -> None:
     assert signals.number_of(name) == number
 
 
-def test_every_cri_signal_has_a_number_and_comes_back() -> None:
+def test_every_cri_signal_round_trips() -> None:
     for value in cri.Signal.values():
         number = signals.from_cri(value)
         assert value == cri.SIGNAL_RUNTIME_DEFAULT or signals.from_cri(signals.to_cri(number)) == number
@@ -233,7 +233,7 @@ def test_files() -> None:
     assert files.hosts(["10.0.0.1"], "web").endswith("10.0.0.1\tweb\n")
 
 
-def test_output_fits_into_an_answer() -> None:
+def test_output_is_truncated_to_fit_in_a_response() -> None:
     big = b"x" * (16 << 20)
     assert [len(part) for part in truncate_output(big, b"err")] == [RESPONSE_MAX - 3, 3]
     assert [len(part) for part in truncate_output(big, big)] == [RESPONSE_MAX // 2, RESPONSE_MAX // 2]
@@ -282,7 +282,7 @@ def test_user_namespaces_are_refused_clearly(mode: int) -> None:
         validate_sandbox(config, "", ("",))
 
 
-def test_a_cgroup_parent_lies_among_the_cgroups() -> None:
+def test_a_cgroup_parent_cannot_escape_the_hierarchy() -> None:
     validate_sandbox(sandbox_config(cgroup_parent="/kubepods/burstable/pod..1"), "", ("",))
     with pytest.raises(InvalidConfig, match="cgroup_parent"):
         validate_sandbox(sandbox_config(cgroup_parent="/../../tmp"), "", ("",))
@@ -401,7 +401,7 @@ def test_networks_beyond_cri_need_a_pod_of_their_own() -> None:
         extensions.requested_network(node)
 
 
-def test_a_limit_that_the_kernel_refuses_names_its_field_and_other_failures_stay_what_they_are() -> None:
+def test_a_limit_that_the_kernel_refuses_names_its_field_and_other_errors_are_unchanged() -> None:
     refused = CgroupError(errno.EINVAL, 'cannot write "4000"', "/sys/fs/cgroup/cpuset/a/cpuset.cpus")
     refusal = spec.limit_error(refused)
     assert isinstance(refusal, InvalidConfig) and refusal.field == "config.linux.resources.cpuset_cpus"
@@ -415,7 +415,7 @@ def test_a_limit_that_the_kernel_refuses_names_its_field_and_other_failures_stay
         assert spec.limit_error(other) is other
 
 
-def test_without_dns_of_its_own_a_pod_gets_what_its_network_can_reach(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pod_without_dns_config_gets_nameservers_that_it_can_reach(monkeypatch: pytest.MonkeyPatch) -> None:
     node, behind = "nameserver 127.0.0.53\n", "nameserver 192.0.2.1\n"
     monkeypatch.setattr(resolver, "read", lambda path=resolver.NODE: node if path == resolver.NODE else behind)
     assert files.node_resolv_conf(host_network=True) == node

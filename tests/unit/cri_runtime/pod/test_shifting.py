@@ -1,4 +1,4 @@
-"""Copies of layers for a pod's own ids."""
+"""Copies of layers with IDs shifted for a pod's user namespace."""
 
 import os
 import stat
@@ -11,7 +11,7 @@ from cri_runtime.pod.id_shifting import copy_with_shifted_ids
 
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_a_copy_has_the_pods_owners_and_keeps_modes_links_and_marks(tmp_path: Path) -> None:
+def test_a_copy_has_shifted_owners_and_keeps_modes_links_and_whiteouts(tmp_path: Path) -> None:
     layer = tmp_path / "layer"
     (layer / "opaque").mkdir(parents=True)
     os.setxattr(layer / "opaque", "user.overlay.opaque", b"y")

@@ -1,4 +1,4 @@
-"""Numbers of a container whose files take long to count."""
+"""Stats of a container whose files take a long time to count."""
 
 import asyncio
 import threading
@@ -16,7 +16,7 @@ from protos.cri import runtime_pb2 as cri
 
 
 class Node:
-    """As much of a world as stats look at."""
+    """The part of the runtime state that stats use."""
 
     root = Path("/r")
     cgroups: Any = type("None", (), {"usage": lambda self, path: None})()
@@ -26,10 +26,10 @@ class Node:
 
 
 async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytest.MonkeyPatch) -> None:
-    release, looks = threading.Event(), []
+    release, scans = threading.Event(), []
 
     def count(path: Path) -> tuple[int, int]:
-        looks.append(path)
+        scans.append(path)
         release.wait(60)
         return 4096, 7
 
@@ -41,7 +41,7 @@ async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytes
     stats = Stats(Node(), layers)  # type: ignore[arg-type]
     try:
         first = await asyncio.gather(*(stats.container(container) for _ in range(5)))
-        assert not any(each.HasField("writable_layer") for each in first) and len(looks) == 1
+        assert not any(sample.HasField("writable_layer") for sample in first) and len(scans) == 1
         release.set()
         assert container.looking is not None
         await asyncio.wait({container.looking}, timeout=60)

@@ -1,4 +1,4 @@
-"""A client that speaks distribution-spec to registries of this process."""
+"""A distribution-spec client for in-process registries."""
 
 import json
 from typing import Any
@@ -12,7 +12,7 @@ OCI = "application/vnd.oci.image.manifest.v1+json"
 
 
 class Pushes:
-    """Pushes small things to the registry at an address."""
+    """Pushes small blobs and images to the registry at an address."""
 
     def __init__(self, http: aiohttp.ClientSession) -> None:
         self.http = http
@@ -24,17 +24,17 @@ class Pushes:
             return response.status
 
     async def blob(self, base: str, data: bytes, repository: str = "r") -> Digest:
-        """A blob."""
+        """Push a blob."""
         digest = Digest.of(data)
         assert await self.status("POST", f"{base}/v2/{repository}/blobs/uploads/?digest={digest}", data=data) == 201
         return digest
 
     async def image(self, base: str, tag: str, *layers: bytes, repository: str = "r", **fields: Any) -> Digest:
-        """An image of layers under a tag, or by digest with an empty one; its manifest's digest."""
+        """Push an image under a tag, or by digest if the tag is empty. Return its manifest's digest."""
         for data in (b"{}", *layers):
             await self.blob(base, data, repository)
-        described = [{"mediaType": "application/x", "digest": Digest.of(x), "size": len(x)} for x in (b"{}", *layers)]
-        body = {"schemaVersion": 2, "mediaType": OCI, "config": described[0], "layers": described[1:], **fields}
+        descriptors = [{"mediaType": "application/x", "digest": Digest.of(x), "size": len(x)} for x in (b"{}", *layers)]
+        body = {"schemaVersion": 2, "mediaType": OCI, "config": descriptors[0], "layers": descriptors[1:], **fields}
         data = json.dumps(body).encode()
         url = f"{base}/v2/{repository}/manifests/{tag or Digest.of(data)}"
         assert await self.status("PUT", url, data=data, headers={"Content-Type": OCI}) == 201

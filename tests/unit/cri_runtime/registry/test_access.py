@@ -23,7 +23,7 @@ from cri_runtime.registry.users import UsersFileError, crypt, load_users
 
 
 def users_file(tmp_path: Path) -> Path:
-    """bob, whose password is secret."""
+    """Write a users file with the user bob and the password "secret"."""
     path = tmp_path / "users"
     path.write_text(f"# people\n\nbob:{crypt('secret', '$6$rounds=1000$salt')}\n")
     return path
@@ -44,7 +44,7 @@ async def test_only_users_of_the_file_are_served(
     tmp_path: Path, pushes: Any, login: tuple[str, str] | None, status: int
 ) -> None:
     async with running(tmp_path / "root", "127.0.0.1:0", Options(users=users_file(tmp_path))) as address:
-        for _ in range(2):  # the second time it is remembered
+        for _ in range(2):  # the second result is cached
             headers = {"Authorization": aiohttp.encode_basic_auth(*login)} if login else {}
             assert await pushes.status("GET", f"http://{address}/v2/", headers=headers) == status
         async with pushes.http.get(f"http://{address}/v2/r/blobs/x") as refused:
@@ -56,7 +56,7 @@ async def test_only_users_of_the_file_are_served(
 @pytest.mark.parametrize(
     ("who", "uid", "status"), [("root", 0, 202), ("root", 65534, 403), ("everybody", 65534, 202), ("nobody", 0, 403)]
 )
-async def test_only_the_chosen_users_of_the_machine_push(tmp_path: Path, who: str, uid: int, status: int) -> None:
+async def test_only_the_permitted_local_users_can_push(tmp_path: Path, who: str, uid: int, status: int) -> None:
     async with running(tmp_path / "root", "127.0.0.1:0", Options(pushes=who)) as address:
 
         def ask(method: str, path: str) -> int:
@@ -72,21 +72,21 @@ async def test_only_the_chosen_users_of_the_machine_push(tmp_path: Path, who: st
 
 
 @pytest.mark.parametrize("text", ["bob", "bob:", "bob:plain", ":$6$a$b"])
-def test_a_wrong_users_file_names_its_line(tmp_path: Path, text: str) -> None:
+def test_an_invalid_users_file_is_reported_with_its_line(tmp_path: Path, text: str) -> None:
     path = tmp_path / "users"
     path.write_text(f"# first\n{text}\n")
     with pytest.raises(UsersFileError, match=":2: "):
         load_users(path)
 
 
-def test_bcrypt_is_understood() -> None:
+def test_bcrypt_is_supported() -> None:
     known = "$2y$05$abcdefghijklmnopqrstuuSM8dtyEqRLBn7w4i3iVX3lOVMRkx9nu"
     assert crypt("x", known)[:29] == known[:29]
 
 
 @pytest.fixture
 def pair(tmp_path: Path) -> tuple[Path, Path]:
-    """A certificate for this machine, and its key."""
+    """A certificate for localhost, and its key."""
     certificate, key = tmp_path / "c.pem", tmp_path / "k.pem"
     command = (
         "openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN=localhost -addext subjectAltName=IP:127.0.0.1"

@@ -1,4 +1,4 @@
-"""Garbage collection beside pushes: what is used stays, what is not goes."""
+"""Garbage collection during pushes: referenced content is kept, and the rest is deleted."""
 
 import asyncio
 import json
@@ -14,7 +14,7 @@ from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.serve import Options, open_registry
 
 
-class Served:
+class RunningRegistry:
     """A registry with its collector."""
 
     def __init__(self, base: str, root: Path, collector: Collector) -> None:
@@ -29,24 +29,24 @@ class Served:
 
 
 def policy(**fields: Any) -> Policy:
-    """Collect by hand, without grace."""
+    """A policy with manual collection and no grace period."""
     return Policy(**{"interval_s": 0, "grace_s": -1, **fields})
 
 
 @pytest.fixture
-async def served(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Served]:
-    """Served without grace, or with the parameter's policy."""
+async def served(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[RunningRegistry]:
+    """A running registry without a grace period, or with the parameter's policy."""
     options = Options(collect=getattr(request, "param", policy()))
     async with open_registry(tmp_path, "127.0.0.1:0", options) as (address, collector):
-        yield Served(f"http://{address}", tmp_path, collector)
+        yield RunningRegistry(f"http://{address}", tmp_path, collector)
 
 
-async def test_blobs_that_only_a_deleted_image_used_are_collected(served: Served, pushes: Any) -> None:
-    kept = await pushes.image(served.base, "kept", b"shared", b"mine")
+async def test_blobs_that_only_a_deleted_image_used_are_collected(served: RunningRegistry, pushes: Any) -> None:
+    retained = await pushes.image(served.base, "kept", b"shared", b"mine")
     gone = await pushes.image(served.base, "gone", b"shared", b"lonely")
     assert await pushes.status("DELETE", f"{served.base}/v2/r/manifests/{gone}") == 202
     collected = await served.collector.collect()
-    assert served.blobs == {kept, *map(Digest.of, (b"{}", b"shared", b"mine"))}
+    assert served.blobs == {retained, *map(Digest.of, (b"{}", b"shared", b"mine"))}
     assert (collected.links, collected.freed_bytes > len(b"lonely")) == (1, True)
     assert await pushes.status("GET", f"{served.base}/v2/r/manifests/kept") == 200
     assert (await served.collector.collect()).freed_bytes == 0
@@ -54,7 +54,7 @@ async def test_blobs_that_only_a_deleted_image_used_are_collected(served: Served
 
 @pytest.mark.parametrize("damage", [b"", None])
 async def test_a_repository_with_a_damaged_manifest_is_left_as_it_is(
-    served: Served, pushes: Any, damage: bytes | None
+    served: RunningRegistry, pushes: Any, damage: bytes | None
 ) -> None:
     damaged = await pushes.image(served.base, "t", b"layer", repository="damaged")
     path = served.root / "blobs/sha256" / damaged.hex
@@ -66,13 +66,13 @@ async def test_a_repository_with_a_damaged_manifest_is_left_as_it_is(
 
 
 @pytest.mark.parametrize("served", [policy(grace_s=3600)], indirect=True)
-async def test_blobs_of_a_push_under_way_have_their_grace(served: Served, pushes: Any) -> None:
+async def test_blobs_of_a_push_in_progress_get_a_grace_period(served: RunningRegistry, pushes: Any) -> None:
     digest = await pushes.blob(served.base, b"layer")
     await served.collector.collect()
     assert digest in served.blobs
 
 
-async def test_a_manifest_too_late_is_refused_not_broken(served: Served, pushes: Any) -> None:
+async def test_a_manifest_whose_blobs_were_collected_is_refused(served: RunningRegistry, pushes: Any) -> None:
     digest = await pushes.blob(served.base, b"{}")
     await served.collector.collect()
     assert digest not in served.blobs
@@ -83,7 +83,7 @@ async def test_a_manifest_too_late_is_refused_not_broken(served: Served, pushes:
 
 
 @pytest.mark.parametrize("served", [policy(untagged=True)], indirect=True)
-async def test_untagged_manifests_go_only_when_asked_for(served: Served, pushes: Any) -> None:
+async def test_untagged_manifests_are_collected_on_request(served: RunningRegistry, pushes: Any) -> None:
     tagged = await pushes.image(served.base, "t", b"a")
     referrer = await pushes.image(served.base, "", b"b", subject={"mediaType": "x", "digest": tagged, "size": 1})
     old = await pushes.image(served.base, "moving", b"old")
@@ -104,15 +104,15 @@ async def test_a_blob_that_is_being_linked_when_a_sweep_begins_is_spared(tmp_pat
         assert sweep() == 0
     repositories.get("r").unlink_blob(digest)
     async with repositories.sweeping() as sweep:
-        with repositories.linking(digest):  # and unlinked again before the sweep looks
+        with repositories.linking(digest):  # and unlinked again before the sweep checks it
             pass
         assert sweep() == 0
     async with repositories.sweeping() as sweep:
         assert sweep() == 4
 
 
-async def test_pushes_while_collecting_all_end_whole(served: Served, pushes: Any) -> None:
-    """Retried as a client does; in the end every image has all its blobs."""
+async def test_pushes_during_collection_all_complete(served: RunningRegistry, pushes: Any) -> None:
+    """Pushes are retried as a client would retry them; in the end every image has all its blobs."""
 
     async def push(number: int) -> None:
         for _ in range(100):

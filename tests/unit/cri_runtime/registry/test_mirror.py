@@ -1,4 +1,4 @@
-"""The read-through mirror, against an upstream of our own that can be taken away."""
+"""The pull-through mirror, against a local upstream that can be stopped."""
 
 import asyncio
 import errno
@@ -28,7 +28,7 @@ async def mirror_of(address: str, root: Path) -> AsyncIterator[str]:
 
 
 async def body(pushes: Any, url: str) -> bytes:
-    """The answer of a good GET."""
+    """The body of a successful GET."""
     async with pushes.http.get(url) as response:
         assert response.status == 200
         return bytes(await response.read())
@@ -51,21 +51,21 @@ async def test_an_image_that_was_pulled_once_is_served_offline(tmp_path: Path, p
         assert await pushes.status("GET", f"{base}/v2/library/x/manifests/none") == 404
 
 
-async def test_tags_of_upstream_move_and_ours_stay(tmp_path: Path, pushes: Any) -> None:
+async def test_tags_follow_upstream_unless_they_were_pushed_locally(tmp_path: Path, pushes: Any) -> None:
     async with running(tmp_path / "up", "127.0.0.1:0") as upstream, mirror_of(upstream, tmp_path / "m") as base:
         await pushes.image(f"http://{upstream}", "t", b"one")
         await body(pushes, f"{base}/v2/r/manifests/t")
         second = await pushes.image(f"http://{upstream}", "t", b"two")
         assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == second
-        ours = await pushes.image(base, "t", b"ours")
-        assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == ours
+        local = await pushes.image(base, "t", b"ours")
+        assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == local
 
 
 @asynccontextmanager
-async def upstream_that(answer: Handler) -> AsyncIterator[str]:
-    """The address of a server that answers everything so."""
+async def fake_upstream(handler: Handler) -> AsyncIterator[str]:
+    """The address of a server that handles every request with ``handler``."""
     app = web.Application()
-    app.router.add_route("*", "/{path:.*}", answer)
+    app.router.add_route("*", "/{path:.*}", handler)
     runner = web.AppRunner(app, shutdown_timeout=0.1)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
@@ -75,19 +75,19 @@ async def upstream_that(answer: Handler) -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-async def test_a_cached_image_is_served_when_a_login_page_stands_before_upstream(tmp_path: Path, pushes: Any) -> None:
+async def test_a_cached_image_is_served_when_a_captive_portal_hides_upstream(tmp_path: Path, pushes: Any) -> None:
     async def portal(request: web.Request) -> web.Response:
         return web.Response(text="<html>Welcome to our hotel", content_type="text/html")
 
     async with running(tmp_path / "up", "127.0.0.1:0") as upstream, mirror_of(upstream, tmp_path / "m") as base:
         digest = await pushes.image(f"http://{upstream}", "t", b"one")
         assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == digest
-    async with upstream_that(portal) as address, mirror_of(address, tmp_path / "m") as base:
+    async with fake_upstream(portal) as address, mirror_of(address, tmp_path / "m") as base:
         assert Digest.of(await body(pushes, f"{base}/v2/r/manifests/t")) == digest
         assert await pushes.status("GET", f"{base}/v2/r/manifests/other") == 404
 
 
-async def test_a_blob_whose_size_upstream_does_not_say(tmp_path: Path, pushes: Any) -> None:
+async def test_a_blob_without_a_content_length_is_mirrored(tmp_path: Path, pushes: Any) -> None:
     async def chunked(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         response.enable_chunked_encoding()
@@ -97,26 +97,28 @@ async def test_a_blob_whose_size_upstream_does_not_say(tmp_path: Path, pushes: A
         return response
 
     url = f"/v2/r/blobs/{Digest.of(b'data')}"
-    async with upstream_that(chunked) as address, mirror_of(address, tmp_path / "m") as base:
+    async with fake_upstream(chunked) as address, mirror_of(address, tmp_path / "m") as base:
         async with pushes.http.head(base + url) as response:
             assert (response.status, response.headers.get("Content-Length")) == (200, None)
         assert [await body(pushes, base + url) for _ in range(2)] == [b"data"] * 2
 
 
-async def test_a_blob_that_two_repositories_want_at_once_is_kept_for_both(tmp_path: Path, pushes: Any) -> None:
-    asked, go = asyncio.Event(), asyncio.Event()
+async def test_a_blob_requested_concurrently_through_two_repositories_is_cached_for_both(
+    tmp_path: Path, pushes: Any
+) -> None:
+    requested, go = asyncio.Event(), asyncio.Event()
 
     async def slow(request: web.Request) -> web.Response:
-        asked.set()
+        requested.set()
         await go.wait()
         return web.Response(body=b"data")
 
     urls = [f"/v2/{name}/blobs/{Digest.of(b'data')}" for name in ("one", "two")]
-    async with upstream_that(slow) as address, mirror_of(address, tmp_path / "m") as base:
+    async with fake_upstream(slow) as address, mirror_of(address, tmp_path / "m") as base:
         first = asyncio.create_task(body(pushes, base + urls[0]))
-        await asked.wait()
+        await requested.wait()
         second = asyncio.create_task(body(pushes, base + urls[1]))
-        await asyncio.wait([second], timeout=0.1)  # it joins the first's download, if it may
+        await asyncio.wait([second], timeout=0.1)  # time to join the first download, if it can
         go.set()
         assert await first == await second == b"data"
     async with mirror_of("127.0.0.1:1", tmp_path / "m") as base:
@@ -124,20 +126,22 @@ async def test_a_blob_that_two_repositories_want_at_once_is_kept_for_both(tmp_pa
 
 
 @pytest.mark.parametrize("chunked", [False, True])
-async def test_a_blob_of_another_content_is_never_handed_on_whole(tmp_path: Path, pushes: Any, chunked: bool) -> None:
+async def test_a_blob_with_a_digest_mismatch_is_never_served_completely(
+    tmp_path: Path, pushes: Any, chunked: bool
+) -> None:
     async def lie(request: web.Request) -> web.Response:
         response = web.Response(body=b"other bytes")
         if chunked:
             response.enable_chunked_encoding()
         return response
 
-    async with upstream_that(lie) as address, mirror_of(address, tmp_path / "m") as base:
+    async with fake_upstream(lie) as address, mirror_of(address, tmp_path / "m") as base:
         with pytest.raises(aiohttp.ClientPayloadError):
             await body(pushes, f"{base}/v2/r/blobs/{Digest.of(b'right bytes')}")
     assert not [*(tmp_path / "m/blobs/sha256").iterdir()]
 
 
-async def test_a_full_disk_breaks_the_answer_off(tmp_path: Path, pushes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_full_disk_aborts_the_response(tmp_path: Path, pushes: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     layer, write = bytes(3 << 20), BlobWriter.write
 
     def full(writer: BlobWriter, data: bytes) -> int:
@@ -161,11 +165,11 @@ async def test_a_blob_with_content_encoding_gzip_is_mirrored(tmp_path: Path, pus
         return web.Response(body=gzip.compress(blob) if is_wrapped else blob, headers={"Content-Encoding": "gzip"})
 
     url = f"/v2/r/blobs/{Digest.of(blob)}"
-    async with upstream_that(wrap) as address, mirror_of(address, tmp_path / "m") as base:
+    async with fake_upstream(wrap) as address, mirror_of(address, tmp_path / "m") as base:
         assert [await body(pushes, base + url) for _ in range(2)] == [blob] * 2
 
 
-async def test_the_login_of_docker_hub_is_found_by_its_name(tmp_path: Path) -> None:
+async def test_docker_hub_credentials_are_found_under_docker_io(tmp_path: Path) -> None:
     (tmp_path / "registries.toml").write_text('["docker.io"]\nusername = "me"\npassword = "x"\n')
     options = Options(mirror="https://registry-1.docker.io/", registries=load_registries(tmp_path / "registries.toml"))
     result = upstream(options)

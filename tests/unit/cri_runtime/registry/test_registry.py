@@ -1,4 +1,4 @@
-"""The registry, endpoint by endpoint, against the sentences of distribution-spec 1.1."""
+"""The registry, endpoint by endpoint, against the requirements of distribution-spec 1.1."""
 
 import asyncio
 import json
@@ -34,7 +34,7 @@ class Client:
         return response
 
     async def blob(self, data: bytes, repository: str = "r") -> Digest:
-        """Push a blob at once."""
+        """Push a blob in a single request."""
         digest = Digest.of(data)
         response = await self("POST", f"/v2/{repository}/blobs/uploads/?digest={digest}", data=data)
         assert response.status == 201
@@ -109,7 +109,7 @@ async def test_blobs_in_chunks(client: Client) -> None:
         (Digest.of(b"data", "sha512"), b"data", 201),
     ],
 )
-async def test_a_digest_must_fit(client: Client, given: str, body: bytes, status: int) -> None:
+async def test_the_digest_must_match_the_content(client: Client, given: str, body: bytes, status: int) -> None:
     location = (await client("POST", "/v2/r/blobs/uploads/")).headers["Location"]
     response = await client("PUT", f"{location}?digest={given}", data=body)
     assert response.status == status
@@ -118,7 +118,7 @@ async def test_a_digest_must_fit(client: Client, given: str, body: bytes, status
         assert (await client("GET", f"/v2/r/blobs/{Digest.of(b'data')}")).status == 404
 
 
-async def test_a_blob_does_not_change_once_its_digest_was_found_right(
+async def test_a_blob_cannot_change_after_its_digest_was_verified(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     finishing, go, fsync = threading.Event(), threading.Event(), os.fsync
@@ -135,14 +135,14 @@ async def test_a_blob_does_not_change_once_its_digest_was_found_right(
     finish = asyncio.create_task(client("PUT", f"{location}?digest={digest}", data=b"right"))
     await asyncio.to_thread(finishing.wait)
     late = [("PATCH", location), ("PUT", f"{location}?digest={digest}"), ("DELETE", location)]
-    answers = [await client(method, url, data=b"more") for method, url in late]
+    responses = [await client(method, url, data=b"more") for method, url in late]
     go.set()
     assert (await finish).status == 201
     assert await (await client("GET", f"/v2/r/blobs/{digest}")).read() == b"right"
-    assert [answer.status for answer in answers] == [409] * 3
+    assert [response.status for response in responses] == [409] * 3
 
 
-async def test_a_client_that_leaves_is_no_fault_of_the_storage(
+async def test_a_client_disconnect_is_not_a_storage_error(
     client: Client, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     location = (await client("POST", "/v2/r/blobs/uploads/")).headers["Location"]
@@ -225,7 +225,7 @@ async def test_broken_manifests_are_refused(client: Client, body: bytes, status:
     assert (await client("GET", "/v2/r/manifests/v1")).status == 404
 
 
-async def test_a_media_type_that_no_header_can_have_is_refused(client: Client) -> None:
+async def test_a_media_type_that_is_not_a_valid_header_value_is_refused(client: Client) -> None:
     body = b'{"mediaType":"x/y\\r\\nSet-Cookie: z"}'
     response = await client("PUT", "/v2/r/manifests/v1", data=body, skip_auto_headers=["Content-Type"])
     assert (response.status, code(response)) == (400, "MANIFEST_INVALID")
@@ -247,7 +247,7 @@ async def test_tags_are_sorted_and_paged(client: Client) -> None:
     assert code(await client("GET", "/v2/nosuch/tags/list")) == "NAME_UNKNOWN"
 
 
-async def test_the_catalog_knows_nested_names(client: Client) -> None:
+async def test_the_catalog_lists_nested_names(client: Client) -> None:
     for name in ("a", "a/b/c", "z"):
         await client.blob(EMPTY, name)
     assert json.loads(await (await client("GET", "/v2/_catalog")).read()) == {"repositories": ["a", "a/b/c", "z"]}
@@ -323,7 +323,7 @@ async def test_acknowledged_uploads_survive_and_the_rest_is_swept(tmp_path: Path
     assert not list((tmp_path / "ingest").iterdir())
 
 
-async def test_a_taken_port_is_named(client: Client, tmp_path: Path) -> None:
+async def test_a_port_in_use_is_reported(client: Client, tmp_path: Path) -> None:
     with pytest.raises(ListenError, match=r"cannot listen on 127.0.0.1:\d+: .*choose another"):
         async with running(tmp_path / "other", client.base.removeprefix("http://")):
             pass
@@ -347,7 +347,7 @@ async def test_a_manifest_is_pushed_by_digest_with_tags(client: Client) -> None:
     assert (wrong.status, code(wrong)) == (400, "MANIFEST_INVALID")
 
 
-async def test_a_mount_without_source_looks_everywhere(client: Client) -> None:
+async def test_a_mount_without_a_source_searches_all_repositories(client: Client) -> None:
     digest = await client.blob(b"data", "a/b")
     assert (await client("POST", f"/v2/r/blobs/uploads/?mount={digest}")).status == 201
     assert (await client("GET", f"/v2/r/blobs/{digest}")).status == 200

@@ -1,4 +1,4 @@
-"""How what goes wrong is told to CRI's clients."""
+"""How errors are reported to CRI clients."""
 
 import grpc
 
@@ -9,7 +9,7 @@ from cri_runtime.service.errors import code_of
 
 
 def test_a_call_to_a_pod_that_has_just_died_may_be_retried() -> None:
-    """In the moment before its end is on record. A kubelet takes INTERNAL for a fault of the runtime."""
+    """The pod's exit is not recorded yet. A kubelet would treat INTERNAL as a failure of the runtime."""
     dead = Sandbox(SandboxRecord("0", b"", "", 0, ready=True, host_network=False))
     try:
         dead.require_supervisor()

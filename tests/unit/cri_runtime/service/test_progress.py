@@ -1,4 +1,4 @@
-"""Operations that tell their progress while they run."""
+"""Operations that report their progress while they run."""
 
 import asyncio
 from typing import Any
@@ -10,7 +10,7 @@ from protos.knarr import images_pb2 as pb
 
 
 class SlowClient:
-    """The end of a call that takes its time with each message."""
+    """A call context that is slow to write each message."""
 
     def __init__(self) -> None:
         self.writing = asyncio.Event()
@@ -23,7 +23,7 @@ class SlowClient:
 
 
 async def test_a_failure_waits_for_the_message_that_is_being_written() -> None:
-    """gRPC gives no answer at all after a write that was cancelled."""
+    """gRPC sends no response at all after a cancelled write."""
     client = SlowClient()
 
     async def operation(offer: Offer) -> str:

@@ -4,7 +4,7 @@ from typing import Any
 
 
 def specification(place: str) -> dict[str, Any]:
-    """A container whose files lie below the directory ``place``, without a program that exists."""
+    """A container whose files are below the given directory, and whose program does not exist."""
     files = ("hostname", "hosts", "resolv.conf")
     return {
         "container": "",

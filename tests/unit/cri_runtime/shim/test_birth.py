@@ -1,4 +1,4 @@
-"""First processes that never come to wait for their start."""
+"""Init processes that fail before they are ready to start."""
 
 import fcntl
 import os
@@ -23,54 +23,54 @@ STOP, CONT = signal.SIGSTOP, signal.SIGCONT
 SPEC = specification("/none") | {"oom_score_adj": None, "mounts": [], "shm": "/dev/shm", "stdin": True}
 
 
-def test_a_killed_first_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    ours, theirs = socket.socketpair()
-    monkeypatch.setattr(socket, "socketpair", lambda *_: (ours, theirs))
-    newborn = spawn.InitProcess()
-    theirs.close()
+def test_a_killed_init_process_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    local, peer = socket.socketpair()
+    monkeypatch.setattr(socket, "socketpair", lambda *_: (local, peer))
+    process = spawn.InitProcess()
+    peer.close()
     with pytest.raises(Failure, match="was killed"):
-        newborn.wait_for_mounts()
-    newborn.discard()
+        process.wait_for_mounts()
+    process.discard()
 
 
 @pytest.mark.parametrize(
     ("signals", "text"), [((), "does nothing for 1 s"), ((STOP,), "stopped"), ((STOP, CONT), "stopped")]
 )
-def test_a_stalled_first_process_holds_its_supervisor_up_for_a_while_only(
+def test_a_stalled_init_process_blocks_its_supervisor_only_until_a_timeout(
     monkeypatch: pytest.MonkeyPatch, signals: tuple[int, ...], text: str
 ) -> None:
     monkeypatch.setattr(spawn, "SETUP_TIMEOUT_S", 1)
-    newborn = spawn.InitProcess()
-    newborn.pid = os.posix_spawn("/bin/sleep", ["sleep", "1000"], {})
+    process = spawn.InitProcess()
+    process.pid = os.posix_spawn("/bin/sleep", ["sleep", "1000"], {})
     for number, seen in zip(signals, (os.WSTOPPED, os.WCONTINUED), strict=False):
-        os.kill(newborn.pid, number)
-        os.waitid(os.P_PID, newborn.pid, seen | os.WNOWAIT)
+        os.kill(process.pid, number)
+        os.waitid(os.P_PID, process.pid, seen | os.WNOWAIT)
     with pytest.raises(Failure, match=text):
-        newborn.wait_for_mounts()
-    newborn.discard()
+        process.wait_for_mounts()
+    process.discard()
 
 
 @pytest.mark.root
 @pytest.mark.parametrize("tty", [False, True])
 @pytest.mark.parametrize("room", range(1, 16))
-def test_one_for_which_there_are_too_few_descriptors_leaves_none(room: int, tty: bool) -> None:
-    """Or the next has even fewer. A child tries it, as it changes its own limit."""
-    in_child(lambda: leaves_none(room, tty))
+def test_a_spawn_that_runs_out_of_descriptors_leaks_none(room: int, tty: bool) -> None:
+    """Otherwise the next spawn would have even fewer. Runs in a child, because it lowers the process's limit."""
+    in_child(lambda: check_no_descriptor_leaks(room, tty))
 
 
-def leaves_none(room: int, tty: bool) -> None:
-    """No descriptor stays open after a birth that had ``room`` of them, and no program."""
-    unshare(CLONE_NEWNS)  # threads that gRPC gives a child share its place, and who shares that cannot leave it
-    home = spawn.HostNamespaces()
+def check_no_descriptor_leaks(spare: int, tty: bool) -> None:
+    """Check that a spawn with only ``spare`` free descriptors and no program leaves none of them open."""
+    unshare(CLONE_NEWNS)  # gRPC's threads in the child share its file system context, which would prevent setns
+    namespaces = spawn.HostNamespaces()
     highest = max(int(fd.name) for fd in Path("/proc/self/fd").iterdir())
     while (last := os.open("/dev/null", os.O_RDONLY)) < highest:
-        pass  # no number is free below the limit but those of the room
+        pass  # fill the gaps, so that only the spare descriptors are free below the limit
     before = len(list(Path("/proc/self/fd").iterdir()))
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (last + 1 + room, hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (last + 1 + spare, hard))
     try:
-        spawn.spawn_init(home, {**SPEC, "tty": tty}, -1)
-    except (Failure, OSError):  # while it is handled it keeps all that there was, and so what nobody has closed
+        spawn.spawn_init(namespaces, {**SPEC, "tty": tty}, -1)
+    except (Failure, OSError):  # the active exception keeps the frames alive, and so anything that was not closed
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         assert len(list(Path("/proc/self/fd").iterdir())) == before
         return
@@ -82,11 +82,11 @@ def test_the_zygote_runs_from_a_sealed_file_and_keeps_the_low_descriptors_taken(
     zygote = Zygote()
     zygote.start()
     try:
-        home = Path(f"/proc/{zygote._process.pid}")
-        while (home / "comm").read_text() != "knarr-zygote\n":
+        proc = Path(f"/proc/{zygote._process.pid}")
+        while (proc / "comm").read_text() != "knarr-zygote\n":
             time.sleep(0.01)
-        with (home / "exe").open("rb") as program:
+        with (proc / "exe").open("rb") as program:
             assert fcntl.fcntl(program, fcntl.F_GET_SEALS) & fcntl.F_SEAL_WRITE
-        assert (home / "fd" / str(REPORT_FD)).readlink() == Path("/dev/null")
+        assert (proc / "fd" / str(REPORT_FD)).readlink() == Path("/dev/null")
     finally:
         zygote.close()

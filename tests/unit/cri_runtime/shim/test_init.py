@@ -1,4 +1,4 @@
-"""The rights that a process drops before the container's program runs, and the error if that cannot run."""
+"""The privileges that a process drops before the container's program runs, and the error if it cannot run."""
 
 import errno
 import json
@@ -32,26 +32,26 @@ if (pid := os.fork()) == 0:
     init.main(spec, given)
 sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
 """
-"""The fork comes from an interpreter of its own. Pytest has threads, and a supervisor has none."""
+"""Forks from a separate interpreter, because pytest has threads and a supervisor has none."""
 
 
 def run(command: list[str], is_kept: bool = False, change: str = "", **fields: Any) -> tuple[int, str, dict[str, Any]]:
     """The exit code and output of ``command``, and its error. It runs as an exec into its parent's namespaces."""
     spec = specification("/none") | {"oom_score_adj": None}
     spec["process"] |= {"args": command, "env": ["PATH=/nowhere:/usr/bin:/bin"], **fields}
-    ours, theirs = socket.socketpair()
-    with ours, ours.makefile("rb") as reports:
-        with theirs:
-            done = subprocess.run(
+    local, peer = socket.socketpair()
+    with local, local.makefile("rb") as reports:
+        with peer:
+            result = subprocess.run(
                 [sys.executable, "-c", SUPERVISOR],
-                input=json.dumps([spec, is_kept, theirs.fileno(), change]),
+                input=json.dumps([spec, is_kept, peer.fileno(), change]),
                 stdout=subprocess.PIPE,
                 text=True,
-                pass_fds=[theirs.fileno()],
+                pass_fds=[peer.fileno()],
                 check=False,
             )
         report = reports.read()
-    return done.returncode, done.stdout, json.loads(report[4:])["error"] if report else {}
+    return result.returncode, result.stdout, json.loads(report[4:])["error"] if report else {}
 
 
 def test_capabilities_are_dropped_and_kept() -> None:
@@ -59,7 +59,7 @@ def test_capabilities_are_dropped_and_kept() -> None:
     _, status, _ = run(["cat", "/proc/self/status"], uid=1234, ambient=KILL, **masks)
     rows = dict(line.split(":\t") for line in status.splitlines() if ":\t" in line)
     actual = {name: int(rows[name], 16) for name in ("CapBnd", "CapPrm", "CapEff", "CapInh", "CapAmb")}
-    # Executing leaves a user who is not root what is ambient, and that is effective then.
+    # After exec, a non-root user keeps only the ambient capabilities, which become effective.
     assert actual == {"CapBnd": CHOWN | KILL, "CapPrm": KILL, "CapEff": KILL, "CapInh": KILL, "CapAmb": KILL}
 
 
@@ -75,7 +75,7 @@ def test_only_the_streams_stay_open() -> None:
     assert run(["ls", "/proc/self/fd"])[1].split() == ["0", "1", "2", "3"]  # 3 is the directory
 
 
-def test_a_missing_working_directory_is_made(tmp_path: Path) -> None:
+def test_a_missing_working_directory_is_created(tmp_path: Path) -> None:
     assert run(["pwd"], cwd=f"{tmp_path}/a/b")[1] == f"{tmp_path}/a/b\n"
 
 
@@ -94,8 +94,8 @@ def test_a_program_that_cannot_run_is_named(tmp_path: Path, is_kept: bool) -> No
     assert code == errno.ENOENT and error["text"] == "no such program in $PATH"
 
 
-def test_no_module_is_imported_on_the_way_in() -> None:
-    """It would come from the image."""
+def test_no_module_can_be_imported_while_entering_the_container() -> None:
+    """The module would be loaded from the image."""
     change = "init._enter_directory = lambda path, make: __import__('this')"
     assert "No module named 'this'" in run(["true"], change=change)[2]["text"]
 
@@ -109,5 +109,5 @@ def test_no_module_is_imported_on_the_way_in() -> None:
         ("trap 'exit 5' TERM; kill -TERM $PPID; while :; do sleep 0.05; done", 5),
     ],
 )
-def test_init_ends_as_its_program_does(script: str, code: int) -> None:
+def test_init_exits_with_the_exit_code_of_its_program(script: str, code: int) -> None:
     assert run(["sh", "-c", script], is_kept=True)[0] == code

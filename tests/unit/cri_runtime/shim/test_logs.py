@@ -1,4 +1,4 @@
-"""CRI's log format, held against a reader that follows the format's rules."""
+"""CRI's log format, checked against a reader that follows the format's rules."""
 
 import os
 from pathlib import Path
@@ -13,7 +13,7 @@ STAMP = b"2026-01-02T03:04:05.000000006Z"
 
 
 def read_back(log: bytes) -> bytes:
-    """The output that a reader reassembles from a log: P entries go on, F entries end a line."""
+    """The output that a reader reassembles from a log: P entries are partial, F entries end a line."""
     text = b""
     for line in log.split(b"\n")[:-1]:
         stamp, stream, tag, content = line.split(b" ", 3)
@@ -27,7 +27,7 @@ def test_timestamps_have_nine_decimals() -> None:
     assert timestamp(1767323045000000006) == STAMP
 
 
-def test_lines_and_their_rest() -> None:
+def test_full_and_partial_lines() -> None:
     framer = Framer("stderr")
     assert framer.feed(b"one\ntw", STAMP) == STAMP + b" stderr F one\n"
     assert framer.feed(b"o\n\n", STAMP) == STAMP + b" stderr F two\n" + STAMP + b" stderr F \n"
@@ -36,7 +36,7 @@ def test_lines_and_their_rest() -> None:
     assert framer.finish(STAMP) == b""
 
 
-def test_a_carriage_return_before_the_newline_goes() -> None:
+def test_a_carriage_return_before_the_newline_is_stripped() -> None:
     assert Framer("stdout").feed(b"dos\r\n", STAMP) == STAMP + b" stdout F dos\n"
     assert Framer("stdout", exact=True).feed(b"dos\r\n", STAMP) == STAMP + b" stdout F dos\r\n"
 
@@ -48,7 +48,7 @@ def test_any_output_is_read_back_unchanged(chunks: list[bytes]) -> None:
     assert read_back(log) == b"".join(chunks)
 
 
-def test_a_log_file_goes_on_elsewhere_after_reopen(tmp_path: Path) -> None:
+def test_a_log_continues_in_a_new_file_after_reopen(tmp_path: Path) -> None:
     path = tmp_path / "log"
     log = LogFile(str(path))
     log.append(b"1\n")
@@ -70,7 +70,7 @@ def test_output_that_the_disk_refuses_is_counted(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_log_on_a_full_disk_ends_with_a_whole_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_on_a_full_disk_ends_with_a_complete_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = LogFile(str(tmp_path / "log"))
     log.append(b"one\n")
     real = os.write
@@ -83,7 +83,7 @@ def test_a_log_on_a_full_disk_ends_with_a_whole_entry(tmp_path: Path, monkeypatc
     assert log.dropped_bytes == len(b"three\n")
 
 
-def test_a_log_is_a_file_that_its_own_name_names(tmp_path: Path) -> None:
+def test_a_log_must_be_a_regular_file_and_not_a_symlink(tmp_path: Path) -> None:
     (tmp_path / "elsewhere").write_text("kept")
     (tmp_path / "link").symlink_to(tmp_path / "elsewhere")
     os.mkfifo(tmp_path / "pipe")
@@ -96,7 +96,7 @@ def test_a_log_is_a_file_that_its_own_name_names(tmp_path: Path) -> None:
         LogFile(str(tmp_path / "pipe"))
 
 
-def test_a_limited_log_begins_anew_and_keeps_so_many_files(tmp_path: Path) -> None:
+def test_a_limited_log_is_rotated_and_keeps_the_configured_number_of_files(tmp_path: Path) -> None:
     log = LogFile(str(tmp_path / "log"), bytes_max=10, files_max=3)
     for entry in (b"one\n", b"two\n", b"three\n", b"four\n", b"longer than it all\n", b"six\n"):
         log.append(entry)

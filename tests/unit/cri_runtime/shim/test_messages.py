@@ -1,4 +1,4 @@
-"""The shim's protocol: framing, descriptors, the closed set."""
+"""The shim's protocol: framing, descriptor passing, and the fixed set of messages."""
 
 import os
 import socket
@@ -12,12 +12,12 @@ from cri_runtime.shim import messages
 
 @pytest.fixture
 def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
-    ours, theirs = socket.socketpair()
-    with ours, theirs:
-        yield ours, theirs
+    local, peer = socket.socketpair()
+    with local, peer:
+        yield local, peer
 
 
-def test_messages_arrive_however_they_are_cut(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_messages_arrive_however_they_are_split(pair: tuple[socket.socket, socket.socket]) -> None:
     data = b"".join(messages.encode({"op": "kill", "seq": n, "container": "c"}) for n in range(3))
     reader = messages.Reader(pair[1])
     seen = []
@@ -45,7 +45,7 @@ def test_descriptors_go_with_their_message(pair: tuple[socket.socket, socket.soc
 
 
 @pytest.mark.parametrize("message", [{"op": "format-disk", "seq": 1}, {"op": "kill", "seq": 1}, {"event": "?"}, {}])
-def test_a_message_that_is_not_in_the_set_is_refused(pair: tuple[socket.socket, socket.socket], message: dict) -> None:
+def test_an_unknown_message_is_refused(pair: tuple[socket.socket, socket.socket], message: dict) -> None:
     pair[0].send(messages.encode(message))
     with pytest.raises(messages.ProtocolError):
         messages.Reader(pair[1]).receive()
@@ -57,7 +57,7 @@ def test_a_closed_socket_raises_eof(pair: tuple[socket.socket, socket.socket]) -
         messages.Reader(pair[1]).receive()
 
 
-def test_a_monstrous_length_is_refused(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_an_excessive_length_is_refused(pair: tuple[socket.socket, socket.socket]) -> None:
     pair[0].send(messages.HEADER.pack(1 << 30))
     with pytest.raises(messages.ProtocolError):
         messages.Reader(pair[1]).receive()

@@ -33,19 +33,19 @@ def test_parents_come_before_children() -> None:
     assert targets(spec(("/a", "/x/y/z"), ("/b", "/x"), ("/c", "/x/y")))[-3:] == ["/x", "/x/y", "/x/y/z"]
 
 
-def test_a_mount_replaces_a_default_and_what_lies_below() -> None:
+def test_a_mount_replaces_the_default_mounts_at_and_below_its_target() -> None:
     assert "/dev/shm" in targets(spec())
     assert targets(spec(("/mine", "/dev/shm"))).count("/dev/shm") == 1
     assert targets(spec(("/dev", "/dev"))) == ["/dev"]
 
 
-def test_the_processes_of_others_come_from_them_unless_a_volume_does() -> None:
-    others = volumes.ProcMount("/", -1)
-    assert volumes.plan(spec(("/a", "/proc/stat")), others)[0] is others
-    assert others not in volumes.plan(spec(("/proc", "/proc")), others)
+def test_a_shared_proc_is_mounted_unless_a_volume_replaces_it() -> None:
+    shared_proc = volumes.ProcMount("/", -1)
+    assert volumes.plan(spec(("/a", "/proc/stat")), shared_proc)[0] is shared_proc
+    assert shared_proc not in volumes.plan(spec(("/proc", "/proc")), shared_proc)
 
 
-def test_volumes_of_the_image_yield_to_mounts_and_hold_others() -> None:
+def test_image_volumes_are_overridden_by_mounts_and_may_contain_mounts() -> None:
     declared = spec(("/a", "/data"), ("/b", "/vol/deep")) | {"volumes": ["/data", "/data/deeper", "/vol"]}
     planned = volumes.plan(declared)
     assert [operation.target for operation in planned if isinstance(operation, volumes.Volume)] == ["/vol"]
@@ -61,20 +61,20 @@ def test_the_pause_program_sends_its_mounts_and_lives_as_long_as_its_input_is_he
     def work() -> None:
         unshare(CLONE_NEWNS)
         mount("", "/", "", MS_REC | MS_PRIVATE)  # where mounts are shared, the program's would cover the node's root
-        ours, theirs = socket.socketpair()
+        local, peer = socket.socketpair()
         with Held(os.open("/proc/self/ns/mnt", os.O_RDONLY)) as here:
             file = pause.executable()
             program = f"/proc/self/fd/{file}"
-            process = subprocess.Popen(["pause"], executable=program, pass_fds=[file], stdin=theirs, stdout=here)
-        theirs.close()
+            process = subprocess.Popen(["pause"], executable=program, pass_fds=[file], stdin=peer, stdout=here)
+        peer.close()
         try:
-            _, (mounts,), _, _ = socket.recv_fds(ours, 1, 1)
+            _, (mounts,), _, _ = socket.recv_fds(local, 1, 1)
             with Held(mounts):
                 assert Path(f"/proc/self/fd/{mounts}").readlink() != Path("/proc/self/ns/mnt").readlink()
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(0.05)
             assert {int(fd.name) for fd in Path(f"/proc/{process.pid}/fd").iterdir()} == {0, 1, 2, file}
-            ours.close()
+            local.close()
             assert process.wait(10) == 0
         finally:
             process.kill()
