@@ -1,4 +1,4 @@
-"""Where the daemon puts its socket, and where it does not."""
+"""The directories in which the daemon may create its socket."""
 
 import os
 import stat
@@ -8,7 +8,7 @@ import pytest
 
 from cri_runtime.daemon import check_socket_directory
 
-OURSELVES = os.geteuid()
+OWN_UID = os.geteuid()
 
 
 def directory(mode: int, uid: int = 0, gid: int = 0) -> os.stat_result:
@@ -16,13 +16,13 @@ def directory(mode: int, uid: int = 0, gid: int = 0) -> os.stat_result:
 
 
 @pytest.mark.parametrize(
-    ("mode", "uid", "gid"), [(0o755, 0, 0), (0o700, OURSELVES, 5), (0o1777, 0, 0), (0o770, 0, 0), (0o755, 0, 9)]
+    ("mode", "uid", "gid"), [(0o755, 0, 0), (0o700, OWN_UID, 5), (0o1777, 0, 0), (0o770, 0, 0), (0o755, 0, 9)]
 )
-def test_directories_in_which_nobody_else_can_replace_the_socket(mode: int, uid: int, gid: int) -> None:
+def test_a_directory_in_which_no_other_user_can_replace_the_socket_is_accepted(mode: int, uid: int, gid: int) -> None:
     check_socket_directory(directory(mode, uid, gid), Path("/run/x"))
 
 
 @pytest.mark.parametrize(("mode", "uid", "gid"), [(0o777, 0, 0), (0o755, 4242, 0), (0o775, 0, 9), (0o1777, 4242, 0)])
-def test_directories_in_which_others_can(mode: int, uid: int, gid: int) -> None:
+def test_a_directory_in_which_other_users_can_replace_the_socket_is_refused(mode: int, uid: int, gid: int) -> None:
     with pytest.raises(OSError, match=r"/run/x .*replace the socket: ch"):
         check_socket_directory(directory(mode, uid, gid), Path("/run/x"))

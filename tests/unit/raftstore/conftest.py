@@ -1,4 +1,4 @@
-"""A disk whose power can be cut, and members that a test plays itself."""
+"""A disk that simulates power loss, and fake cluster members."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
@@ -17,7 +17,7 @@ def memory_fs() -> MemoryFS:
 
 @pytest.fixture
 async def serve_raft() -> AsyncIterator[Callable[[Any], Awaitable[str]]]:
-    """Serves what a test says another member answers; its peer URL."""
+    """Serves a test's Raft servicer as another member, and returns its peer URL."""
     servers = []
 
     async def serve(servicer: Any) -> str:

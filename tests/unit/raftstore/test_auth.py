@@ -1,4 +1,4 @@
-"""Key ranges, passwords, tokens, and what a user may do."""
+"""Key ranges, passwords, tokens and permissions."""
 
 from pathlib import Path
 
@@ -27,7 +27,7 @@ def test_a_union_covers_what_its_keys_cover(intervals: list[tuple[bytes, bytes |
     def keys(start: bytes, end: bytes | None) -> set[int]:
         return {key for key in range(8) if start[0] <= key and (end is None or key < end[0])}
 
-    union = set().union(*(keys(*each) for each in intervals))
+    union = set().union(*(keys(*bounds) for bounds in intervals))
     endless = any(end is None and start[0] <= 7 for start, end in intervals)
     expected = bool(keys(*wanted)) and keys(*wanted) <= union and (wanted[1] is not None or endless)
     assert Ranges(intervals).cover(wanted) == expected
@@ -97,7 +97,7 @@ RSA = rsa.generate_private_key(65537, 2048)
         ("EdDSA", ed25519.Ed25519PrivateKey.generate()),
     ],
 )
-def test_a_jwt_proves_itself_until_it_expires(method: str, key: object, tmp_path: Path) -> None:
+def test_a_jwt_is_valid_until_it_expires(method: str, key: object, tmp_path: Path) -> None:
     public, private = pem(tmp_path, key)
     now = 1000.0
     tokens = jwt.JWTTokens(jwt.read_signer(method, None, private), lambda: now, ttl_s=60)
@@ -124,12 +124,12 @@ def test_a_jwt_of_a_shared_secret(secret: bytes, tmp_path: Path) -> None:
     assert tokens.authenticate_token(tokens.issue("ann", 1) or "", 1) == Identity("ann", 1)
 
 
-def test_signing_options_that_cannot_work_are_named(tmp_path: Path) -> None:
+def test_invalid_signing_options_are_reported(tmp_path: Path) -> None:
     public, private = pem(tmp_path, RSA)
     for name in ("other", "curve"):
         (tmp_path / name).mkdir()
     other, _ = pem(tmp_path / "other", rsa.generate_private_key(65537, 2048))
-    for method, files, said in (
+    for method, files, message in (
         ("RS256", (other, private), "not a key pair"),
         ("none", (public, private), "sign-method=none"),
         ("ES256", (public, private), "key type does not match"),
@@ -137,7 +137,7 @@ def test_signing_options_that_cannot_work_are_named(tmp_path: Path) -> None:
         ("RS256", (None, None), "priv-key"),
         ("RS256", (tmp_path / "absent", None), "absent"),
     ):
-        with pytest.raises(ValueError, match=said):
+        with pytest.raises(ValueError, match=message):
             jwt.read_signer(method, *files)
 
 
@@ -153,7 +153,7 @@ def auth(tmp_path: Path) -> AuthStore:
     return auth
 
 
-def test_permissions_are_ranges_and_change_at_once(auth: AuthStore) -> None:
+def test_permissions_are_ranges_and_changes_apply_immediately(auth: AuthStore) -> None:
     ann = Identity("ann", auth.revision)
     with pytest.raises(PermissionDenied):
         auth.check_read(ann, b"a")

@@ -1,4 +1,4 @@
-"""The client's handling of failures; with servers it is tried in tests/contract/etcd."""
+"""The client's handling of failures. tests/contract/etcd tests it against servers."""
 
 from typing import Any
 
@@ -12,12 +12,12 @@ REFUSED = "failed to connect to all addresses; last error: connection refused"
 
 
 @pytest.mark.parametrize(("call", "message"), [("_read", "connection refused"), ("_write", "Deadline Exceeded")])
-async def test_a_read_that_ran_out_of_time_says_what_kept_it(call: str, message: str) -> None:
-    """A write does not: its last attempt may have arrived."""
-    answers = iter([(grpc.StatusCode.UNAVAILABLE, REFUSED), (grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")])
+async def test_a_read_that_timed_out_reports_the_earlier_error(call: str, message: str) -> None:
+    """A write does not, because its last attempt may have arrived."""
+    failures = iter([(grpc.StatusCode.UNAVAILABLE, REFUSED), (grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")])
 
     async def fail(request: Any, timeout: float) -> None:
-        code, details = next(answers)
+        code, details = next(failures)
         raise AioRpcError(code, Metadata(), Metadata(), details)
 
     async with Client(["127.0.0.1:1"]) as client:

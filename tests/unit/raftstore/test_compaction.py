@@ -12,16 +12,16 @@ from raftstore.errors import Compacted
 from raftstore.member import open_member
 
 
-async def test_others_are_answered_while_history_is_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ends only after the other has its answer: if it kept the loop, both would wait for ever."""
-    began, answered = asyncio.Event(), False
+async def test_other_requests_are_served_during_a_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The compaction finishes only after the other request does: if it blocked the loop, both would deadlock."""
+    started, responded = asyncio.Event(), False
     async with open_member(Config(tmp_path)) as member:
         store = member.store
-        forget = store.compact_some
+        compact_some = store.compact_some
 
         def patient() -> bool:
-            began.set()
-            return forget() or not answered
+            started.set()
+            return compact_some() or not responded
 
         for _ in range(9):
             await member.propose(Kind.PUT, pb.PutRequest(key=b"a"))
@@ -30,9 +30,9 @@ async def test_others_are_answered_while_history_is_forgotten(tmp_path: Path, mo
         with pytest.raises(Compacted):
             store.check_revision(store.revision - 1)
         stored = asyncio.create_task(member.checkpoints.write())
-        await began.wait()
+        await started.wait()
         await member.propose(Kind.PUT, pb.PutRequest(key=b"b"))
         assert not stored.done()
-        answered = True
+        responded = True
         await stored
         assert len(store.index) == 2

@@ -1,4 +1,4 @@
-"""When history is forgotten, and who is wrong about the data."""
+"""Automatic compaction policies, and the identification of corrupt members."""
 
 from raftstore.compactor import ByRevision, Periodic
 from raftstore.corruption import Report, suspects
@@ -6,21 +6,21 @@ from raftstore.corruption import Report, suspects
 
 def test_periodic_keeps_what_is_younger_than_the_retention() -> None:
     policy = Periodic(100.0)
-    done = {at: revision for at in range(0, 500, 10) if (revision := policy.due(float(at), at + 1))}
-    assert done
-    for at, revision in done.items():
+    compactions = {at: revision for at in range(0, 500, 10) if (revision := policy.due(float(at), at + 1))}
+    assert compactions
+    for at, revision in compactions.items():
         assert revision - 1 <= at - 100
         assert revision - 1 >= at - 120
-    assert all(later - earlier >= 95 for earlier, later in zip(done, list(done)[1:], strict=False))
+    assert all(later - earlier >= 95 for earlier, later in zip(compactions, list(compactions)[1:], strict=False))
 
 
-def test_periodic_says_nothing_when_nothing_was_written() -> None:
+def test_periodic_does_not_compact_again_without_writes() -> None:
     policy = Periodic(100.0)
-    done = [policy.due(float(at), 7) for at in range(0, 1000, 10)]
-    assert [revision for revision in done if revision] == [7]
+    revisions = [policy.due(float(at), 7) for at in range(0, 1000, 10)]
+    assert [revision for revision in revisions if revision] == [7]
 
 
-def test_by_revision_keeps_so_many() -> None:
+def test_by_revision_keeps_the_configured_number_of_revisions() -> None:
     policy = ByRevision(100)
     assert [policy.due(0.0, revision) for revision in (50, 101, 102, 300, 300)] == [0, 0, 2, 200, 0]
 

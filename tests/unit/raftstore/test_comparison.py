@@ -1,4 +1,4 @@
-"""The comparison of members' data goes on whatever happens to them."""
+"""The periodic corruption check continues when members fail."""
 
 import asyncio
 from types import SimpleNamespace
@@ -13,7 +13,7 @@ from raftstore.server import corruption_check
 
 
 class Silent(rpc.RaftServicer):
-    """A member that does not answer any more."""
+    """A member that no longer responds."""
 
     def __init__(self) -> None:
         self.asked = asyncio.Event()
@@ -24,7 +24,9 @@ class Silent(rpc.RaftServicer):
         raise AssertionError
 
 
-async def test_a_member_that_goes_while_it_is_asked_ends_no_comparison(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_member_that_disconnects_during_a_request_does_not_stop_the_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     silent, server, compared = Silent(), grpc.aio.server(), asyncio.Event()
     rpc.add_RaftServicer_to_server(silent, server)
     port = server.add_insecure_port("127.0.0.1:0")

@@ -1,4 +1,4 @@
-"""The identity of a member when its directory does not tell."""
+"""How a member finds its identity when its data directory has none."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -21,7 +21,7 @@ URL = "http://127.0.0.1:1"
 
 
 class Other(rpc.RaftServicer):
-    """A member of the cluster, which says who else is one."""
+    """A member of the cluster that serves the member list."""
 
     def __init__(self) -> None:
         self.cluster_id = 7
@@ -61,7 +61,7 @@ async def test_a_member_that_was_added_finds_itself(other: Other, joining: Confi
     assert await find_identity(joining, tmp_path) == Identity(7, 5)
 
 
-async def test_a_member_that_has_not_heard_of_it_yet_does_not_keep_a_new_one_out(
+async def test_a_peer_with_a_stale_member_list_does_not_block_a_new_member(
     other: Other, joining: Config, tmp_path: Path, serve_raft: Callable[[Any], Awaitable[str]]
 ) -> None:
     behind = Other()
@@ -86,16 +86,18 @@ async def test_a_first_member_that_lost_its_directory_is_refused_by_a_member_tha
         await find_identity(config, tmp_path)
 
 
-async def test_a_member_cut_off_at_its_first_start_finds_itself(other: Other, joining: Config, tmp_path: Path) -> None:
+async def test_a_member_interrupted_during_its_first_start_finds_itself(
+    other: Other, joining: Config, tmp_path: Path
+) -> None:
     other.members = [Member(ID=5, peerURLs=[URL])]
     (tmp_path / "0000000000000001-0000000000000001.tmp").touch()
     assert await find_identity(joining, tmp_path) == Identity(7, 5)
 
 
-async def test_a_member_that_ran_and_lost_its_directory_does_not_join_as_the_same(
+async def test_a_member_that_lost_its_directory_cannot_rejoin_with_the_same_id(
     other: Other, joining: Config, tmp_path: Path
 ) -> None:
-    """It may have acknowledged what nobody else but a stopped member has."""
+    """It may have acknowledged entries that only a stopped member still has."""
     other.members = [Member(ID=5, name="late", peerURLs=[URL], clientURLs=["http://127.0.0.1:2"])]
     with pytest.raises(JoinRefused, match="member 5 has already been bootstrapped"):
         await find_identity(joining, tmp_path)

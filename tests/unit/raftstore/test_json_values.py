@@ -1,4 +1,4 @@
-"""JSON that comes in pieces."""
+"""Incremental decoding of a stream of JSON values."""
 
 import json
 from typing import Any
@@ -16,7 +16,7 @@ objects = st.dictionaries(
 
 
 @given(values=st.lists(objects, max_size=4), size=st.integers(1, 9), space=st.sampled_from(["", " ", "\n"]))
-def test_each_value_is_given_with_its_last_byte(values: list[Any], size: int, space: str) -> None:
+def test_each_value_is_yielded_at_its_last_byte(values: list[Any], size: int, space: str) -> None:
     stream = JsonValues()
     for value in values:
         text = (space + json.dumps(value, ensure_ascii=False)).encode()
@@ -25,11 +25,11 @@ def test_each_value_is_given_with_its_last_byte(values: list[Any], size: int, sp
     assert list(stream.end()) == []
 
 
-def test_several_values_may_come_at_once() -> None:
+def test_one_chunk_may_contain_several_values() -> None:
     assert list(JsonValues().feed(b'{"a": 1} {}\n')) == [{"a": 1}, {}]
 
 
-def test_a_literal_is_given_with_what_follows_it() -> None:
+def test_a_literal_is_yielded_at_the_next_byte() -> None:
     stream = JsonValues()
     assert [list(stream.feed(piece)) for piece in (b"nu", b"ll", b"\n")] == [[], [], [None]]
 
@@ -43,7 +43,7 @@ def test_a_value_that_is_not_json_is_refused(text: bytes) -> None:
 
 
 def test_a_long_value_in_small_pieces_is_decoded_once() -> None:
-    """Anew for each piece would take minutes."""
+    """Decoding it again for each chunk would take minutes."""
     stream = JsonValues()
     assert list(stream.feed(b'{"value": "' + b"A" * 3_000_000)) == []
     assert not any(value for _ in range(200_000) for value in stream.feed(b"A"))

@@ -54,7 +54,7 @@ def test_revoking_deletes_attached_keys_in_key_order_in_one_revision(store: Stor
     assert store.get(b"c") is not None
 
 
-def test_revoking_a_lease_without_keys_makes_no_revision(store: Store, lessor: Lessor) -> None:
+def test_revoking_a_lease_without_keys_creates_no_revision(store: Store, lessor: Lessor) -> None:
     lessor.grant(7, 10)
     write = store.write()
     lessor.revoke(7, write)
@@ -89,7 +89,7 @@ def test_leases_and_their_keys_survive_a_restart(store: Store, lessor: Lessor) -
     assert {id: (lease.ttl_s, lease.keys) for id, lease in again.leases.items()} == {1: (10, {b"a"})}
 
 
-def test_a_lease_ends_at_its_ttl_and_is_reported_once() -> None:
+def test_a_lease_expires_at_its_ttl_and_is_reported_once() -> None:
     clock = Deadlines()
     clock.renew(1, 10, now=0)
     clock.renew(2, 5, now=0)
@@ -119,8 +119,8 @@ def test_a_forgotten_lease_does_not_expire() -> None:
         clock.remaining_s(1, now=0)
 
 
-def test_a_lease_whose_revocation_is_tried_again_does_not_live_meanwhile() -> None:
-    """The first revocation may still come true: who renewed the lease before it does would have been lied to."""
+def test_a_lease_stays_expired_while_its_revocation_is_retried() -> None:
+    """The first revocation may still be committed, so a renewal accepted before then would be a false promise."""
     clock = Deadlines()
     clock.renew(1, 5, now=0)
     assert clock.expired(now=5) == [1]
@@ -133,7 +133,7 @@ def test_a_lease_whose_revocation_is_tried_again_does_not_live_meanwhile() -> No
     assert clock.remaining_s(1, now=7) == 5
 
 
-def test_leases_are_listed_by_their_end() -> None:
+def test_leases_are_listed_by_expiry() -> None:
     clock = Deadlines()
     for id, ttl_s in ((1, 30), (2, 10), (3, 20)):
         clock.renew(id, ttl_s, now=0)
@@ -147,7 +147,7 @@ def test_many_renewals_do_not_pile_up() -> None:
     assert len(clock._heap) < 100
 
 
-async def test_a_new_leader_goes_on_from_the_last_checkpoint(store: Store, lessor: Lessor) -> None:
+async def test_a_new_leader_resumes_from_the_last_checkpoint(store: Store, lessor: Lessor) -> None:
     clock = Deadlines()
     for id, ttl_s in ((1, 1000), (2, 100)):
         lessor.grant(id, ttl_s)
@@ -174,17 +174,17 @@ async def expiring(clock: LeaseClock) -> AsyncIterator[None]:
     task.cancel()
 
 
-async def test_leases_that_expire_together_are_revoked_some_at_a_time(lessor: Lessor) -> None:
+async def test_leases_that_expire_together_are_revoked_with_bounded_concurrency(lessor: Lessor) -> None:
     left = {lessor.grant(id, 0).id for id in range(1, 2 * LEASE_REVOCATIONS_MAX + 2)}
-    under_way: set[int] = set()
+    in_flight: set[int] = set()
     counts: list[int] = []
     done = asyncio.Event()
 
     async def revoke(kind: Kind, request: rpc_pb2.LeaseRevokeRequest) -> None:
-        under_way.add(request.ID)
-        await asyncio.sleep(0)  # the others' turn
-        counts.append(len(under_way))
-        under_way.remove(request.ID)
+        in_flight.add(request.ID)
+        await asyncio.sleep(0)  # let the other revocations run
+        counts.append(len(in_flight))
+        in_flight.remove(request.ID)
         left.remove(request.ID)
         if not left:
             done.set()
@@ -196,8 +196,8 @@ async def test_leases_that_expire_together_are_revoked_some_at_a_time(lessor: Le
     assert max(counts) == LEASE_REVOCATIONS_MAX
 
 
-async def test_leases_live_on_when_their_leader_is_elected_anew(lessor: Lessor) -> None:
-    """Their owners may have renewed them since: that they had expired before means nothing."""
+async def test_leases_survive_the_reelection_of_their_leader(lessor: Lessor) -> None:
+    """Their owners may have renewed them in the meantime, so the earlier expiry no longer counts."""
     revoked: list[int] = []
     done = asyncio.Event()
 
@@ -208,7 +208,7 @@ async def test_leases_live_on_when_their_leader_is_elected_anew(lessor: Lessor) 
             return
         clock.stop()
         clock.start(grace_s=1000)
-        clock.note(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantResponse(ID=9), None)  # ends at once, and after the others
+        clock.note(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantResponse(ID=9), None)  # expires immediately, after the others
         raise LeaderChanged("the revocation is lost")
 
     for id in (1, 2, 3):
@@ -222,8 +222,7 @@ async def test_leases_live_on_when_their_leader_is_elected_anew(lessor: Lessor) 
 
 
 async def test_a_renewal_counts_for_a_new_leader_too(tmp_path: Path) -> None:
-    """A client that was promised the full TTL would otherwise lose the lease at the end that an older checkpoint
-    remembers."""
+    """Otherwise a client that was promised the full TTL would lose the lease at the expiry in an older checkpoint."""
     async with open_member(Config(tmp_path)) as member:
         await member.ready()
         await member.propose(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=1000))
@@ -237,7 +236,7 @@ async def test_a_renewal_counts_for_a_new_leader_too(tmp_path: Path) -> None:
         assert member.lessor.get(1).remaining_s == 0
 
 
-async def test_a_renewal_counts_though_a_checkpoint_is_on_its_way(tmp_path: Path) -> None:
+async def test_a_renewal_counts_while_a_checkpoint_is_in_flight(tmp_path: Path) -> None:
     async with open_member(Config(tmp_path)) as member:
         await member.ready()
         await member.propose(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=1000))

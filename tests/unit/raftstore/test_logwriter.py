@@ -1,4 +1,4 @@
-"""Where a write to the log happens: on the loop while the disk is quick and nothing else is under way."""
+"""Where a log write runs: on the event loop if the disk is fast and no other write is in progress."""
 
 import asyncio
 import threading
@@ -15,7 +15,7 @@ from raftstore.raft.types import Entry
 
 
 class Log:
-    """Notes the thread of each write; lasts as long as it is told to."""
+    """A fake log that records the thread of each write, and takes a configurable time."""
 
     def __init__(self) -> None:
         self.threads: list[int] = []
@@ -43,7 +43,7 @@ class Log:
 
 @pytest.fixture
 async def writer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[LogWriter, Log]]:
-    monkeypatch.setattr(logwriter, "FAST_DISK_S", 1e9)  # whatever this machine's disk does meanwhile
+    monkeypatch.setattr(logwriter, "FAST_DISK_S", 1e9)  # independent of the speed of the host's disk
     log = Log()
     with ThreadPoolExecutor(1) as thread:
         yield LogWriter(log, thread), log  # type: ignore[arg-type]
@@ -55,14 +55,14 @@ def _entries(count: int, size_bytes: int = 10) -> list[Entry]:
 
 
 async def _is_on_loop(writer: LogWriter, log: Log, *arguments: Any) -> bool:
-    begun = writer.append(*arguments)
-    if begun is not None:
-        await begun
-    assert (begun is None) == (log.threads[-1] == threading.get_ident())
-    return begun is None
+    pending = writer.append(*arguments)
+    if pending is not None:
+        await pending
+    assert (pending is None) == (log.threads[-1] == threading.get_ident())
+    return pending is None
 
 
-async def test_a_small_write_to_a_quick_disk_is_done_at_once(writer: tuple[LogWriter, Log]) -> None:
+async def test_a_small_write_to_a_fast_disk_runs_on_the_loop(writer: tuple[LogWriter, Log]) -> None:
     assert await _is_on_loop(*writer, None, _entries(1))
 
 
@@ -74,13 +74,13 @@ async def test_a_write_that_is_large_or_needs_a_new_file_goes_to_the_thread(writ
     assert not await _is_on_loop(*writer, None, _entries(1))
 
 
-async def test_a_lone_member_writes_more_at_once(writer: tuple[LogWriter, Log]) -> None:
+async def test_a_single_member_runs_larger_writes_on_the_loop(writer: tuple[LogWriter, Log]) -> None:
     writer[0].alone = True
     assert await _is_on_loop(*writer, None, _entries(logwriter.SMALL_ENTRIES + 1, logwriter.SMALL_BYTES))
     assert not await _is_on_loop(*writer, None, _entries(1, logwriter.SINGLE_MEMBER_BYTES + 1))
 
 
-async def test_two_never_write_at_a_time(writer: tuple[LogWriter, Log]) -> None:
+async def test_writes_never_run_concurrently(writer: tuple[LogWriter, Log]) -> None:
     write, log = writer
     log.blocked.clear()
     trimming = asyncio.create_task(write.trim(1))
@@ -96,10 +96,10 @@ async def test_two_never_write_at_a_time(writer: tuple[LogWriter, Log]) -> None:
 async def test_a_full_disk_is_reported_by_the_thread(writer: tuple[LogWriter, Log]) -> None:
     write, log = writer
     log.full = True
-    begun = write.append(None, _entries(1))
-    assert begun is not None
+    pending = write.append(None, _entries(1))
+    assert pending is not None
     with pytest.raises(DiskFull):
-        await begun
+        await pending
     log.full = False
     assert await _is_on_loop(write, log, None, _entries(1))
 

@@ -1,4 +1,4 @@
-"""Long ranges: the same answers as short ones, of one revision, and others are answered meanwhile."""
+"""Long ranges: the same results as short ones, from one revision, without blocking other requests."""
 
 import asyncio
 import random
@@ -30,14 +30,14 @@ def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Store]:
     monkeypatch.setattr(ranges, "SLICE_KEYS", 7)
     backend = Backend(tmp_path, 64 << 20)
     store = Store(backend)
-    dice = random.Random(5)
+    rng = random.Random(5)
     for _ in range(3 * KEYS):
         write = store.write()
-        key = b"%03d" % dice.randrange(KEYS)
-        if dice.random() < 0.2:
+        key = b"%03d" % rng.randrange(KEYS)
+        if rng.random() < 0.2:
             write.delete_range(key, b"")
         else:
-            write.put(key, b"v" * dice.randrange(200), 0)
+            write.put(key, b"v" * rng.randrange(200), 0)
         write.end()
     yield store
     backend.close()
@@ -52,31 +52,31 @@ def _finish(slices: Generator[None, None, tuple[int, list[bytes]]]) -> tuple[int
             return revision, pb.RangeResponse.FromString(b"".join(pieces))
 
 
-def _requests(dice: random.Random, revision: int) -> Iterator[pb.RangeRequest]:
+def _requests(rng: random.Random, revision: int) -> Iterator[pb.RangeRequest]:
     for _ in range(150):
-        start, end = sorted(b"%03d" % dice.randrange(KEYS) for _ in range(2))
+        start, end = sorted(b"%03d" % rng.randrange(KEYS) for _ in range(2))
         yield pb.RangeRequest(
-            key=dice.choice([start, b"\0"]),
-            range_end=dice.choice([end, b"\0"]),
-            limit=dice.choice([0, 0, 1, 6, 7, 8, 50, 1000]),
-            revision=dice.choice([0, 0, dice.randrange(2, revision)]),
-            keys_only=dice.random() < 0.2,
-            count_only=dice.random() < 0.1,
-            sort_target=dice.choice([0, 0, *range(5)]),
-            sort_order=dice.choice([0, 1, 2]),
-            min_mod_revision=dice.choice([0, 0, 0, dice.randrange(revision)]),
-            max_create_revision=dice.choice([0, 0, 0, dice.randrange(revision)]),
+            key=rng.choice([start, b"\0"]),
+            range_end=rng.choice([end, b"\0"]),
+            limit=rng.choice([0, 0, 1, 6, 7, 8, 50, 1000]),
+            revision=rng.choice([0, 0, rng.randrange(2, revision)]),
+            keys_only=rng.random() < 0.2,
+            count_only=rng.random() < 0.1,
+            sort_target=rng.choice([0, 0, *range(5)]),
+            sort_order=rng.choice([0, 1, 2]),
+            min_mod_revision=rng.choice([0, 0, 0, rng.randrange(revision)]),
+            max_create_revision=rng.choice([0, 0, 0, rng.randrange(revision)]),
         )
 
 
-def test_slices_give_what_one_step_gives(store: Store) -> None:
+def test_a_sliced_read_equals_a_single_read(store: Store) -> None:
     for request in _requests(random.Random(6), store.revision):
         revision, response = _finish(read_slices(store, request))
         assert response == read_range(store, request), request
         assert revision == store.revision
 
 
-def test_a_concurrent_write_does_not_show(store: Store) -> None:
+def test_a_concurrent_write_is_not_visible(store: Store) -> None:
     request = pb.RangeRequest(key=b"\0", range_end=b"\0")
     expected, before = read_range(store, request), store.revision
     slices = read_slices(store, request)
@@ -90,7 +90,7 @@ def test_a_concurrent_write_does_not_show(store: Store) -> None:
     assert _finish(slices) == (before, expected)
 
 
-def test_a_compaction_meanwhile_lets_it_begin_anew_or_refuses_an_old_revision(store: Store) -> None:
+def test_a_concurrent_compaction_restarts_the_read_or_refuses_an_old_revision(store: Store) -> None:
     everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
     old = pb.RangeRequest(key=b"\0", range_end=b"\0", revision=store.revision)
     now, then = read_slices(store, everything), read_slices(store, old)
@@ -106,7 +106,7 @@ def test_a_compaction_meanwhile_lets_it_begin_anew_or_refuses_an_old_revision(st
         _finish(then)
 
 
-def test_only_what_may_hold_many_keys_is_long(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_a_range_that_may_hold_many_keys_is_long(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
     assert not is_long(store, everything)
     monkeypatch.setattr(ranges, "LONG_KEYS", 100)
@@ -138,19 +138,19 @@ async def _read_stream(store: rpc.KVStub, request: pb.RangeRequest) -> pb.RangeR
 
 @pytest.mark.parametrize("read", [_read, _read_stream])
 @pytest.mark.parametrize("front_end", ["native", "grpcio"])
-async def test_others_are_answered_between_the_slices_of_a_long_range(
+async def test_other_requests_are_served_between_the_slices_of_a_long_range(
     member: Member, monkeypatch: pytest.MonkeyPatch, front_end: str, read: Any
 ) -> None:
-    """The range ends only after the other client has its answer: if it kept the loop, both would wait for ever."""
-    began, answered, slices = asyncio.Event(), asyncio.Event(), 0
+    """The range finishes only after the other client has its response: if it blocked the loop, both would deadlock."""
+    started, responded, slices = asyncio.Event(), asyncio.Event(), 0
 
     def patient(store: Store, request: pb.RangeRequest) -> Generator[None, None, Any]:
         nonlocal slices
         for _ in (reading := _Returning(read_slices(store, request))):
             slices += 1
-            began.set()
+            started.set()
             yield
-        while not answered.is_set():
+        while not responded.is_set():
             yield
         return reading.value
 
@@ -166,12 +166,12 @@ async def test_others_are_answered_between_the_slices_of_a_long_range(
         grpc.aio.insecure_channel(f"127.0.0.1:{port}", [("other", 1)]) as other,
     ):
         reading = asyncio.ensure_future(read(rpc.KVStub(one), pb.RangeRequest(key=b"\0", range_end=b"\0")))
-        await began.wait()
+        await started.wait()
         revision = member.store.revision
         await rpc.KVStub(other).Put(pb.PutRequest(key=b"new", value=b"later"))
         later_read = await rpc.KVStub(other).Range(pb.RangeRequest(key=b"new"))
         assert not reading.done()
-        answered.set()
+        responded.set()
         response = await reading
     await server.stop(0)
     assert slices >= 100

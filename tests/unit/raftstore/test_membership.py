@@ -21,20 +21,20 @@ def backend(tmp_path: Path) -> Iterator[Backend]:
 
 
 def test_ids_are_those_that_etcd_computes() -> None:
-    """These are the ids that etcd 3.4 and 3.5 print for a lone member with the defaults of their flags."""
+    """These are the IDs that etcd 3.4 and 3.5 print for a single member with default flags."""
     assert f"{member_id(['http://localhost:2380'], 'etcd-cluster'):x}" == "8e9e05c52164694d"
     assert f"{cluster_id([0x8E9E05C52164694D]):x}" == "cdf818194e3a8c32"
 
 
-def test_an_added_member_gets_an_id_of_its_time() -> None:
+def test_the_id_of_an_added_member_depends_on_the_time() -> None:
     assert member_id(["http://a:1"], "t", 1) != member_id(["http://a:1"], "t", 2) != member_id(["http://a:1"], "t")
 
 
 def test_changes_survive_a_checkpoint_with_the_voters(backend: Backend) -> None:
     membership = Membership(backend)
     assert membership.conf_state is None
-    born = ConfChange((Change(ChangeType.ADD_VOTER, 1),), context=encode_context(0, [pb.Member(ID=1, name="a")]))
-    membership.apply_change(born, ConfState(frozenset([1])))
+    initial = ConfChange((Change(ChangeType.ADD_VOTER, 1),), context=encode_context(0, [pb.Member(ID=1, name="a")]))
+    membership.apply_change(initial, ConfState(frozenset([1])))
     added = ConfChange((Change(ChangeType.ADD_LEARNER, 2),), context=encode_context(7, [pb.Member(ID=2)]))
     assert proposer_of(added.context) == 7
     membership.apply_change(added, ConfState(frozenset([1]), frozenset([2])))

@@ -1,4 +1,4 @@
-"""Parts of the multi-version store by themselves."""
+"""Components of the multi-version store in isolation."""
 
 import random
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ def checkpoint(backend: Backend) -> None:
 
 
 @pytest.mark.parametrize("rev", [pack(1), pack(2**40, 7), pack(3, 2**30, True)])
-def test_revision_goes_to_a_database_key_and_back(rev: Rev) -> None:
+def test_revision_round_trips_through_a_database_key(rev: Rev) -> None:
     assert from_key(to_key(rev)) == rev
 
 
@@ -38,19 +38,19 @@ def test_database_keys_sort_as_revisions_do() -> None:
 
 
 def test_sorted_keys_are_a_sorted_set() -> None:
-    dice = random.Random(1)
-    ours, model = SortedKeys(), set()
+    rng = random.Random(1)
+    keys, model = SortedKeys(), set()
     for _ in range(20_000):
-        key = b"%d" % dice.randrange(8_000)
+        key = b"%d" % rng.randrange(8_000)
         if key in model:
             model.remove(key)
-            ours.remove(key)
+            keys.remove(key)
         else:
             model.add(key)
-            ours.add(key)
-    assert len(ours) == len(model)
+            keys.add(key)
+    assert len(keys) == len(model)
     for start, end in [(b"", None), (b"3", b"5"), (b"", b"1"), (b"9", None), (b"5", b"3")]:
-        assert list(ours.range(start, end)) == sorted(k for k in model if start <= k and (end is None or k < end))
+        assert list(keys.range(start, end)) == sorted(k for k in model if start <= k and (end is None or k < end))
 
 
 def test_compaction_keeps_a_tombstone_of_its_own_revision_for_watchers_that_start_there() -> None:
@@ -77,7 +77,7 @@ def test_records_are_readable_before_during_and_after_a_checkpoint(backend: Back
     assert list(backend.history(pack(3))) == [(pack(3), b"three")]
 
 
-def test_facts_last_and_can_be_deleted(backend: Backend) -> None:
+def test_facts_persist_and_can_be_deleted(backend: Backend) -> None:
     backend.set_fact(b"a/1", b"x")
     backend.set_fact(b"b", b"y")
     checkpoint(backend)
@@ -92,7 +92,7 @@ def test_an_index_without_its_record_stops_the_program(backend: Backend) -> None
         backend.record(pack(9))
 
 
-def test_compaction_makes_room_without_growing_the_file(backend: Backend) -> None:
+def test_compaction_frees_space_without_growing_the_file(backend: Backend) -> None:
     store = Store(backend)
     sizes = []
     for _ in range(30):

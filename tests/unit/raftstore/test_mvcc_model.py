@@ -1,4 +1,4 @@
-"""The multi-version store against the most naive model there is: one plain dict per revision."""
+"""The multi-version store against a naive model: one plain dict per revision."""
 
 import shutil
 import tempfile
@@ -23,7 +23,7 @@ Snapshot = dict[bytes, KeyValue]
 
 
 class StoreMachine(RuleBasedStateMachine):
-    """Whatever is done, every revision that is not compacted reads as its dict."""
+    """After any sequence of operations, every revision that is not compacted matches its dict."""
 
     @initialize()
     def start(self) -> None:
@@ -111,9 +111,9 @@ class StoreMachine(RuleBasedStateMachine):
         start = max(self.revision - back, self.compacted, 1)
         self.patch.setattr(mvcc, "_INDEX_SCAN_KEYS_MAX", 8192 if quiet else 0)
         seen = dict(self.store.history(start, b"", None))
-        kept = {rev for rev in self.changes if rev > max(start - 1, self.compacted)}
-        assert kept <= set(seen)
-        for revision in kept:
+        retained = {rev for rev in self.changes if rev > max(start - 1, self.compacted)}
+        assert retained <= set(seen)
+        for revision in retained:
             assert [(event.kv.key, event.deleted) for event in seen[revision]] == self.changes[revision]
             for event in seen[revision]:
                 prev = self.snapshots[revision - 1].get(event.kv.key)

@@ -14,9 +14,9 @@ from raftstore.namespace import NO_END, Namespace, prefix_end
 SPACE = Namespace(b"/a")
 
 
-def covers(key: bytes, end: bytes, asked: bytes) -> bool:
+def covers(key: bytes, end: bytes, candidate: bytes) -> bool:
     """Whether a request for ``[key, end)`` includes a key, by etcd's rules."""
-    return asked == key if not end else key <= asked and (end == NO_END or asked < end)
+    return candidate == key if not end else key <= candidate and (end == NO_END or candidate < end)
 
 
 KEYS = st.binary(max_size=3)
@@ -32,7 +32,7 @@ def test_a_range_covers_the_same_keys_inside_and_none_outside(
         assert not covers(sent.key, sent.range_end, asked)
 
 
-def test_all_parts_of_a_transaction_are_placed_and_the_request_stays_as_it_was() -> None:
+def test_all_parts_of_a_transaction_are_prefixed_and_the_request_is_unchanged() -> None:
     inner = pb.RequestOp(request_txn=pb.TxnRequest(success=[op_delete(b"k", prefix_end(b"k"))]))
     txn = pb.TxnRequest(
         compare=[compare_mod(b"k", "=", 1)], success=[op_put(b"k", b"v"), inner], failure=[op_range(b"k")]
@@ -49,7 +49,7 @@ def pair(key: bytes = b"/ak") -> dict[str, Any]:
     return {"key": key, "value": b"/a", "mod_revision": 3}
 
 
-ANSWERS: Sequence[tuple[Any, Any]] = [
+RESPONSES: Sequence[tuple[Any, Any]] = [
     (pb.RangeResponse(kvs=[pair()], count=1), pb.RangeResponse(kvs=[pair(b"k")], count=1)),
     (pb.PutResponse(prev_kv=pair()), pb.PutResponse(prev_kv=pair(b"k"))),
     (pb.PutResponse(), pb.PutResponse()),
@@ -59,12 +59,15 @@ ANSWERS: Sequence[tuple[Any, Any]] = [
 ]
 
 
-@pytest.mark.parametrize(("stored", "seen"), ANSWERS)
-def test_answers_have_the_clients_own_keys(stored: Any, seen: Any) -> None:
+@pytest.mark.parametrize(("stored", "seen"), RESPONSES)
+def test_the_prefix_is_stripped_from_responses(stored: Any, seen: Any) -> None:
     assert SPACE.inward(stored) == seen
 
 
-def test_answers_of_transactions_have_them_too() -> None:
-    answer = pb.TxnResponse(responses=[{"response_range": {"kvs": [pair()]}}, {"response_put": {"prev_kv": pair()}}])
-    SPACE.inward(answer)
-    assert [answer.responses[0].response_range.kvs[0].key, answer.responses[1].response_put.prev_kv.key] == [b"k", b"k"]
+def test_the_prefix_is_stripped_from_transaction_responses() -> None:
+    response = pb.TxnResponse(responses=[{"response_range": {"kvs": [pair()]}}, {"response_put": {"prev_kv": pair()}}])
+    SPACE.inward(response)
+    assert [response.responses[0].response_range.kvs[0].key, response.responses[1].response_put.prev_kv.key] == [
+        b"k",
+        b"k",
+    ]

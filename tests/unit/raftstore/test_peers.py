@@ -20,19 +20,19 @@ from raftstore.server.peer import _receive
 
 SNAPSHOT = MsgSnap(2, 1, 1, Snapshot(5, 1, ConfState(frozenset({1, 2}))))
 BYTES = 8 << 20
-"""More than gRPC takes before the other side does."""
+"""More than gRPC buffers before the other side reads."""
 
 
-async def test_a_member_that_calls_is_called_back_without_delay(
+async def test_a_member_that_connects_is_dialed_back_without_backoff(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It may have waited to stand for election since it started, and needs answers to win."""
-    monkeypatch.setattr(peers.random, "random", lambda: 1e6)  # an absent peer is left alone for hours
+    """It may have been waiting to campaign since it started, and needs responses to win."""
+    monkeypatch.setattr(peers.random, "random", lambda: 1e6)  # the backoff for an absent peer lasts hours
     paused, called = asyncio.Event(), asyncio.Event()
     monkeypatch.setattr(Link, "_note_lost", lambda link: paused.set())
     port = free_port()
     url = f"http://127.0.0.1:{port}"
-    around = LinkContext(
+    context = LinkContext(
         Config(tmp_path),
         Identity(),
         lambda id: None,
@@ -40,19 +40,19 @@ async def test_a_member_that_calls_is_called_back_without_delay(
         lambda id, arrived: None,
         lambda path: paused.wait(),
     )
-    link = Link(2, (url,), around)
+    link = Link(2, (url,), context)
     async with asyncio.timeout(20), asyncio.TaskGroup() as tasks:
         running = tasks.create_task(link.run())
         await paused.wait()
         async with await asyncio.start_server(lambda reader, writer: called.set(), "127.0.0.1", port):
-            await asyncio.sleep(0)  # the attempt that failed ends in its pause
+            await asyncio.sleep(0)  # let the failed attempt enter its backoff
             link.answer()
             await called.wait()
         running.cancel()
 
 
 class Receiver(rpc.RaftServicer):
-    """A member that is sent snapshots: each is told to ``on_snapshot``."""
+    """A member that receives snapshots and passes each to ``on_snapshot``."""
 
     async def Snapshot(self, requests: AsyncIterator[pb.SnapshotRequest], context: Any) -> pb.SnapshotResponse:
         await anext(aiter(requests))
@@ -69,12 +69,12 @@ async def receiver(serve_raft: Callable[[Any], Awaitable[str]]) -> Any:
 
 @pytest.fixture
 async def connect(receiver: Any, tmp_path: Path) -> AsyncIterator[Callable[..., Link]]:
-    """Makes a link to the receiver, with what writes the copies for it and whom it tells what arrived."""
+    """Creates a link to the receiver from a function that writes snapshots and a list that records the results."""
     (tmp_path / "member").mkdir()
     links = []
 
     def connect(copy: Callable[[IO[bytes]], Awaitable[None]], arrivals: list[bool]) -> Link:
-        around = LinkContext(
+        context = LinkContext(
             Config(tmp_path),
             Identity(),
             lambda id: None,
@@ -82,8 +82,8 @@ async def connect(receiver: Any, tmp_path: Path) -> AsyncIterator[Callable[..., 
             lambda id, arrived: arrivals.append(arrived),
             copy,
         )
-        link = Link(2, (receiver.url,), around, connected_at=1.0)
-        link._channel = peers.open_peer(around.config, receiver.url)
+        link = Link(2, (receiver.url,), context, connected_at=1.0)
+        link._channel = peers.open_peer(context.config, receiver.url)
         links.append(link)
         return link
 
@@ -92,10 +92,10 @@ async def connect(receiver: Any, tmp_path: Path) -> AsyncIterator[Callable[..., 
         await link._channel.close()
 
 
-async def test_a_snapshot_takes_the_place_of_one_that_is_on_the_way(
+async def test_a_snapshot_replaces_one_that_is_in_flight(
     receiver: Any, connect: Callable[..., Link], tmp_path: Path
 ) -> None:
-    """A leader that lost its office and won it again sends a second one."""
+    """A leader that lost its leadership and was elected again sends a second snapshot."""
     arriving, arrivals = asyncio.Event(), []
 
     async def copy(file: IO[bytes]) -> None:
@@ -118,7 +118,7 @@ async def test_a_snapshot_takes_the_place_of_one_that_is_on_the_way(
     assert (tmp_path / "taken").read_bytes() == b"b" * BYTES
 
 
-async def test_a_snapshot_that_changed_on_the_way_is_refused(tmp_path: Path) -> None:
+async def test_a_snapshot_that_was_corrupted_in_transit_is_refused(tmp_path: Path) -> None:
     async def sent(*parts: pb.SnapshotRequest) -> AsyncIterator[pb.SnapshotRequest]:
         for part in parts:
             yield part
@@ -129,7 +129,7 @@ async def test_a_snapshot_that_changed_on_the_way_is_refused(tmp_path: Path) -> 
         await _receive(sent(data, other), tmp_path / "damaged", 4)
 
 
-async def test_a_member_that_goes_away_while_the_database_is_copied_gets_no_snapshot(
+async def test_a_member_that_disconnects_while_the_database_is_copied_gets_no_snapshot(
     connect: Callable[..., Link],
 ) -> None:
     async def copy(file: IO[bytes]) -> None:
@@ -155,7 +155,7 @@ async def test_a_member_that_refuses_a_snapshot_half_way_gets_none(receiver: Any
     assert arrivals == [False]
 
 
-async def test_a_member_that_takes_nothing_of_a_snapshot_is_given_up(
+async def test_a_snapshot_that_the_member_does_not_read_times_out(
     receiver: Any, connect: Callable[..., Link], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peers, "PEER_SNAPSHOT_TIMEOUT_S", 0.1)

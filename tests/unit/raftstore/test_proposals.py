@@ -1,4 +1,4 @@
-"""A member's writes: proposed together, offered again, and answered whatever happens."""
+"""A member's writes: they are proposed in batches, retried, and always get a response."""
 
 from collections.abc import Iterable
 from pathlib import Path
@@ -19,7 +19,7 @@ from raftstore.raft.types import EntryKind
 
 
 class Core:
-    """Notes what it is told; takes batches of ``most`` proposals."""
+    """A fake core that records proposals, and accepts batches of at most ``most``."""
 
     def __init__(self) -> None:
         self.leader, self.transferee, self.term = 1, 0, 1
@@ -59,7 +59,7 @@ def test_gathered_requests_are_proposed_together_and_once(core: Core, proposals:
     assert [len(batch) for batch in core.batches] == [3]
 
 
-def test_without_a_leader_it_waits(core: Core, proposals: Proposals) -> None:
+def test_a_proposal_waits_for_a_leader(core: Core, proposals: Proposals) -> None:
     core.leader = 0
     outcome = enter(proposals)
     proposals.offer()
@@ -72,7 +72,7 @@ def test_without_a_leader_it_waits(core: Core, proposals: Proposals) -> None:
     assert isinstance(outcome[0], LeaderChanged)
 
 
-def test_some_proposals_are_taken_when_there_is_no_room_for_all(core: Core, proposals: Proposals) -> None:
+def test_some_proposals_are_accepted_when_the_whole_batch_does_not_fit(core: Core, proposals: Proposals) -> None:
     core.most = 1
     outcomes = [enter(proposals), enter(proposals)]
     proposals.offer()
@@ -92,14 +92,14 @@ def test_large_writes_are_not_forwarded_in_one_message(core: Core, proposals: Pr
         enter(proposals, bytes(limits.REQUEST_BYTES_MAX))
 
 
-def test_an_unsent_proposal_is_offered_again_but_not_at_once(core: Core, proposals: Proposals) -> None:
+def test_an_unsent_proposal_is_retried_but_not_immediately(core: Core, proposals: Proposals) -> None:
     enter(proposals)
     proposals.offer()
     data = core.batches[0][0]
     for again in (proposals.tick, proposals.note_leader):
         count = len(core.batches)
         proposals.requeue(MsgProp(1, 2, 0, [(data, EntryKind.COMMAND)]))
-        proposals.offer()  # or the driver, which offers before it looks for work, would never rest
+        proposals.offer()  # otherwise the driver, which offers before it checks for work, would never be idle
         assert len(core.batches) == count
         again()
         proposals.offer()
@@ -111,7 +111,7 @@ def test_an_unsent_proposal_is_offered_again_but_not_at_once(core: Core, proposa
     assert len(core.batches) == 3
 
 
-def test_everybody_is_answered_in_the_end(core: Core, proposals: Proposals, tmp_path: Path) -> None:
+def test_every_request_eventually_gets_a_response(core: Core, proposals: Proposals, tmp_path: Path) -> None:
     ticks = Config(data_dir=tmp_path).request_timeout_ticks
     first = enter(proposals)
     proposals.tick()

@@ -1,4 +1,4 @@
-"""Snapshots of a member's database: those it is sent, and those it makes."""
+"""Snapshots of a member's database: receiving and creating them."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ from raftstore.member import Member, open_member
 
 
 async def make_snapshots(member: Member, directory: Path, count: int) -> list[Path]:
-    """One after each of so many writes."""
+    """Create a snapshot after each of ``count`` writes."""
     paths = []
     for number in range(count):
         await member.propose(Kind.PUT, pb.PutRequest(key=b"key", value=b"%d" % number))
@@ -37,7 +37,7 @@ def receive(member: Member, file: Path) -> int:
 
 
 async def until_removed(file: Path) -> None:
-    while file.exists():  # noqa: ASYNC110 (nothing tells of it)
+    while file.exists():  # noqa: ASYNC110 (there is no event for it)
         await asyncio.sleep(0.01)
 
 
@@ -48,7 +48,7 @@ async def test_snapshots_that_arrive_while_another_waits_to_be_installed(tmp_pat
         await member.linearize()
         async with member.checkpoints.lock:  # the database is being written
             receive(member, files[0])
-            while not member.node._under_way:  # noqa: ASYNC110 (nothing tells of it)
+            while not member.node._under_way:  # noqa: ASYNC110 (there is no event for it)
                 await asyncio.sleep(0)
             receive(member, files[1])
             last = receive(member, files[2])
@@ -67,23 +67,23 @@ async def test_a_snapshot_that_is_not_needed_is_removed(tmp_path: Path) -> None:
 async def test_a_cancelled_copy_returns_its_file_only_after_the_writer_has_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The descriptor could be another file's by then, such as the log's."""
-    loop, begun, go_on = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+    """Otherwise the descriptor could belong to another file by then, such as the log."""
+    loop, started, resume = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
 
     def write(backend: Any, fd: int) -> None:
-        loop.call_soon_threadsafe(begun.set)
-        go_on.wait()
+        loop.call_soon_threadsafe(started.set)
+        resume.wait()
         os.write(fd, b"copy")
 
     monkeypatch.setattr(snapshot, "copy", write)
     async with open_member(Config(tmp_path / "data")) as member:
         with TemporaryFile() as file:
             copying = asyncio.create_task(member.checkpoints.copy(file))
-            await begun.wait()
+            await started.wait()
             for _ in range(2):
                 copying.cancel()
                 await asyncio.sleep(0)
-            loop.call_soon(go_on.set)
+            loop.call_soon(resume.set)
             with pytest.raises(asyncio.CancelledError):
                 await copying
             assert os.pread(file.fileno(), 10, 0) == b"copy"

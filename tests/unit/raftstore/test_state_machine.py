@@ -22,15 +22,15 @@ from raftstore.state_machine import StateMachine
 
 
 def random_commands(seed: int, count: int) -> list[bytes]:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     keys = [b"a", b"b", b"c", b"d"]
     commands: list[bytes] = []
     for number in range(count):
-        key = dice.choice(keys)
-        kind, request = dice.choice(
+        key = rng.choice(keys)
+        kind, request = rng.choice(
             [
-                (Kind.PUT, pb.PutRequest(key=key, value=b"%d" % number, lease=dice.choice([0, 1, 2]))),
-                (Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=key, range_end=dice.choice([b"", b"c"]))),
+                (Kind.PUT, pb.PutRequest(key=key, value=b"%d" % number, lease=rng.choice([0, 1, 2]))),
+                (Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=key, range_end=rng.choice([b"", b"c"]))),
                 (
                     Kind.TXN,
                     pb.TxnRequest(
@@ -40,9 +40,9 @@ def random_commands(seed: int, count: int) -> list[bytes]:
                     ),
                 ),
                 (Kind.COMPACT, pb.CompactionRequest(revision=number // 4)),
-                (Kind.LEASE_GRANT, pb.LeaseGrantRequest(ID=dice.choice([1, 2]), TTL=10)),
-                (Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=dice.choice([1, 2]))),
-                (Kind.ALARM, pb.AlarmRequest(action=dice.choice([1, 2]), memberID=5, alarm=pb.CORRUPT)),
+                (Kind.LEASE_GRANT, pb.LeaseGrantRequest(ID=rng.choice([1, 2]), TTL=10)),
+                (Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=rng.choice([1, 2]))),
+                (Kind.ALARM, pb.AlarmRequest(action=rng.choice([1, 2]), memberID=5, alarm=pb.CORRUPT)),
             ]
         )
         commands.append(command.encode(kind, number, request.SerializeToString()))
@@ -50,7 +50,7 @@ def random_commands(seed: int, count: int) -> list[bytes]:
 
 
 def apply(state_machine: StateMachine, log: list[bytes]) -> list[Any]:
-    """Apply what the machine has not applied yet."""
+    """Apply the entries that the state machine has not applied yet."""
     outcomes = []
     for index, data in enumerate(log, 1):
         if index > state_machine.applied_index:
@@ -65,7 +65,7 @@ def state(state_machine: StateMachine) -> Any:
     leases = {id: (lease.ttl_s, sorted(lease.keys)) for id, lease in state_machine.lessor.leases.items()}
     records = store.backend.history(Rev(0))
     history = [(rev, record) for rev, record in records if store.index.has(KeyValue.FromString(record).key, rev)]
-    assert store.digest == reduce(lambda total, each: digest.plus(total, *each), history, 0)
+    assert store.digest == reduce(lambda total, item: digest.plus(total, *item), history, 0)
     return store.revision, store.compact_revision, history, leases, state_machine.alarms, state_machine.applied_index
 
 
@@ -75,23 +75,23 @@ def comparable(outcome: Any) -> Any:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_replay_from_any_checkpoint_is_exact(seed: int, tmp_path: Path) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     log = random_commands(seed, 120)
     (tmp_path / "steady").mkdir()
     (tmp_path / "crashing").mkdir()
     steady = StateMachine(Backend(tmp_path / "steady", 64 << 20), SimpleTokens(lambda: 0.0))
     expected = [comparable(outcome) for outcome in apply(steady, log)]
     for _ in range(4):
-        # Up to here it had applied and stored; beyond, applied only; then it crashed.
+        # Each round applies and stores some entries, applies more without storing them, and then crashes.
         state_machine = StateMachine(Backend(tmp_path / "crashing", 64 << 20), SimpleTokens(lambda: 0.0))
         done = state_machine.applied_index
-        assert [comparable(o) for o in apply(state_machine, log[: done + dice.randint(0, 30)])] == expected[
+        assert [comparable(o) for o in apply(state_machine, log[: done + rng.randint(0, 30)])] == expected[
             done : state_machine.applied_index
         ]
         state_machine.before_checkpoint()
         state_machine.backend.write(state_machine.backend.take_checkpoint())
         state_machine.backend.finish_checkpoint()
-        apply(state_machine, log[: state_machine.applied_index + dice.randint(0, 30)])
+        apply(state_machine, log[: state_machine.applied_index + rng.randint(0, 30)])
         state_machine.backend.close()
     last = StateMachine(Backend(tmp_path / "crashing", 64 << 20), SimpleTokens(lambda: 0.0))
     apply(last, log)
@@ -101,7 +101,9 @@ def test_replay_from_any_checkpoint_is_exact(seed: int, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_compaction_by_and_by_ends_as_one_at_once(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_incremental_compaction_has_the_same_result_as_an_immediate_one(
+    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(mvcc, "COMPACTION_STEP", 2)
     machines = []
     for name in ("quick", "slow"):
@@ -120,7 +122,7 @@ def test_a_compaction_by_and_by_ends_as_one_at_once(seed: int, tmp_path: Path, m
         state_machine.backend.close()
 
 
-def test_without_space_only_what_makes_room_is_applied(tmp_path: Path) -> None:
+def test_under_a_nospace_alarm_only_requests_that_free_space_are_applied(tmp_path: Path) -> None:
     state_machine = StateMachine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
     requests = [
         (Kind.PUT, pb.PutRequest(key=b"a")),
@@ -140,7 +142,7 @@ def test_without_space_only_what_makes_room_is_applied(tmp_path: Path) -> None:
     state_machine.backend.close()
 
 
-def test_a_command_goes_to_bytes_and_back() -> None:
+def test_a_command_round_trips() -> None:
     request = pb.PutRequest(key=b"a", value=b"1")
     data = command.encode(Kind.PUT, 2**64 - 1, request.SerializeToString())
     assert command.decode(data) == (Kind.PUT, 2**64 - 1, request, ANONYMOUS)
@@ -149,17 +151,20 @@ def test_a_command_goes_to_bytes_and_back() -> None:
         command.decode(b"\x63" + data[1:])
 
 
-def test_no_alarm_can_be_raised_that_is_none(tmp_path: Path) -> None:
+def test_alarm_requests_without_a_valid_type_or_action_are_ignored(tmp_path: Path) -> None:
     state_machine = StateMachine(Backend(tmp_path, 64 << 20), SimpleTokens(lambda: 0.0))
     none, space = pb.AlarmRequest(action=1, memberID=1), pb.AlarmRequest(action=1, memberID=1, alarm=pb.NOSPACE)
     unknown = pb.AlarmRequest(action=9, memberID=1, alarm=pb.NOSPACE)  # type: ignore[arg-type]
-    outcomes = [state_machine.apply(at, 1, Kind.ALARM, it)[0] for at, it in enumerate((none, space, space, unknown), 1)]
+    outcomes = [
+        state_machine.apply(at, 1, Kind.ALARM, request)[0]
+        for at, request in enumerate((none, space, space, unknown), 1)
+    ]
     assert [len(outcome.alarms) for outcome in outcomes] == [0, 1, 1, 0]
     assert state_machine.alarms == {(1, pb.NOSPACE)}
     state_machine.backend.close()
 
 
-def test_no_token_outlives_a_snapshot_that_skips_what_may_have_ended_it(tmp_path: Path) -> None:
+def test_tokens_are_revoked_by_a_snapshot_that_may_skip_their_revocation(tmp_path: Path) -> None:
     tokens = SimpleTokens(lambda: 0.0)
     state_machine = StateMachine(Backend(tmp_path, 64 << 20), tokens)
     state_machine.auth.add_user("ann", b"hash", False)

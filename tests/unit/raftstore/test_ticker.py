@@ -1,4 +1,4 @@
-"""Ticks follow the clock, also when nobody could count them in time."""
+"""Ticks follow the clock, even if the event loop could not count them in time."""
 
 import asyncio
 
@@ -27,7 +27,7 @@ def test_late_ticks_are_made_up_for_within_bounds(
     assert counted == [ticks + 1]
 
 
-async def test_it_wakes_up_less_often_while_nobody_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_ticker_wakes_up_less_often_while_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
 
     async def sleep(seconds: float) -> None:
@@ -36,7 +36,7 @@ async def test_it_wakes_up_less_often_while_nobody_waits(monkeypatch: pytest.Mon
             raise asyncio.CancelledError
 
     monkeypatch.setattr(asyncio, "sleep", sleep)
-    answers = iter([False, True, False])
+    idle_states = iter([False, True, False])
     with pytest.raises(asyncio.CancelledError):
-        await Ticker(0.1, lambda: None, 1, lambda: next(answers)).run()
+        await Ticker(0.1, lambda: None, 1, lambda: next(idle_states)).run()
     assert slept == [0.1, 0.5, 0.1]

@@ -80,7 +80,7 @@ branches = st.recursive(
 
 
 @given(ops=branches)
-def test_keys_written_twice_are_those_of_the_plain_definition(ops: list[pb.RequestOp]) -> None:
+def test_duplicate_key_detection_matches_the_naive_definition(ops: list[pb.RequestOp]) -> None:
     try:
         plain_claims(ops)
     except errors.DuplicateKey:
@@ -90,8 +90,8 @@ def test_keys_written_twice_are_those_of_the_plain_definition(ops: list[pb.Reque
         validate.check_txn(pb.TxnRequest(success=ops))
 
 
-def test_a_large_nest_is_checked_without_comparing_all_with_all() -> None:
-    """It would take minutes, during which the member does nothing else."""
+def test_a_large_nested_transaction_is_checked_without_comparing_all_pairs() -> None:
+    """Comparing all pairs would take minutes, during which the member does nothing else."""
     numbers = iter(range(42**3))
     puts = [[nested(*[op_put(b"p%d" % next(numbers), b"") for _ in range(42)]) for _ in range(42)] for _ in range(21)]
     deletes = [[nested(*[op_delete(b"d%d" % next(numbers)) for _ in range(42)]) for _ in range(42)] for _ in range(21)]

@@ -1,4 +1,4 @@
-"""The log on disk: what comes back after a crash, and what must not be taken for a crash."""
+"""The write-ahead log: recovery after a crash, and corruption that must not be mistaken for a crash."""
 
 import random
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from raftstore.wal.fs import OSFS
 from raftstore.wal.record import Kind, encode_batch, entry_payload, scan_segment
 from raftstore.wal.wal import Identity, Recovered, Wal
 
-ME = Identity(cluster_id=7, member_id=1)
+IDENTITY = Identity(cluster_id=7, member_id=1)
 DIRECTORY = Path("/wal")
 
 
@@ -23,7 +23,7 @@ def entries(first: int, count: int, term: int = 1, size: int = 20) -> list[Entry
 
 @pytest.fixture
 def open_wal(memory_fs: Any) -> Callable[..., Wal]:
-    return lambda segment_bytes=4096: Wal(memory_fs, DIRECTORY, ME, segment_bytes)
+    return lambda segment_bytes=4096: Wal(memory_fs, DIRECTORY, IDENTITY, segment_bytes)
 
 
 def last_segment(fs: Any) -> Any:
@@ -39,7 +39,7 @@ def test_appended_entries_are_read_back(open_wal: Callable[..., Wal]) -> None:
     assert recovered.entries == entries(1, 5)
 
 
-def test_an_entry_of_the_same_index_replaces_the_earlier_and_all_behind_it(open_wal: Callable[..., Wal]) -> None:
+def test_an_entry_replaces_the_one_at_its_index_and_all_later_ones(open_wal: Callable[..., Wal]) -> None:
     wal = open_wal()
     wal.append(None, entries(1, 5))
     wal.append(None, entries(3, 1, term=2))
@@ -75,45 +75,45 @@ def test_a_batch_larger_than_a_segment_is_kept_whole(open_wal: Callable[..., Wal
 
 @pytest.mark.parametrize("seed", range(100))
 def test_power_loss_keeps_all_confirmed_batches_and_no_part_of_another(seed: int, memory_fs: Any) -> None:
-    """Whatever they replace, and whatever was trimmed."""
-    dice = random.Random(seed)
-    wal = Wal(memory_fs, DIRECTORY, ME, 512)
+    """This holds regardless of which entries the batches replace, and of what was trimmed."""
+    rng = random.Random(seed)
+    wal = Wal(memory_fs, DIRECTORY, IDENTITY, 512)
     confirmed = Recovered(HardState(), [])
     trimmed = 0
     for term in range(1, 30):
-        batch = draw_batch(dice, term, confirmed)
-        memory_fs.works = dice.choice([-1, -1, -1, 0, 1, 2])
+        batch = draw_batch(rng, term, confirmed)
+        memory_fs.works = rng.choice([-1, -1, -1, 0, 1, 2])
         try:
             wal.append(*batch)
             confirmed = after(confirmed, *batch)
             memory_fs.works = -1
         except StorageError:
-            memory_fs.lose_power(dice, sector_bytes=16)
-            wal = Wal(memory_fs, DIRECTORY, ME, 512)
+            memory_fs.lose_power(rng, sector_bytes=16)
+            wal = Wal(memory_fs, DIRECTORY, IDENTITY, 512)
             if wal.recovered.hard_state.term == term:
                 confirmed = after(confirmed, *batch)
-        trimmed = dice.choice([trimmed, confirmed.hard_state.commit])
+        trimmed = rng.choice([trimmed, confirmed.hard_state.commit])
         wal.trim(trimmed)
-        recovered = Wal(memory_fs, DIRECTORY, ME, 512).recovered
+        recovered = Wal(memory_fs, DIRECTORY, IDENTITY, 512).recovered
         assert recovered.hard_state == confirmed.hard_state
         assert above(recovered, trimmed) == above(confirmed, trimmed)
 
 
-def draw_batch(dice: random.Random, term: int, before: Recovered) -> tuple[HardState, list[Entry], Any]:
+def draw_batch(rng: random.Random, term: int, before: Recovered) -> tuple[HardState, list[Entry], Any]:
     """A batch that a leader of ``term`` may have a follower write."""
     committed = before.hard_state.commit
     last = before.entries[-1].index if before.entries else committed
-    log_start = committed + dice.randint(1, 9) if dice.random() < 0.1 else None
-    first = dice.randint(committed, last) + 1 if log_start is None else log_start + 1
-    batch = entries(first, dice.randint(0, 4), term, size=dice.choice([1, 30, 100]))
+    log_start = committed + rng.randint(1, 9) if rng.random() < 0.1 else None
+    first = rng.randint(committed, last) + 1 if log_start is None else log_start + 1
+    batch = entries(first, rng.randint(0, 4), term, size=rng.choice([1, 30, 100]))
     reached = batch[-1].index if batch else first - 1
-    return HardState(term, 0, dice.randint(log_start or committed, reached)), batch, log_start
+    return HardState(term, 0, rng.randint(log_start or committed, reached)), batch, log_start
 
 
 def after(before: Recovered, hard_state: HardState, batch: list[Entry], log_start: int | None) -> Recovered:
-    """The log as that batch leaves it."""
-    kept = [entry for entry in before.entries if log_start is None and (not batch or entry.index < batch[0].index)]
-    return Recovered(hard_state, kept + batch)
+    """The log after this batch is written."""
+    retained = [entry for entry in before.entries if log_start is None and (not batch or entry.index < batch[0].index)]
+    return Recovered(hard_state, retained + batch)
 
 
 def above(log: Recovered, index: int) -> list[Entry]:
@@ -123,7 +123,7 @@ def above(log: Recovered, index: int) -> list[Entry]:
 def test_a_crash_before_the_first_batch_of_a_segment_leaves_nothing_of_it(
     memory_fs: Any, open_wal: Callable[..., Wal]
 ) -> None:
-    """Its hard state may tell to be committed what was to come with it."""
+    """Its hard state may mark entries as committed that were to be written with it."""
     wal = open_wal(512)
     wal.append(HardState(1, 0, 1), entries(1, 2, size=200))
     memory_fs.works = 2
@@ -150,7 +150,7 @@ def test_entries_whose_replacement_was_lost_are_not_trimmed(memory_fs: Any, open
 
 
 @pytest.mark.parametrize("flip", [4, 20, 30])
-def test_decay_of_a_confirmed_batch_refuses_to_start_and_says_what_to_do(
+def test_corruption_of_a_confirmed_batch_prevents_startup_and_reports_a_remedy(
     flip: int, open_wal: Callable[..., Wal], memory_fs: Any
 ) -> None:
     wal = open_wal()
@@ -158,13 +158,13 @@ def test_decay_of_a_confirmed_batch_refuses_to_start_and_says_what_to_do(
         offset = wal._offset
         wal.append(None, entries(index, 1))
         if index == 1:
-            decayed = offset + flip
-    last_segment(memory_fs).data[decayed] ^= 0x10
+            corrupted = offset + flip
+    last_segment(memory_fs).data[corrupted] ^= 0x10
     with pytest.raises(StorageError, match=r"damaged at byte .* restore this member from a backup"):
         open_wal()
 
 
-def test_zeros_inside_confirmed_batches_are_decay_too(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
+def test_zeros_inside_confirmed_batches_are_corruption(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
     wal = open_wal()
     offset = wal._offset
     for index in range(1, 5):
@@ -175,7 +175,7 @@ def test_zeros_inside_confirmed_batches_are_decay_too(open_wal: Callable[..., Wa
         open_wal()
 
 
-def test_a_damaged_earlier_segment_refuses_to_start(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
+def test_a_damaged_earlier_segment_prevents_startup(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
     wal = open_wal(512)
     for index in range(1, 40):
         wal.append(None, entries(index, 1))
@@ -186,10 +186,10 @@ def test_a_damaged_earlier_segment_refuses_to_start(open_wal: Callable[..., Wal]
 
 
 @pytest.mark.parametrize("flipped", [True, False], ids=["one bit", "all of it"])
-def test_decay_of_the_last_batch_of_an_earlier_segment_refuses_to_start(
+def test_corruption_of_the_last_batch_of_an_earlier_segment_prevents_startup(
     flipped: bool, open_wal: Callable[..., Wal], memory_fs: Any
 ) -> None:
-    """It had replaced entries, which would come back without a gap."""
+    """The batch had replaced entries, which would reappear without a gap."""
     wal = open_wal(2048)
     wal.append(None, entries(1, 10))
     offset = wal._offset
@@ -202,7 +202,7 @@ def test_decay_of_the_last_batch_of_an_earlier_segment_refuses_to_start(
         open_wal(2048)
 
 
-def test_a_value_that_looks_like_the_log_is_not_taken_for_it(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
+def test_a_value_that_looks_like_a_batch_is_not_mistaken_for_one(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
     wal = open_wal()
     wal.append(None, entries(1, 1))
     forged = encode_batch(99, [(Kind.HARD_STATE, bytes(24))])
@@ -212,8 +212,8 @@ def test_a_value_that_looks_like_the_log_is_not_taken_for_it(open_wal: Callable[
     assert open_wal().recovered.entries == entries(1, 1)
 
 
-def test_a_log_of_the_format_before_is_read_and_continued(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
-    """Its segments have no seed and do not tell of the one before."""
+def test_a_log_in_the_previous_format_is_read_and_continued(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
+    """Its segments have no seed and do not refer to the previous segment."""
     open_wal()
     segment = last_segment(memory_fs)
     head = bytearray(scan_segment(memoryview(bytes(segment.data))).records[0].payload[:-4])
@@ -227,7 +227,7 @@ def test_a_log_of_the_format_before_is_read_and_continued(open_wal: Callable[...
     assert open_wal().recovered.entries == entries(1, 299)
 
 
-def test_a_missing_segment_refuses_to_start(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
+def test_a_missing_segment_prevents_startup(open_wal: Callable[..., Wal], memory_fs: Any) -> None:
     wal = open_wal(512)
     for index in range(1, 40):
         wal.append(None, entries(index, 1))
@@ -241,13 +241,13 @@ def test_segments_of_two_members_do_not_mix(open_wal: Callable[..., Wal], memory
     for index in range(1, 20):
         wal.append(None, entries(index, 1))
     Wal(memory_fs, Path("/other"), Identity(7, 2), 512)
-    stranger = memory_fs.files[next(path for path in memory_fs.files if path.parent == Path("/other"))]
-    memory_fs.files[DIRECTORY / "00000000000000ff-0000000000000014.wal"] = stranger
+    foreign = memory_fs.files[next(path for path in memory_fs.files if path.parent == Path("/other"))]
+    memory_fs.files[DIRECTORY / "00000000000000ff-0000000000000014.wal"] = foreign
     with pytest.raises(StorageError, match="another member"):
         open_wal(512)
 
 
-def test_a_log_of_another_format_is_named(memory_fs: Any, open_wal: Callable[..., Wal]) -> None:
+def test_an_unknown_log_format_is_reported(memory_fs: Any, open_wal: Callable[..., Wal]) -> None:
     open_wal()
     segment = last_segment(memory_fs)
     payload = bytearray(scan_segment(memoryview(bytes(segment.data))).records[0].payload)
@@ -259,7 +259,7 @@ def test_a_log_of_another_format_is_named(memory_fs: Any, open_wal: Callable[...
 
 def test_real_files_survive_reopening(tmp_path: Path) -> None:
     for round in range(5):
-        wal = Wal(OSFS(), tmp_path, ME, 4096)
+        wal = Wal(OSFS(), tmp_path, IDENTITY, 4096)
         assert wal.recovered.entries == entries(1, round * 50)
         for index in range(round * 50 + 1, round * 50 + 51):
             wal.append(None, entries(index, 1))
@@ -268,11 +268,11 @@ def test_real_files_survive_reopening(tmp_path: Path) -> None:
 
 
 def test_identity_comes_from_the_disk_once_there_is_one(tmp_path: Path) -> None:
-    Wal(OSFS(), tmp_path, ME).close()
-    assert Wal(OSFS(), tmp_path, Identity(9, 9)).identity == ME
+    Wal(OSFS(), tmp_path, IDENTITY).close()
+    assert Wal(OSFS(), tmp_path, Identity(9, 9)).identity == IDENTITY
 
 
-def test_a_full_disk_is_named(memory_fs: Any, open_wal: Callable[..., Wal]) -> None:
+def test_a_full_disk_is_reported(memory_fs: Any, open_wal: Callable[..., Wal]) -> None:
     wal = open_wal()
 
     def refuse(data: bytes, offset: int) -> None:
@@ -284,30 +284,30 @@ def test_a_full_disk_is_named(memory_fs: Any, open_wal: Callable[..., Wal]) -> N
 
 
 def test_the_kind_of_an_entry_is_kept(memory_fs: Any) -> None:
-    wal = Wal(memory_fs, DIRECTORY, ME, 4096)
+    wal = Wal(memory_fs, DIRECTORY, IDENTITY, 4096)
     written = [Entry(1, 1, b"members", EntryKind.CONF_CHANGE), Entry(2, 1, b"")]
     wal.append(HardState(1, 0, 1), written)
-    assert Wal(memory_fs, DIRECTORY, ME, 4096).recovered.entries == written
+    assert Wal(memory_fs, DIRECTORY, IDENTITY, 4096).recovered.entries == written
 
 
-def test_a_log_that_begins_anew_forgets_what_was_before(memory_fs: Any) -> None:
-    wal = Wal(memory_fs, DIRECTORY, ME, 4096)
+def test_a_log_that_is_reset_discards_earlier_entries(memory_fs: Any) -> None:
+    wal = Wal(memory_fs, DIRECTORY, IDENTITY, 4096)
     wal.append(HardState(1, 0, 1), [Entry(1, 1, b"a"), Entry(2, 1, b"b")])
     wal.append(HardState(3, 0, 9), [Entry(10, 3, b"c")], 9)
-    again = Wal(memory_fs, DIRECTORY, ME, 4096)
+    again = Wal(memory_fs, DIRECTORY, IDENTITY, 4096)
     assert again.recovered == (HardState(3, 0, 9), [Entry(10, 3, b"c")])
     again.append(HardState(4, 0, 20), [], 20)
     assert again.last_index == 20
-    final = Wal(memory_fs, DIRECTORY, ME, 4096)
+    final = Wal(memory_fs, DIRECTORY, IDENTITY, 4096)
     assert final.recovered.entries == [] and final.last_index == 20
 
 
 def test_an_entry_below_a_trimmed_segment_replaces_what_follows(memory_fs: Any) -> None:
     """The leader of a new term overwrites entries, and the segment with the beginning of the old ones is gone."""
-    wal = Wal(memory_fs, DIRECTORY, ME, 512)
+    wal = Wal(memory_fs, DIRECTORY, IDENTITY, 512)
     for index in range(1, 12):
         wal.append(None, [Entry(index, 1, b"x" * 100)])
     wal.trim(9)
-    first = Wal(memory_fs, DIRECTORY, ME, 512).recovered.entries[0].index
+    first = Wal(memory_fs, DIRECTORY, IDENTITY, 512).recovered.entries[0].index
     wal.append(HardState(2, 0, 1), [Entry(first - 1, 2, b"y")])
-    assert Wal(memory_fs, DIRECTORY, ME, 512).recovered.entries == [Entry(first - 1, 2, b"y")]
+    assert Wal(memory_fs, DIRECTORY, IDENTITY, 512).recovered.entries == [Entry(first - 1, 2, b"y")]

@@ -1,4 +1,4 @@
-"""Watchers: order, no gap, no repetition, whatever the pace of their sink."""
+"""Watchers get events in order, without gaps or duplicates, at any speed of their sink."""
 
 import asyncio
 import random
@@ -17,7 +17,7 @@ from raftstore.watch import EncodedEvents, Watcher, WatchHub, is_empty_range
 
 
 class SlowSink:
-    """Takes ``room`` deliveries, then is full until it is given room again."""
+    """Accepts ``room`` deliveries, and is then full until ``room`` is raised."""
 
     def __init__(self, room: int = 1000) -> None:
         self.room = room
@@ -72,7 +72,7 @@ def watcher(sink: SlowSink, start: int, **request: object) -> Watcher:
     return Watcher(0, WatchCreateRequest(**{"key": b"a", **request}), start, sink)
 
 
-def test_a_current_watcher_hears_its_keys_only(store: Store, hub: WatchHub) -> None:
+def test_a_synced_watcher_receives_only_its_keys(store: Store, hub: WatchHub) -> None:
     one, many = SlowSink(), SlowSink()
     hub.add(watcher(one, 2))
     hub.add(watcher(many, 2, range_end=b"c"))
@@ -108,7 +108,7 @@ def test_a_future_start_revision_is_waited_for(store: Store, hub: WatchHub) -> N
     assert sink.revisions == [4, 5]
 
 
-def test_deletions_carry_key_and_revision_and_the_previous_pair_when_asked(store: Store, hub: WatchHub) -> None:
+def test_deletions_carry_key_and_revision_and_the_previous_pair_on_request(store: Store, hub: WatchHub) -> None:
     plain, full = SlowSink(), SlowSink()
     hub.add(watcher(plain, 2))
     hub.add(watcher(full, 2, prev_kv=True))
@@ -133,7 +133,7 @@ def test_filters_drop_events_and_empty_responses(
     assert all(response.events for response in sink.responses)
 
 
-def test_history_gone_by_compaction_ends_the_watch(store: Store, hub: WatchHub) -> None:
+def test_a_watch_from_a_compacted_revision_is_cancelled(store: Store, hub: WatchHub) -> None:
     for _ in range(5):
         put(store, hub, b"a")
     store.compact(4)
@@ -149,18 +149,18 @@ def test_history_gone_by_compaction_ends_the_watch(store: Store, hub: WatchHub) 
 
 @pytest.mark.parametrize("seed", range(30))
 def test_a_slow_watcher_misses_and_repeats_nothing(seed: int, store: Store, hub: WatchHub) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     sink, quick = SlowSink(room=1), SlowSink()
     hub.add(watcher(sink, 2, range_end=b"c"))
     hub.add(watcher(quick, 2, range_end=b"c"))
     for _ in range(200):
-        if dice.random() < 0.7:
-            put(store, hub, *dice.sample([b"a", b"b", b"x"], dice.randint(1, 3)))
-        if dice.random() < 0.2:
-            sink.room = dice.randint(1, 3)
+        if rng.random() < 0.7:
+            put(store, hub, *rng.sample([b"a", b"b", b"x"], rng.randint(1, 3)))
+        if rng.random() < 0.2:
+            sink.room = rng.randint(1, 3)
         if sink.lagging and not sink.full():
             hub.catch_up(sink.lagging.pop())
-        if dice.random() < 0.05:
+        if rng.random() < 0.05:
             store.backend.write(store.backend.take_checkpoint())
             store.backend.finish_checkpoint()
     sink.room = 1000
@@ -181,7 +181,7 @@ def test_a_long_history_is_replayed_in_steps(store: Store, hub: WatchHub) -> Non
     assert (steps, sink.revisions) == (10, list(range(2, 2502)))
 
 
-def test_the_history_of_a_quiet_key_is_not_sought_in_what_others_wrote(
+def test_replaying_a_rarely_written_key_does_not_scan_the_whole_history(
     store: Store, hub: WatchHub, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for key in (b"a", *[b"b"] * 5, b"a"):
@@ -193,7 +193,7 @@ def test_the_history_of_a_quiet_key_is_not_sought_in_what_others_wrote(
     assert (sink.revisions, sink.lagging) == ([2, 8], [])
 
 
-def test_a_removed_watcher_hears_no_more(store: Store, hub: WatchHub) -> None:
+def test_a_removed_watcher_receives_no_more_events(store: Store, hub: WatchHub) -> None:
     sink = SlowSink()
     one = watcher(sink, 2)
     hub.add(one)
@@ -210,7 +210,7 @@ def test_an_empty_range_is_recognised() -> None:
 
 
 class Reader:
-    """A client that takes no answer before it is told to."""
+    """A client that reads no response until ``reads`` is set."""
 
     def __init__(self) -> None:
         self.answered = asyncio.Event()
@@ -223,32 +223,32 @@ class Reader:
         self.answers += 1
 
 
-async def test_a_client_that_takes_no_answers_is_asked_for_no_more_requests(
+async def test_no_more_requests_are_read_from_a_client_that_reads_no_responses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(service, "WATCH_OUTBOX_BYTES_MAX", 1000)
-    asked = 0
-    all_asked = asyncio.Event()
+    sent = 0
+    all_sent = asyncio.Event()
 
     async def ask() -> AsyncIterator[WatchRequest]:
-        nonlocal asked
+        nonlocal sent
         for _ in range(1000):
-            asked += 1
-            yield WatchRequest(create_request=WatchCreateRequest(key=b"b", range_end=b"a"))  # refused, at length
-        all_asked.set()
+            sent += 1
+            yield WatchRequest(create_request=WatchCreateRequest(key=b"b", range_end=b"a"))  # gets a long refusal
+        all_sent.set()
 
     async with open_member(Config(tmp_path)) as member:
         client = Reader()
         stream = asyncio.create_task(service.WatchStream(member).serve(ask(), client))
         await client.answered.wait()
-        assert asked < 100
+        assert sent < 100
         client.reads.set()
-        await all_asked.wait()
+        await all_sent.wait()
         stream.cancel()
     assert client.answers > 900
 
 
-async def test_only_one_lagging_watcher_replays_history_in_a_turn_of_the_loop(
+async def test_only_one_lagging_watcher_replays_history_per_loop_iteration(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     turn = 0

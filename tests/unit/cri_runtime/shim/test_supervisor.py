@@ -1,4 +1,4 @@
-"""A supervisor's answers to requests that come too late, and what it hears of further processes."""
+"""A supervisor's responses to late requests, and how it tracks exec processes."""
 
 import asyncio
 import json
@@ -19,17 +19,17 @@ from cri_runtime.shim.supervisor import Supervisor
 from tests.unit.cri_runtime.shim.specs import specification
 
 FIRST, OTHER = 1 << 30, 1 << 31
-"""No process has such a number."""
+"""PIDs that no real process can have."""
 
 
 @pytest.fixture
 def supervisor() -> Iterator[Supervisor]:
-    home = HostNamespaces()
-    yield Supervisor(home, -1)
-    home.close()
+    namespaces = HostNamespaces()
+    yield Supervisor(namespaces, -1)
+    namespaces.close()
 
 
-def test_attaching_to_a_container_that_has_just_ended_leaves_no_descriptor(supervisor: Supervisor) -> None:
+def test_attaching_to_a_container_that_has_just_exited_leaks_no_descriptor(supervisor: Supervisor) -> None:
     read, write = os.pipe()
     request = {"op": "attach", "seq": 1, "container": "gone", "stdout": True, "stderr": False, "stdin": False}
     supervisor._on_request(request, [write])
@@ -38,21 +38,21 @@ def test_attaching_to_a_container_that_has_just_ended_leaves_no_descriptor(super
     os.close(read)
 
 
-def test_the_terminal_of_an_exec_that_nobody_waits_for_is_closed(supervisor: Supervisor) -> None:
-    """Its daemon hung, and the next one is there."""
+def test_the_terminal_of_an_abandoned_exec_is_closed(supervisor: Supervisor) -> None:
+    """The daemon that requested it hung, and a new daemon has connected."""
     connections = [socket.socketpair() for _ in range(2)]
     supervisor._adopt(connections[0][0])
-    terminal, ours, theirs = os.open("/dev/null", os.O_RDONLY), *socket.socketpair()
-    started = FIRST, ours
+    terminal, local, peer = os.open("/dev/null", os.O_RDONLY), *socket.socketpair()
+    started = FIRST, local
     supervisor._execs.append(Exec(supervisor._loop, {"exec": "x", "seq": 1}, started, supervisor._send, (terminal,)))
-    theirs.close()  # its program runs
+    peer.close()  # its program runs
     supervisor._adopt(connections[1][0])
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.fstat(terminal)
 
 
 def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervisor) -> None:
-    """Else a container that made its first process pass for another would never have ended, nor would its pod."""
+    """Otherwise a container whose init process posed as another would never exit, and neither would its pod."""
     codes: list[int] = []
     supervisor._execs.append(SimpleNamespace(ended=lambda pid, code: True))
     for name in ("one", "other"):
@@ -62,13 +62,13 @@ def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervi
 
 
 @pytest.mark.parametrize("said", [b"", messages.BORN])
-def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) -> None:
-    """Whatever somebody else says, who is no child of the supervisor."""
+def test_an_exec_that_is_killed_before_it_reports_its_pid_counts_as_exited(said: bytes) -> None:
+    """The exit of an unrelated process must not be mistaken for that of the exec."""
     reports: list[dict] = []
-    ours, theirs = status_socket()
-    theirs.sendall(said)
-    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: reports.append(message), ())
-    theirs.close()
+    local, peer = status_socket()
+    peer.sendall(said)
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
+    peer.close()
     assert not running.ended(OTHER, 137)
     assert running.ended(FIRST, 0)
     assert reports[1:] == [{"event": "exec_exited", "exec": "x", "exit_code": 137}]
@@ -78,19 +78,19 @@ def test_an_exec_that_is_killed_before_it_says_who_it_is_has_ended(said: bytes) 
     "said", [messages.BORN * 2, messages.HEADER.pack(5) + b'"seq"', messages.HEADER.pack(1 << 17) + b"[" * (1 << 17)]
 )
 def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(said: bytes) -> None:
-    """A process that may trace others can get hold of it."""
+    """A process that is allowed to trace others can obtain the socket."""
     reports: list[dict] = []
-    ours, theirs = status_socket()
-    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, ours), lambda message, *_: reports.append(message), ())
-    theirs.sendall(said)
+    local, peer = status_socket()
+    running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
+    peer.sendall(said)
     running._hearing.hear()
-    assert [answer["seq"] for answer in reports] == [1]
+    assert [response["seq"] for response in reports] == [1]
 
 
 @pytest.mark.root
 async def test_a_supervisor_can_quit_while_its_container_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel ends the first process of a process namespace after all others were reaped, which is the same
-    process's task."""
+    """The kernel lets the init process of a PID namespace exit only after all other processes are reaped, and the
+    supervisor itself must reap them."""
     monkeypatch.setattr(shim_client, "_kill", lambda _: pytest.fail("it did not quit"))
     for name in ("lower", "upper", "work", "shm", "state"):
         (tmp_path / name).mkdir()

@@ -1,4 +1,4 @@
-"""SPDY/3.1 framing: one end's codec against the other's, and against bytes that are none."""
+"""SPDY/3.1 framing: round trips between two codecs, and invalid input."""
 
 import zlib
 
@@ -22,23 +22,23 @@ from knarr.streams.spdy.link import SpdyLink
 
 
 def test_the_dictionary_is_spdy_3s() -> None:
-    """The draft's, by length and the checksum that every header stream carries."""
+    """It matches the draft's in length and in the checksum that every header stream carries."""
     assert (len(DICTIONARY), zlib.adler32(DICTIONARY)) == (1423, 0xE3C6A7C2)
 
 
 def test_every_frame_arrives_as_its_event() -> None:
-    here, there = Spdy(), Spdy()
+    sender, receiver = Spdy(), Spdy()
     frames = (
-        here.open(1, {"streamtype": "stdin"})
-        + here.open(3, {"streamtype": "error", "port": "80"}, fin=True)
-        + here.reply(2)
-        + here.data(1, b"hello")
-        + here.data(1, b"", fin=True)
-        + here.reset(3)
-        + here.ping(7)
-        + here.go_away()
+        sender.open(1, {"streamtype": "stdin"})
+        + sender.open(3, {"streamtype": "error", "port": "80"}, fin=True)
+        + sender.reply(2)
+        + sender.data(1, b"hello")
+        + sender.data(1, b"", fin=True)
+        + sender.reset(3)
+        + sender.ping(7)
+        + sender.go_away()
     )
-    assert list(there.feed(frames)) == [
+    assert list(receiver.feed(frames)) == [
         Opened(1, {"streamtype": "stdin"}),
         Opened(3, {"streamtype": "error", "port": "80"}, fin=True),
         Replied(2, {}),
@@ -51,14 +51,14 @@ def test_every_frame_arrives_as_its_event() -> None:
 
 
 @given(cuts=st.lists(st.integers(1, 40), min_size=1), values=st.lists(st.text(max_size=20), max_size=5))
-def test_frames_may_be_cut_anywhere(cuts: list[int], values: list[str]) -> None:
-    here, there = Spdy(), Spdy()
+def test_frames_may_be_split_anywhere(cuts: list[int], values: list[str]) -> None:
+    sender, receiver = Spdy(), Spdy()
     headers = {f"name{i}": value.replace("\0", "") for i, value in enumerate(values)}
-    frames = here.open(1, headers) + here.open(3, headers) + here.data(1, b"x" * 100)
+    frames = sender.open(1, headers) + sender.open(3, headers) + sender.data(1, b"x" * 100)
     events = []
     while frames:
         size = cuts.pop() if cuts else len(frames)
-        events += list(there.feed(frames[:size]))
+        events += list(receiver.feed(frames[:size]))
         frames = frames[size:]
     assert events == [Opened(1, headers), Opened(3, headers), Data(1, b"x" * 100)]
 
@@ -72,7 +72,7 @@ def test_a_data_frame_has_the_layout_of_the_draft() -> None:
     [
         b"\x80\x02\x00\x01\x00\x00\x00\x00",  # version 2
         b"\x80\x03\x00\x03\x00\x00\x00\x01\x00",  # RST_STREAM of one byte
-        b"\x80\x03\x00\x01\x00\x00\x00\x0e" + bytes(10) + b"junk",  # headers that are no zlib stream
+        b"\x80\x03\x00\x01\x00\x00\x00\x0e" + bytes(10) + b"junk",  # headers that are not a zlib stream
         b"\x00\x00\x00\x01\x00\xff\xff\xff",  # a data frame of 16 MiB
         b"GET / HTTP/1.1\r\n\r\n",
     ],
@@ -82,14 +82,14 @@ def test_input_that_is_not_spdy_is_refused(junk: bytes) -> None:
         list(Spdy().feed(junk))
 
 
-def test_a_header_block_that_swells_is_refused() -> None:
-    here, there = Spdy(), Spdy()
+def test_a_header_block_that_decompresses_too_far_is_refused() -> None:
+    sender, receiver = Spdy(), Spdy()
     with pytest.raises(SpdyError, match="too long"):
-        list(there.feed(here.open(1, {"x": "y" * 1_000_000})))
+        list(receiver.feed(sender.open(1, {"x": "y" * 1_000_000})))
 
 
 class Flood:
-    """A client that sends on a stream while the others are still to be opened, and leaves in the end."""
+    """A client that sends on one stream before it has opened the others, and then disconnects."""
 
     def __init__(self, size: int) -> None:
         self.left = size
@@ -101,10 +101,10 @@ class Flood:
         return data
 
     async def write(self, data: bytes) -> None:
-        """Nothing."""
+        """Discard the data."""
 
 
-async def test_a_client_that_does_not_open_its_streams_cannot_send_without_end() -> None:
+async def test_data_sent_before_all_streams_are_open_is_limited() -> None:
     assert await accept_channels(SpdyLink(Flood(EARLY_BYTES_MAX // 2)), {0}, 4) is None
     with pytest.raises(SpdyError, match="before"):
         await accept_channels(SpdyLink(Flood(EARLY_BYTES_MAX * 2)), {0}, 4)

@@ -1,4 +1,4 @@
-"""The consensus core, one sentence of the paper at a time."""
+"""The consensus core with a single voter, tested against the rules of the Raft paper."""
 
 import pytest
 from hypothesis import given
@@ -11,13 +11,13 @@ from raftstore.raft.quorum import Vote, committed_index, count_votes, majority
 from raftstore.raft.types import Entry, HardState
 
 
-def lone_node(log: RaftLog | None = None, state: HardState | None = None) -> Node:
+def single_node(log: RaftLog | None = None, state: HardState | None = None) -> Node:
     config = Config(id=1, voters=frozenset([1]), election_ticks=3)
     return Node(config, log or RaftLog((0, 0), []), state or HardState())
 
 
-def carry_out(node: Node) -> list[Entry]:
-    """Do what ``ready`` says until there is nothing left; returns what was applied."""
+def process_ready(node: Node) -> list[Entry]:
+    """Process each ``Ready`` until there is none left, and return the applied entries."""
     applied: list[Entry] = []
     while node.has_ready():
         ready = node.ready()
@@ -26,28 +26,28 @@ def carry_out(node: Node) -> list[Entry]:
     return applied
 
 
-def test_lone_voter_elects_itself_after_its_timeout() -> None:
-    node = lone_node()
+def test_single_voter_elects_itself_after_its_timeout() -> None:
+    node = single_node()
     node.tick()
     node.tick()
     assert node.role is Role.FOLLOWER
     node.tick()
-    carry_out(node)
+    process_ready(node)
     assert (node.role, node.leader, node.term) == (Role.LEADER, 1, 1)
 
 
 def test_leader_commits_an_entry_of_its_own_term_before_it_serves_reads() -> None:
-    node = lone_node()
+    node = single_node()
     node.campaign()
     assert node.read_index() is None
-    assert carry_out(node) == [Entry(1, 1, b"")]
+    assert process_ready(node) == [Entry(1, 1, b"")]
     assert node.read_index() == 1
 
 
 def test_nothing_is_committed_before_it_is_durable() -> None:
-    node = lone_node()
+    node = single_node()
     node.campaign()
-    carry_out(node)
+    process_ready(node)
     node.propose([b"a"])
     ready = node.ready()
     assert ready.entries == [Entry(2, 1, b"a")]
@@ -58,9 +58,9 @@ def test_nothing_is_committed_before_it_is_durable() -> None:
 
 
 def test_proposals_made_while_the_disk_works_form_the_next_batch() -> None:
-    node = lone_node()
+    node = single_node()
     node.campaign()
-    carry_out(node)
+    process_ready(node)
     node.propose([b"a"])
     first = node.ready()
     node.propose([b"b"])
@@ -71,8 +71,8 @@ def test_proposals_made_while_the_disk_works_form_the_next_batch() -> None:
     assert [entry.data for entry in second.entries] == [b"b", b"c"]
 
 
-def test_hard_state_is_handed_out_once() -> None:
-    node = lone_node()
+def test_hard_state_is_emitted_once() -> None:
+    node = single_node()
     node.campaign()
     ready = node.ready()
     assert ready.hard_state == HardState(term=1, vote=1, commit=0)
@@ -82,19 +82,19 @@ def test_hard_state_is_handed_out_once() -> None:
 
 def test_restarted_member_commits_what_its_disk_holds_by_an_entry_of_a_new_term() -> None:
     old = [Entry(5, 2, b"a"), Entry(6, 2, b"b")]
-    node = lone_node(RaftLog((4, 2), old, commit=5), HardState(term=2, vote=1, commit=5))
-    assert carry_out(node) == old[:1]
+    node = single_node(RaftLog((4, 2), old, commit=5), HardState(term=2, vote=1, commit=5))
+    assert process_ready(node) == old[:1]
     node.campaign()
     assert node.term == 3
-    assert carry_out(node) == [old[1], Entry(7, 3, b"")]
+    assert process_ready(node) == [old[1], Entry(7, 3, b"")]
 
 
 def test_follower_does_not_append() -> None:
     with pytest.raises(NoLeader):
-        lone_node().propose([b"a"])
+        single_node().propose([b"a"])
 
 
-def test_log_forgets_only_what_is_applied() -> None:
+def test_log_compacts_only_applied_entries() -> None:
     log = RaftLog((0, 0), [Entry(1, 1, b"a"), Entry(2, 1, b"b"), Entry(3, 2, b"c")], commit=2)
     log.applied_to(2)
     log.compact(2)

@@ -1,4 +1,4 @@
-"""The parts below the node, against the paper's sentences and naive twins."""
+"""The components below the node, tested against the Raft paper and naive reference implementations."""
 
 import ast
 from pathlib import Path
@@ -28,7 +28,7 @@ def follower(log: RaftLog, term: int = 5) -> Node:
     return Node(Config(2, frozenset({1, 2, 3})), log, HardState(term, 0, 0))
 
 
-def answers(node: Node) -> list[MsgAppResp]:
+def append_responses(node: Node) -> list[MsgAppResp]:
     ready = node.ready()
     node.advance(ready)
     return [m for m in ready.promises if isinstance(m, MsgAppResp)]
@@ -85,7 +85,7 @@ def test_any_two_configurations_in_a_row_share_a_voter_in_all_majorities(
 
 
 def one_group_bridges(before: ConfState, after: ConfState) -> bool:
-    """Some group of the one differs from some group of the other by one voter at most."""
+    """Whether some voter set of one configuration differs from some voter set of the other by at most one voter."""
     sides = [[group for group in (conf.voters, conf.outgoing) if group] for conf in (before, after)]
     return any(len(left ^ right) <= 1 for left in sides[0] for right in sides[1])
 
@@ -126,7 +126,7 @@ def test_one_voter_may_go_through_a_joint_configuration_too() -> None:
     assert not after.auto_leave
 
 
-def test_cluster_is_born_with_its_members_as_first_entry() -> None:
+def test_cluster_is_bootstrapped_with_its_members_as_first_entry() -> None:
     state, log = bootstrap([3, 1, 2], b"names")
     assert (state, len(log), log[0].kind) == (HardState(1, 0, 1), 1, EntryKind.CONF_CHANGE)
     assert bootstrap([1, 2, 3], b"names")[1] == log
@@ -161,7 +161,7 @@ def test_late_rejection_does_not_move_progress() -> None:
     assert progress.maybe_back_off(5, 1)
 
 
-def test_after_a_snapshot_the_probe_begins_behind_it() -> None:
+def test_probing_resumes_after_the_snapshot_index() -> None:
     progress = Progress(10, Inflights(8, 0))
     progress.become_snapshot(20)
     assert progress.is_paused
@@ -231,7 +231,7 @@ def test_log_that_ends_before_what_was_committed_is_refused() -> None:
     ],
     ids=["from the beginning", "behind the machine", "right after it", "of another past", "all older", "empty"],
 )
-def test_recovery_keeps_entries_that_follow_on_the_machine(
+def test_recovery_keeps_entries_that_follow_the_applied_index(
     applied: tuple[int, int], disk: list[Entry], kept: list[int]
 ) -> None:
     log = RaftLog.recover(applied, disk, 0)
@@ -251,7 +251,7 @@ def test_follower_commits_no_further_than_the_message_reaches() -> None:
 def test_follower_acknowledges_no_further_than_the_message_reaches() -> None:
     node = follower(RaftLog((0, 0), entries(1, 2, 2)))
     node.step(MsgApp(2, 1, 5, 0, 0, entries(1), 0))
-    assert answers(node)[0].index == 1
+    assert append_responses(node)[0].index == 1
 
 
 def test_late_message_does_not_shorten_the_log() -> None:
@@ -287,15 +287,15 @@ def test_change_that_is_not_applied_is_noticed() -> None:
         node.advance(node.ready())
 
 
-def test_member_that_knows_no_membership_does_not_stand() -> None:
+def test_member_without_a_configuration_does_not_campaign() -> None:
     node = Node(Config(2), RaftLog((0, 0), []), HardState())
     for _ in range(50):
         node.tick()
     assert (node.role, node.term) == (Role.FOLLOWER, 0)
 
 
-def test_lone_voter_leads_once_its_vote_is_durable() -> None:
-    """Else it could lead a term that it forgets, and another member that term again."""
+def test_single_voter_leads_once_its_vote_is_durable() -> None:
+    """Otherwise it could lead a term that it forgets in a crash, and another member could lead that term again."""
     conf = ConfState(frozenset({1}), frozenset({2}))
     node = Node(Config(1), RaftLog((0, 0), []), HardState(), conf)
     node.campaign()
@@ -341,9 +341,9 @@ PURE = {
 
 
 @pytest.mark.parametrize("name", ORDER)
-def test_core_imports_only_from_its_left_and_nothing_impure(name: str) -> None:
+def test_core_imports_only_lower_layers_and_pure_modules(name: str) -> None:
     source = (Path(node_module.__file__).parent / f"{name}.py").read_text()
     imports = {node.module for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ImportFrom)}
-    ours = {f"raftstore.raft.{left}" for left in ORDER[: ORDER.index(name)]} | {"raftstore.errors"}
-    assert imports <= ours | PURE
+    allowed = {f"raftstore.raft.{left}" for left in ORDER[: ORDER.index(name)]} | {"raftstore.errors"}
+    assert imports <= allowed | PURE
     assert not [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Import)]

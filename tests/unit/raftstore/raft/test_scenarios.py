@@ -1,24 +1,24 @@
-"""Scenarios as readable scripts: ``scenarios/*.txt``, commands and what they must print.
+"""Data-driven scenarios: each of ``scenarios/*.txt`` contains commands and their expected output.
 
-A script is a row of blocks, each one command per line, a line ``----``, and the output up to an empty line. Lines that
-begin with ``#`` explain. ``REWRITE=1 pytest`` puts in what is printed now: review it as a diff.
+A script is a sequence of blocks. Each has one command per line, a line ``----``, and the output up to an empty line.
+Lines that start with ``#`` are comments. ``REWRITE=1 pytest`` writes the current output: review it as a diff.
 
-Commands (members are numbers; what waits on the network is kept until it is delivered or lost)::
+Commands (members are numbers; a message stays pending until it is delivered or dropped)::
 
-    nodes 1 2 3 [learners=4,5] [option=value]   members born together; options are fields of Config
-    node 1 voters=1,2,3 terms=1,1,4 [term=5] [commit=2]   one member with a log of such terms
-    join 4                                   a member with nothing
+    nodes 1 2 3 [learners=4,5] [option=value]   bootstrap these members; options are fields of Config
+    node 1 voters=1,2,3 terms=1,1,4 [term=5] [commit=2]   one member whose log has these terms
+    join 4                                   a member with an empty log
     tick 1 10 | campaign 1 | propose 1 a b | read 1 7 | transfer 1 2 | compact 1 5 | unreachable 1 2 | tell 1 6
     change 1 +2 -3 ~4 [leave] [implicit] [explicit]   add voter, remove, add learner
-    ready 1                                  carry out one Ready, print it
-    save 1                                   carry out one Ready, but crash before its promises leave
-    install 1                                likewise, and before the log is written
-    deliver 2 [n] [1->2]                     step the messages that wait for 2 (the first n; those of 1)
-    lose 1->2                                forget the messages that wait
-    stabilize [1 2]                          carry out and deliver until nothing is left, print it
-    quiet stabilize                          likewise without printing
-    partition 1 | 2 3 | heal                 lose what would cross
-    restart 1                                from what is saved
+    ready 1                                  process one Ready and print it
+    save 1                                   process one Ready, but crash before its promises are sent
+    install 1                                the same, but crash before the log is written
+    deliver 2 [n] [1->2]                     step the pending messages for 2 (the first n; those from 1)
+    lose 1->2                                drop the pending messages
+    stabilize [1 2]                          process and deliver until nothing is left, and print it
+    quiet stabilize                          the same without printing
+    partition 1 | 2 3 | heal                 drop messages that cross the partition
+    restart 1                                restart from the saved state
     status | logs | progress 1               print
 """
 
@@ -50,7 +50,7 @@ def test_scenario(path: Path) -> None:
 
 
 def run(text: str) -> str:
-    """The script with the output that it has now."""
+    """Run the script, and return it with its actual output."""
     cluster, blocks = Cluster(), []
     for block in re.split(r"\n\n+", text.strip()):
         head = block.split("\n----")[0]
@@ -83,7 +83,7 @@ class Saved:
 
 
 class Cluster:
-    """Members and a network that does nothing by itself."""
+    """Members, and a network that delivers messages only on command."""
 
     def __init__(self) -> None:
         self.nodes: dict[int, Node] = {}
@@ -116,9 +116,9 @@ class Cluster:
 
     def do_nodes(self, *ids: str, learners: str = "", **options: str) -> None:
         self.__init__()  # type: ignore[misc]
-        born = bootstrap(int(id) for id in ids)
+        initial = bootstrap(int(id) for id in ids)
         for id in map(int, ids):
-            self._add(id, Saved(born[0], list(born[1])), options)
+            self._add(id, Saved(initial[0], list(initial[1])), options)
         self.do_stabilize()
         for id in filter(None, learners.split(",")):
             self._add(int(id), Saved(HardState(), []), options)
@@ -156,7 +156,7 @@ class Cluster:
         log = RaftLog.recover(disk.applied, disk.entries, disk.state.commit)
         self.nodes[int(id)] = Node(self.configs[int(id)], log, disk.state, disk.conf_state)
 
-    # -- asking --------------------------------------------------------------------------------------------------
+    # -- requests ------------------------------------------------------------------------------------------------
 
     def do_tick(self, id: str, count: str = "1") -> None:
         for _ in range(int(count)):
@@ -187,11 +187,11 @@ class Cluster:
     def do_change(self, id: str, *words: str) -> None:
         kinds = {"+": ChangeType.ADD_VOTER, "-": ChangeType.REMOVE, "~": ChangeType.ADD_LEARNER}
         changes = [Change(kinds[word[0]], int(word[1:])) for word in words if word[0] in kinds]
-        how = {"implicit": Transition.JOINT_IMPLICIT, "explicit": Transition.JOINT_EXPLICIT}
-        transition = next((how[word] for word in words if word in how), Transition.AUTO)
+        transitions = {"implicit": Transition.JOINT_IMPLICIT, "explicit": Transition.JOINT_EXPLICIT}
+        transition = next((transitions[word] for word in words if word in transitions), Transition.AUTO)
         self.nodes[int(id)].propose_conf_change(ConfChange(tuple(changes), transition))
 
-    # -- the shell -----------------------------------------------------------------------------------------------
+    # -- Ready and message delivery ------------------------------------------------------------------------------
 
     def do_ready(self, id: str, saves: bool = True, promises: bool = True) -> list[str]:
         node, disk = self.nodes[int(id)], self.disks[int(id)]
@@ -269,7 +269,7 @@ class Cluster:
     def do_heal(self) -> None:
         self.sides = []
 
-    # -- looking -------------------------------------------------------------------------------------------------
+    # -- inspection ----------------------------------------------------------------------------------------------
 
     def do_status(self) -> list[str]:
         return [

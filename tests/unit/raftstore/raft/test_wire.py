@@ -1,4 +1,4 @@
-"""Every message survives the wire."""
+"""Every message round-trips through the wire encoding."""
 
 import pytest
 
@@ -26,7 +26,7 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
-def test_message_survives_the_wire(message: m.Message) -> None:
+def test_message_round_trips(message: m.Message) -> None:
     data = wire.encode(message).SerializeToString()
     assert wire.decode(pb.Message.FromString(data)) == message
 

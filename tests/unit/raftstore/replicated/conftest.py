@@ -13,7 +13,7 @@ from raftstore.replicated.replica import Replica
 
 
 def free_addresses(count: int) -> list[str]:
-    """Addresses that nobody listens on."""
+    """Unused addresses."""
     return [f"127.0.0.1:{free_port()}" for _ in range(count)]
 
 
@@ -57,7 +57,7 @@ class Cluster:
         await node.stopped()
 
     async def leader(self) -> Replica:
-        """The node that leads; waits for one."""
+        """Wait for a leader and return it."""
         while True:
             for node in self.nodes.values():
                 if node.leader == node.address:

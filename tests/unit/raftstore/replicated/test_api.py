@@ -16,7 +16,7 @@ pytestmark = pytest.mark.timeout(60)
 
 @pytest.fixture(autouse=True)
 def configured(tmp_path: Path) -> Iterator[None]:
-    raftos.configure({"log_path": str(tmp_path), "heartbeat_interval": 0.15})  # leaders stay, on a busy machine
+    raftos.configure({"log_path": str(tmp_path), "heartbeat_interval": 0.15})  # keeps leaders stable on a busy host
     yield
     raftos.configure(raftos.config.default_settings())
 
@@ -34,7 +34,7 @@ async def node(addresses: Callable[[int], list[str]]) -> Any:
     await raftos.stop()
 
 
-def test_all_public_names_of_raftos_are_there() -> None:
+def test_all_public_names_of_raftos_exist() -> None:
     names = "Replicated ReplicatedDict ReplicatedList config configure register stop get_leader wait_until_leader"
     assert set(names.split()) <= set(raftos.__all__)
     assert raftos.serializers.JSONSerializer and raftos.serializers.MessagePackSerializer
@@ -112,7 +112,7 @@ async def test_the_wrong_kind_of_value_is_refused(node: str) -> None:
         await raftos.Replicated(name="x").set(object())
 
 
-async def test_callbacks_hear_of_leadership(addresses: Callable[[int], list[str]]) -> None:
+async def test_callbacks_are_called_on_leadership_changes(addresses: Callable[[int], list[str]]) -> None:
     led, followed = asyncio.Event(), asyncio.Event()
 
     async def on_leader() -> None:
@@ -129,25 +129,27 @@ async def test_callbacks_hear_of_leadership(addresses: Callable[[int], list[str]
 
 
 async def test_a_failing_callback_is_reported_and_harms_nothing(addresses: Callable[[int], list[str]]) -> None:
-    heard: asyncio.Queue[Any] = asyncio.Queue()
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: heard.put_nowait(context["exception"]))
+    errors: asyncio.Queue[Any] = asyncio.Queue()
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.put_nowait(context["exception"]))
 
     async def on_leader() -> None:
         raise ZeroDivisionError
 
     raftos.configure({"on_leader": on_leader})
     await raftos.register(*addresses(1), cluster=[])
-    assert isinstance(await heard.get(), ZeroDivisionError)
+    assert isinstance(await errors.get(), ZeroDivisionError)
     await raftos.Replicated(name="x").set(1)
     await raftos.stop()
 
 
-async def test_waiting_for_nobody_is_a_mistake() -> None:
+async def test_waiting_for_a_leader_requires_an_address() -> None:
     with pytest.raises(ValueError):
         await raftos.wait_until_leader(None)  # type: ignore[arg-type]
 
 
-async def test_another_key_is_kept_out(addresses: Callable[[int], list[str]], tmp_path: Path) -> None:
+async def test_a_node_with_a_different_key_cannot_participate(
+    addresses: Callable[[int], list[str]], tmp_path: Path
+) -> None:
     cluster = addresses(2)
     raftos.configure({"request_timeout": 1.0})
     await raftos.register(cluster[0], cluster=cluster)

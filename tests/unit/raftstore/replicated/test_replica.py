@@ -28,7 +28,7 @@ async def a_follower(cluster: Any) -> Replica:
 
 
 async def until(condition: Callable[[], bool]) -> None:
-    """Wait for what nothing tells us about."""
+    """Poll for a condition that has no event."""
     async with asyncio.timeout(30):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -78,7 +78,7 @@ async def test_values_survive_a_restart_of_all(cluster: Any) -> None:
     assert await (await cluster.leader()).read("x") == {"a": [1, None, "ü"]}
 
 
-async def test_a_node_that_was_away_for_long_gets_a_snapshot(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_that_is_far_behind_gets_a_snapshot(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHECKPOINT_BYTES", 10_000)
     monkeypatch.setattr(module, "KEPT_ENTRIES", 5)
     follower = await a_follower(cluster)
@@ -89,11 +89,11 @@ async def test_a_node_that_was_away_for_long_gets_a_snapshot(cluster: Any, monke
     for n in range(50):
         await leader.write(put([n, "x" * 1000]))
     others = [cluster.nodes[name] for name in cluster.names if name != away]
-    # Whoever leads must have forgotten what the node lacks.
+    # Every possible leader must have compacted the entries that the node lacks.
     await until(lambda: all(node._core.log.first_index > known + 1 for node in others))
     await cluster.start(away)
     assert await cluster.nodes[away].read("x") == [49, "x" * 1000]
-    # A read may be answered as soon as the snapshot is installed, while the disk has yet to begin the log anew.
+    # A read may be served as soon as the snapshot is installed, before the log on disk has been reset.
     await until(lambda: cluster.nodes[away]._files._generation == 1)
     await cluster.stop(away)
     await cluster.start(away)
@@ -141,7 +141,7 @@ async def test_without_a_majority_nothing_is_acknowledged(cluster: Any) -> None:
         await leader.read("x")
 
 
-async def test_a_lone_node_leads_at_once(addresses: Any, settings: Configuration) -> None:
+async def test_a_single_node_leads_immediately(addresses: Any, settings: Configuration) -> None:
     node = Replica(*addresses(1), [], settings)
     await node.start()
     await node.write(put(1))
@@ -167,13 +167,13 @@ async def test_another_cluster_is_refused(addresses: Any, settings: Configuratio
         await Replica(one, [two], settings).start()
 
 
-async def test_a_taken_port_is_an_error(cluster: Any, settings: Configuration, tmp_path: Any) -> None:
+async def test_a_port_in_use_is_an_error(cluster: Any, settings: Configuration, tmp_path: Any) -> None:
     settings.configure({"log_path": str(tmp_path / "other")})
     with pytest.raises(OSError, match="in use"):
         await Replica(cluster.names[0], cluster.names, settings).start()
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", ":80", "host:", "host:0", "host:99999", "host:http"])
-def test_an_address_that_cannot_be_is_named(address: str, settings: Configuration) -> None:
+def test_an_invalid_address_is_refused(address: str, settings: Configuration) -> None:
     with pytest.raises(Misconfigured, match="host:port"):
         Replica(address, [], settings)
