@@ -1,4 +1,4 @@
-"""The demo is the test of the main job: its own checks, ten steps of them, and its proof that nothing is left."""
+"""The demo tests the main workflow: ten steps with their own checks, and a final check for leaks."""
 
 import os
 import shutil
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(400)]
-USERS = {
+USER_ENVIRONMENT = {
     "CONTAINER_RUNTIME_ENDPOINT": "unix:///nonexistent",
     **dict.fromkeys(("http_proxy", "https_proxy"), "127.0.0.1:1"),
 }
@@ -20,7 +20,7 @@ USERS = {
 
 @pytest.fixture
 def state_dir() -> Iterator[Path]:
-    """A short path, because sockets lie below it."""
+    """A short path, because it contains Unix sockets."""
     directory = Path(tempfile.mkdtemp(prefix="knarr-demo-", dir="/tmp"))
     yield directory
     shutil.rmtree(directory, ignore_errors=True)
@@ -28,16 +28,16 @@ def state_dir() -> Iterator[Path]:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_the_demo_succeeds_and_leaves_nothing(state_dir: Path) -> None:
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "ctl", "--state-dir", str(state_dir), "demo"],
-        env={**os.environ, **USERS},
+        env={**os.environ, **USER_ENVIRONMENT},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
         timeout=380,
     )
-    assert done.returncode == 0, done.stdout
-    assert "All 10 steps passed" in done.stdout
-    assert f"nothing is left outside {state_dir}" in done.stdout
+    assert result.returncode == 0, result.stdout
+    assert "All 10 steps passed" in result.stdout
+    assert f"nothing is left outside {state_dir}" in result.stdout
     assert not state_dir.exists()

@@ -1,6 +1,6 @@
-"""knarr in its own containers, of the image that the project's Dockerfile describes.
+"""knarr inside its own containers, using the image from the project's Dockerfile.
 
-The image gets knarr by mounts, in place of its step with pip. ``make test-image`` builds it whole, on Debian 13.
+knarr is mounted into the image instead of installed with pip. ``make test-image`` builds the full image on Debian 13.
 """
 
 import json
@@ -19,9 +19,9 @@ from machines import wait_for
 from ordinary import PROJECT, Computer
 from versions.interpreters import debian_root
 
-IS_WHOLE = bool(os.environ.get("KNARR_TEST_IMAGE"))
+IS_FULL_RUN = bool(os.environ.get("KNARR_TEST_IMAGE"))
 PROGRAMS = ["python3", "curl", "newuidmap", "newgidmap", "setcap", "chmod", "chown", "mkdir", "sleep"]
-UNCONFINED = [f"--security-opt={each}=unconfined" for each in ("seccomp", "apparmor", "systempaths")]
+UNCONFINED = [f"--security-opt={option}=unconfined" for option in ("seccomp", "apparmor", "systempaths")]
 README = """
 ctl image from-host python3 --tag python:host
 ctl image build -t kubia:v1 "$(ctl example)"
@@ -33,27 +33,27 @@ CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 
 pytestmark = [
     pytest.mark.root,
     pytest.mark.xdist_group("nested"),
-    pytest.mark.timeout(1800 if IS_WHOLE else 300),
+    pytest.mark.timeout(1800 if IS_FULL_RUN else 300),
     pytest.mark.skipif(os.geteuid() != 0 or not all(map(shutil.which, PROGRAMS)), reason=f"needs root and {PROGRAMS}"),
 ]
 
 
 class Host:
-    """A computer whose root has the image ``knarr``."""
+    """A host on which root has the image ``knarr``."""
 
     def __init__(self, computer: Computer) -> None:
         self.computer = computer
         self._mounts: list[str] = []
 
     def run(self, *words: str, **more: object) -> "subprocess.CompletedProcess[str]":
-        there = ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
+        nsenter = ["nsenter", "-t", str(self.computer.pid), "-n", "-m"]
         ctl = [sys.executable, "-P", "-m", "ctl", "--state-dir", str(self.computer.directory / "x")]
-        return subprocess.run([*there, *ctl, *words], capture_output=True, text=True, check=False, **more)
+        return subprocess.run([*nsenter, *ctl, *words], capture_output=True, text=True, check=False, **more)
 
     def ctl(self, *words: str, **more: object) -> str:
-        done = self.run(*words, **more)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout + done.stderr
+        result = self.run(*words, **more)
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout + result.stderr
 
     def build_with_mounts(self) -> None:
         libraries = ["libstdc++.so.6", "libgcc_s.so.1", "librt.so.1", "libpthread.so.0", "libdl.so.2"]  # for wheels
@@ -62,7 +62,7 @@ class Host:
         steps = [line for line in (PROJECT / "Dockerfile").read_text().splitlines() if "pip install" not in line]
         steps.append("RUN chmod o+x /root")  # Python or the project may be mounted there
         self.ctl("image", "build", "-t", "knarr", "--build-arg=BASE=base", "-", input="\n".join(steps))
-        self._mounts = [f"--volume={each}:{each}:ro" for each in {str(PROJECT), sys.prefix, sys.base_prefix} - {"/usr"}]
+        self._mounts = [f"--volume={path}:{path}:ro" for path in {str(PROJECT), sys.prefix, sys.base_prefix} - {"/usr"}]
         self._mounts.append(f"--env=PATH={sys.prefix}/bin:/usr/local/bin:/usr/bin:/bin")
 
     def build_whole(self) -> None:
@@ -81,7 +81,7 @@ class Host:
         """The container ``inner`` with its default command. Its cluster is up in the block."""
         self.ctl("container", "run", "-d", "--name=inner", *self._mounts, *flags, "knarr")
         try:
-            yield self.sh("ctl up")  # it waits for that of the default command, or is faster
+            yield self.sh("ctl up")  # waits for the default command's 'ctl up', or runs before it
         finally:
             print(self.run("container", "logs", "inner"))
             self.ctl("container", "rm", "-f", "-v", "inner")
@@ -92,7 +92,7 @@ class Host:
     def problems(self) -> dict[str, str]:
         """The remedy for each error that the doctor finds in the container."""
         findings = json.loads(self.sh("ctl doctor -o json || true"))["findings"]
-        return {each["check"]: each["remedy"] for each in findings if each["level"] == "error"}
+        return {finding["check"]: finding["remedy"] for finding in findings if finding["level"] == "error"}
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +100,7 @@ def host() -> Iterator[Host]:
     with Computer() as computer:
         host = Host(computer)
         try:
-            host.build_whole() if IS_WHOLE else host.build_with_mounts()
+            host.build_whole() if IS_FULL_RUN else host.build_with_mounts()
             yield host
         finally:
             host.ctl("down", "--purge")
@@ -126,7 +126,7 @@ def test_a_user_follows_the_readme_in_a_container_without_privileges(host: Host)
         assert host.sh(who).startswith("999\n")
 
 
-def test_a_plain_container_has_images_and_a_control_plane_and_says_why_nothing_runs(host: Host) -> None:
+def test_a_plain_container_has_images_and_a_control_plane_and_explains_why_nothing_runs(host: Host) -> None:
     with host.container() as printed:
         wait_for(lambda: "the cluster has no node" in printed + host.ctl("container", "logs", "inner"))
         assert "--privileged" in host.problems()["place-rights"]

@@ -1,6 +1,6 @@
-"""A user without any right follows the README, with subordinate ids and with one id.
+"""An unprivileged user follows the README, with subordinate IDs and with a single ID.
 
-Usually the user finds knarr installed. ``make test-rootless`` lets them install it with pip, on Debian 12 and 13.
+By default knarr is already installed. With ``make test-rootless`` the user installs it with pip, on Debian 12 and 13.
 """
 
 import json
@@ -23,7 +23,7 @@ from ordinary import PROJECT, ROUTER, USER, Computer
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 
-IS_WHOLE = bool(os.environ.get("KNARR_TEST_ROOTLESS"))
+IS_FULL_RUN = bool(os.environ.get("KNARR_TEST_ROOTLESS"))
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
@@ -32,17 +32,17 @@ TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
-    pytest.mark.timeout(1800 if IS_WHOLE else 400),
+    pytest.mark.timeout(1800 if IS_FULL_RUN else 400),
     pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
 ]
 
 
 class User(Computer):
-    """A computer, and what its user does there."""
+    """A host, with helpers for the commands that its user runs."""
 
     def sh(self, script: str) -> str:
-        done = self.run("sh", "-ec", f"cd\n{script}")
-        return done.stdout + done.stderr
+        result = self.run("sh", "-ec", f"cd\n{script}")
+        return result.stdout + result.stderr
 
     def start(self, name: str, program: str, container: dict | None = None, **spec: object) -> None:
         """Create a pod that runs a Python program."""
@@ -52,7 +52,7 @@ class User(Computer):
         self.run("ctl", "create", "-f", "-", input=json.dumps(pod))
 
     def output(self, name: str, program: str, container: dict | None = None, **spec: object) -> str:
-        """The output of a pod that runs a Python program to its end."""
+        """Run a Python program in a pod until it exits, and return its output."""
         self.start(name, program, container, **spec)
         self.ctl(
             "wait", f"pod/{name}", "--for=jsonpath={.status.containerStatuses[0].state.terminated}", "--timeout=90s"
@@ -63,29 +63,31 @@ class User(Computer):
         return self.run("ctl", "why", f"pod/{name}", check=False).stdout
 
     def processes(self) -> list[str]:
-        """The command lines of all processes of the user, on any computer, that name this one."""
-        listed = subprocess.run(["ps", "-ww", "-o", "args=", "-u", str(USER)], capture_output=True, text=True)
-        return [line for line in listed.stdout.splitlines() if str(self.home) in line]
+        """Return the command lines of the user's processes that refer to this host's home directory."""
+        result = subprocess.run(["ps", "-ww", "-o", "args=", "-u", str(USER)], capture_output=True, text=True)
+        return [line for line in result.stdout.splitlines() if str(self.home) in line]
 
 
 class OnDebian(User):
-    """The computer's root file system is Debian's, and the user has the source and the wheels of the dependencies."""
+    """A host with a Debian root file system, where the user has the source and the wheels of the dependencies."""
 
     def __init__(self, suite: str, has_ids: bool) -> None:
         super().__init__(has_ids=has_ids)
-        more = ["python3-distutils"] if suite == "bookworm" else []  # debootstrap misses this dependency of venv
-        self._root = debian_root(DEBIANS[suite], suite, f"rootless-{suite}", "uidmap", "curl", *more)
+        extra_packages = (
+            ["python3-distutils"] if suite == "bookworm" else []
+        )  # debootstrap misses this dependency of venv
+        self._root = debian_root(DEBIANS[suite], suite, f"rootless-{suite}", "uidmap", "curl", *extra_packages)
         project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
         download = [sys.executable, "-m", "pip", "download", "-q", f"--python-version={DEBIANS[suite]}"]
         for needed in (project["project"]["dependencies"], project["build-system"]["requires"]):
-            words = [*download, "--only-binary=:all:", "-d", self._root / "wheels", *needed]
-            subprocess.run(words, check=True, env=surroundings.with_proxies())
+            argv = [*download, "--only-binary=:all:", "-d", self._root / "wheels", *needed]
+            subprocess.run(argv, check=True, env=surroundings.with_proxies())
 
     def _passages(self) -> list[str]:
         shutil.copytree(PROJECT, self.home / "source", ignore=NO_SOURCE)
-        here = self.directory
+        directory = self.directory
         return [
-            f"chown -R {USER}:{USER} {self.home}; cd {here}; mkdir root upper work; cp -r etc upper",
+            f"chown -R {USER}:{USER} {self.home}; cd {directory}; mkdir root upper work; cp -r etc upper",
             f"mount -t overlay -o lowerdir={self._root},upperdir=upper,workdir=work debian root; cd root",
             f"mkdir -p .before .{self.home}; mount --bind {self.home} .{self.home}",
             'for place in dev proc sys run; do mount --rbind "/$place" "$place"; done',
@@ -116,7 +118,7 @@ def following_the_readme(user: User) -> Iterator[User]:
         assert not (user.home / STATE).exists()
 
 
-@pytest.fixture(scope="module", params=DEBIANS if IS_WHOLE else ["here"])
+@pytest.fixture(scope="module", params=DEBIANS if IS_FULL_RUN else ["here"])
 def system(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -124,18 +126,18 @@ def system(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def many(system: str) -> Iterator[User]:
     """A user with subordinate ids."""
-    with following_the_readme(OnDebian(system, True) if IS_WHOLE else User()) as user:
+    with following_the_readme(OnDebian(system, True) if IS_FULL_RUN else User()) as user:
         yield user
 
 
 @pytest.fixture(scope="module")
 def one(system: str) -> Iterator[User]:
-    """A user without them."""
-    with following_the_readme(OnDebian(system, False) if IS_WHOLE else User(has_ids=False)) as user:
+    """A user without subordinate IDs."""
+    with following_the_readme(OnDebian(system, False) if IS_FULL_RUN else User(has_ids=False)) as user:
         yield user
 
 
-def test_the_readmes_service_answers_on_localhost(many: User, one: User) -> None:
+def test_the_readmes_service_responds_on_localhost(many: User, one: User) -> None:
     for user in (many, one):
         assert "You've hit kubia" in user.sh(f"{CURL} localhost:8080")
 
@@ -153,7 +155,7 @@ def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
     many.ctl("delete", "gateway/main")
 
 
-def test_the_differences_are_told_once(many: User, one: User) -> None:
+def test_the_rootless_limitations_are_reported_once(many: User, one: User) -> None:
     assert "runs without root" in many.told and "Limits are best effort" in many.told
     assert "one user ID" in one.told and "one user ID" not in many.told
     assert "note:" not in one.sh("ctl up; ctl status")
@@ -177,12 +179,12 @@ def test_a_pod_has_its_user_and_reads_its_volumes(many: User, one: User) -> None
     assert one.output("user", program, securityContext=context) == "1000 3000"
 
 
-def test_a_user_beyond_the_ids_is_refused_with_the_remedy(many: User) -> None:
+def test_an_unmapped_uid_is_rejected_with_a_remedy(many: User) -> None:
     many.start("beyond", "", securityContext={"runAsUser": 1_000_000})
     wait_for(lambda: "/etc/subuid" in many.why("beyond"))
 
 
-def test_a_pod_with_users_of_its_own_has_a_range_of_the_subordinate_ids(many: User, one: User) -> None:
+def test_a_pod_with_a_user_namespace_gets_a_range_of_subordinate_ids(many: User, one: User) -> None:
     program = f"open('{TOKEN}'); open('/usr/new', 'w'); print(*open('/proc/self/uid_map').read().split())"
     context = {"runAsUser": 0}  # the token's file is for this user alone
     assert many.output("first", program, hostUsers=False, securityContext=context) == "0 1 65536"
@@ -209,20 +211,20 @@ def test_the_containers_of_a_pod_share_its_memory_limit(one: User) -> None:
     assert re.search(r"shared +1/2 +OOMKilled", one.ctl("get", "pods"))
 
 
-def test_no_process_outlives_a_container_that_shares_the_machines_processes(one: User) -> None:
+def test_no_process_outlives_a_host_pid_container(one: User) -> None:
     program = "import os, time\nif pid := os.fork(): print(pid)\nelse: os.setsid(); time.sleep(999)"
     orphan = one.output("host", program, hostPID=True, hostNetwork=True)
     wait_for(lambda: not Path("/proc", orphan).exists())
 
 
-def test_exec_and_debug_work_in_a_pod_that_shares_the_machines_processes(many: User) -> None:
+def test_exec_and_debug_work_in_a_host_pid_pod(many: User) -> None:
     many.start("shared", "import time; time.sleep(999)", hostPID=True)
     many.ctl("wait", "pod/shared", "--for=condition=Ready", "--timeout=90s")
     command = ["--", "python3", "-c", "import os; print(os.readlink('/proc/self/ns/pid'))"]
-    machines = f"{Path('/proc/self/ns/pid').readlink()}\n"
-    assert many.ctl("exec", "shared", *command) == machines
+    host_namespace = f"{Path('/proc/self/ns/pid').readlink()}\n"
+    assert many.ctl("exec", "shared", *command) == host_namespace
     many.ctl("debug", "shared", "--image=python:host", "--target=c", "-c", "debugger", *command)
-    wait_for(lambda: many.run("ctl", "logs", "shared", "-c", "debugger", check=False).stdout == machines)
+    wait_for(lambda: many.run("ctl", "logs", "shared", "-c", "debugger", check=False).stdout == host_namespace)
 
 
 def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user(many: User, one: User) -> None:
@@ -234,11 +236,11 @@ def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user
     lines = [
         "FROM python:host",
         "COPY --chown=77 app.py /app",
-        *(f"RUN {json.dumps(['python3', '-c', each])}" for each in steps),
+        *(f"RUN {json.dumps(['python3', '-c', step])}" for step in steps),
     ]
     for user, owner in ((many, 77), (one, 0)):
-        done = user.run("sh", "-c", 'ctl image build -f - "$(ctl example)"', input="\n".join(lines))
-        assert f"has ['new'] {owner}" in done.stdout + done.stderr
+        result = user.run("sh", "-c", 'ctl image build -f - "$(ctl example)"', input="\n".join(lines))
+        assert f"has ['new'] {owner}" in result.stdout + result.stderr
 
 
 def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> None:
@@ -249,7 +251,7 @@ def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> No
     assert "You've hit" in many.sh(f"ctl container unpause web; {CURL} localhost:8081; ctl container rm -f web")
 
 
-@pytest.mark.skipif(IS_WHOLE or not shutil.which("docker"), reason="needs docker's command")
+@pytest.mark.skipif(IS_FULL_RUN or not shutil.which("docker"), reason="needs docker's command")
 def test_docker_runs_a_container(one: User) -> None:
     script = """eval "$(ctl env)"; docker -H "${DOCKER_HOST:?}" run --rm -u 33 python:host python3 -c '%s'"""
     assert one.sh(script % "import os; print(os.getuid())").startswith("33\n")
@@ -264,40 +266,40 @@ def test_a_container_joins_the_namespaces_of_another(one: User) -> None:
     one.ctl("container", "rm", "-f", "donor")
 
 
-@pytest.mark.skipif(not IS_WHOLE, reason="make test-rootless")
-def test_the_demo_and_a_cluster_of_a_program_run_beside_the_users_own(one: User) -> None:
+@pytest.mark.skipif(not IS_FULL_RUN, reason="make test-rootless")
+def test_the_demo_and_a_python_api_cluster_run_alongside_the_users_cluster(one: User) -> None:
     assert "All 10 steps passed" in one.sh("ctl demo")
     program = "import knarr\nwith knarr.Cluster(nodes=2) as cluster: print(len(cluster.get('nodes')['items']))"
     assert one.run("python", "-c", program).stdout == "2\n"
 
 
-def test_the_cluster_goes_on_when_the_holder_of_its_namespaces_is_killed(one: User) -> None:
-    holder = json.loads((one.home / STATE / "rootless.json").read_text())["pid"]
-    assert str(one.home).encode() in Path(f"/proc/{holder}/cmdline").read_bytes()
-    os.kill(holder, signal.SIGKILL)
+def test_the_cluster_survives_a_killed_namespace_keeper(one: User) -> None:
+    keeper = json.loads((one.home / STATE / "rootless.json").read_text())["pid"]
+    assert str(one.home).encode() in Path(f"/proc/{keeper}/cmdline").read_bytes()
+    os.kill(keeper, signal.SIGKILL)
     wait_for(lambda: not any("ctl.outside" in line for line in one.processes()))
     assert "already up" in one.ctl("up")
     assert "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
 
 
-def test_a_cluster_whose_sockets_were_removed_starts_anew_without_its_old_processes(one: User) -> None:
+def test_a_cluster_whose_sockets_were_removed_restarts_without_its_old_processes(one: User) -> None:
     before = re.findall(r'"pid": ([1-9]\d+)', one.sh("ctl cri inspect $(ctl cri ps -q)"))
     one.sh(f"rm -r {STATE}/run; ctl up")
     assert before and "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
     assert not any(Path("/proc", pid).exists() for pid in before)
 
 
-def test_root_is_kept_from_the_users_cluster(one: User) -> None:
+def test_root_is_refused_access_to_the_users_cluster(one: User) -> None:
     ctl = ["nsenter", "-t", str(one.pid), "-n", sys.executable, "-m", "ctl", f"--state-dir={one.home / STATE}"]
-    done = subprocess.run([*ctl, "down"], capture_output=True, text=True, check=False)
-    assert done.returncode == 1 and "use it as its user" in done.stderr
+    result = subprocess.run([*ctl, "down"], capture_output=True, text=True, check=False)
+    assert result.returncode == 1 and "use it as its user" in result.stderr
 
 
-@pytest.mark.skipif(IS_WHOLE, reason="Debian has no knarr for root")
-def test_a_machine_without_root_joins_roots_cluster_on_its_link_and_their_pods_reach_each_other() -> None:
+@pytest.mark.skipif(IS_FULL_RUN, reason="Debian has no knarr for root")
+def test_a_rootless_host_joins_a_rootful_cluster_and_their_pods_reach_each_other() -> None:
     with User() as user:
         other = user.hold(["nsenter", "-t", str(user.world), "-n", "unshare", "--mount"], "mount -t tmpfs run /run")
-        there = [
+        root_ctl = [
             "nsenter",
             "-t",
             str(other),
@@ -309,8 +311,8 @@ def test_a_machine_without_root_joins_roots_cluster_on_its_link_and_their_pods_r
             f"--state-dir={user.directory}/x",
         ]
 
-        def ctl(*words: str) -> str:
-            return subprocess.run([*there, *words], stdout=subprocess.PIPE, text=True, check=True).stdout
+        def ctl(*args: str) -> str:
+            return subprocess.run([*root_ctl, *args], stdout=subprocess.PIPE, text=True, check=True).stdout
 
         try:
             ctl("up", "--node-name=root", f"--node-ip={ROUTER}")
@@ -319,14 +321,14 @@ def test_a_machine_without_root_joins_roots_cluster_on_its_link_and_their_pods_r
             user.ctl("image", "from-host", "python3", "--tag", "python:host")
             assert ctl("get", "nodes", "-l", "knarr.dev/rootless", "-o", "name") == "node/user\n"
             for node in ("root", "user"):
-                placed = json.dumps({"spec": {"nodeName": node}})
+                overrides = json.dumps({"spec": {"nodeName": node}})
                 server = ["--command", "--", "python3", "-m", "http.server"]
-                ctl("run", node, "--image=python:host", "--restart=Never", f"--overrides={placed}", *server)
+                ctl("run", node, "--image=python:host", "--restart=Never", f"--overrides={overrides}", *server)
             ctl("wait", "pod/root", "pod/user", "--for=condition=Ready", "--timeout=90s")
             for client, server in (("root", "user"), ("user", "root")):
                 address = ctl("get", "pod", server, "-o", "jsonpath={.status.podIP}")
                 get = f"import urllib.request as u; u.urlopen('http://{address}:8000' + u.__file__, timeout=5).read()"
-                call = [*there, "exec", client, "--", "python3", "-c", get]
+                call = [*root_ctl, "exec", client, "--", "python3", "-c", get]
                 wait_for(lambda call=call: not subprocess.run(call, check=False).returncode)
             user.ctl("leave")
             wait_for(lambda: not user.processes())

@@ -1,4 +1,4 @@
-"""A cluster without root, and with neither pasta nor slirp4netns, as its user and the world see it."""
+"""A rootless cluster with neither pasta nor slirp4netns, as seen by its user and by external hosts."""
 
 import json
 import os
@@ -27,19 +27,19 @@ DNSServer(ZoneResolver("far.test. 60 A {FAR}"), "127.0.0.53", 53).start()
 FETCH = ["python3", "-c", "import urllib.request as u; print(u.urlopen('http://far.test:5000/v2/').status)"]
 
 
-def at(pid: int, *command: str) -> list[str]:
+def in_netns(pid: int, *command: str) -> list[str]:
     return ["nsenter", "-t", str(pid), "-n", *command]
 
 
 @pytest.fixture(scope="module")
 def computer() -> Iterator[Computer]:
-    """It has a name server and a registry on its loopback, and the world has the registry ``far.test:5000``."""
+    """A host with a name server and a registry on its loopback, and an external registry at ``far.test:5000``."""
     with Computer() as computer, ExitStack() as stack:
         registry = [sys.executable, "-m", "cri_runtime.registry", "--pushes=everybody"]
         for argv in (
-            at(computer.pid, sys.executable, "-c", NAME_SERVER),
-            at(computer.pid, *registry, f"--root={computer.directory}/near", "--listen=127.0.0.1:5001"),
-            at(computer.world, *registry, f"--root={computer.directory}/far", f"--listen={FAR}:5000"),
+            in_netns(computer.pid, sys.executable, "-c", NAME_SERVER),
+            in_netns(computer.pid, *registry, f"--root={computer.directory}/near", "--listen=127.0.0.1:5001"),
+            in_netns(computer.world, *registry, f"--root={computer.directory}/far", f"--listen={FAR}:5000"),
         ):
             stack.callback(stack.enter_context(subprocess.Popen(argv)).kill)
         stack.callback(computer.ctl, "down", "--purge")
@@ -48,32 +48,32 @@ def computer() -> Iterator[Computer]:
             file.write('\n["far.test:5000"]\ninsecure = true\n')
         computer.ctl("image", "from-host", "python3", "--tag", "python:host")
         computer.ctl("image", "build", "-t", "kubia:v1", computer.ctl("example").strip())
-        for place in ("localhost:5001", f"{FAR}:5000"):
-            computer.run(*CURL, f"{place}/v2/")
+        for address in ("localhost:5001", f"{FAR}:5000"):
+            computer.run(*CURL, f"{address}/v2/")
         yield computer
 
 
-def answers_here_and_to_the_world(computer: Computer, port: str) -> bool:
-    far = subprocess.check_output(at(computer.world, *CURL, f"{ADDRESS}:{port}"), text=True)
-    return "You've hit" in far and "You've hit" in computer.run(*CURL, f"localhost:{port}").stdout
+def responds_locally_and_externally(computer: Computer, port: str) -> bool:
+    external = subprocess.check_output(in_netns(computer.world, *CURL, f"{ADDRESS}:{port}"), text=True)
+    return "You've hit" in external and "You've hit" in computer.run(*CURL, f"localhost:{port}").stdout
 
 
-def test_a_load_balancer_and_its_node_port_answer(computer: Computer) -> None:
+def test_a_load_balancer_and_its_node_port_respond(computer: Computer) -> None:
     computer.ctl("run", "kubia", "--image=kubia:v1", "--port=8080")
     computer.ctl("expose", "rc", "kubia", "--type=LoadBalancer")
     assert "You've hit kubia" in computer.run(*CURL, "localhost:8080").stdout
     port = computer.ctl("get", "service", "kubia", "-o", "jsonpath={.spec.ports[0].nodePort}")
-    assert answers_here_and_to_the_world(computer, port)
+    assert responds_locally_and_externally(computer, port)
 
 
-def test_a_published_port_answers_and_one_that_the_machine_has_is_refused(computer: Computer) -> None:
+def test_a_published_port_responds_and_a_port_in_use_on_the_host_is_refused(computer: Computer) -> None:
     computer.ctl("container", "run", "-d", "--stop-timeout=0", "-p", "8081:8080", "kubia:v1")
-    assert answers_here_and_to_the_world(computer, "8081")
+    assert responds_locally_and_externally(computer, "8081")
     taken = computer.run("ctl", "container", "run", "-d", "-p", "5001:8080", "kubia:v1", check=False)
     assert "address already in use" in taken.stderr
 
 
-def test_a_pod_resolves_a_name_by_the_machines_server_and_reaches_the_world(computer: Computer) -> None:
+def test_a_pod_uses_the_hosts_name_server_and_reaches_external_hosts(computer: Computer) -> None:
     run = ["ctl", "run", "fetch", "-i", "--restart=Never", "--image=python:host", "--", *FETCH]
     assert "200" in computer.run(*run, stdin=subprocess.DEVNULL).stdout
 
@@ -89,12 +89,12 @@ def test_only_the_clusters_user_may_push_to_its_registry(computer: Computer) -> 
     for user, status in ((USER, "202"), (USER + 1, "403")):
         push = ["curl", "-sI", "-XPOST", "localhost:5000/v2/a/blobs/uploads/"]
         assert (
-            subprocess.check_output(at(computer.pid, "setpriv", f"--reuid={user}", *push), text=True).split()[1]
+            subprocess.check_output(in_netns(computer.pid, "setpriv", f"--reuid={user}", *push), text=True).split()[1]
             == status
         )
 
 
-def test_the_users_browser_signs_in_to_the_page(computer: Computer) -> None:
+def test_the_users_browser_signs_in_to_the_web_ui(computer: Computer) -> None:
     page, _, secret = computer.run("env", "DISPLAY=:0", "BROWSER=true", "ctl", "ui").stdout.split()[0].partition("#")
     assert json.loads(computer.run("curl", "-s", "--data-raw", secret, f"{page}session").stdout)["token"]
 

@@ -1,4 +1,4 @@
-"""A whole cluster for the tests of this folder: brought up once, in a directory, on ports and networks of its own."""
+"""A full cluster for the tests in this directory, with its own state directory, ports and networks."""
 
 import json
 import os
@@ -35,10 +35,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 class Cluster(lab.Cluster):
-    """The product's own, and what tests do to its processes."""
+    """The product's ``Cluster``, with helpers that let tests kill its processes."""
 
     preloads = False
-    """Whether ``ctl`` is forked from a process that has imported it, which saves half a second of a processor."""
+    """Whether ``ctl`` is forked from a process that has already imported it, which saves half a second of CPU time."""
 
     def run(self, *words: str, stdin: str | None = None, timeout_s: float = 120) -> "subprocess.CompletedProcess[str]":
         """See ``ctl.lab.cluster``."""
@@ -51,22 +51,22 @@ class Cluster(lab.Cluster):
         return int(json.loads(self.layout.pid_file(component).read_text())["pid"])
 
     def kill(self, *components: str) -> None:
-        """SIGKILL them, and wait until they are gone: until then the next ``ctl`` could find them running."""
-        ends = [os.pidfd_open(self.pid(component)) for component in components]
-        for end in ends:
-            signal.pidfd_send_signal(end, signal.SIGKILL)
-        for end in ends:
-            select.select([end], [], [])
-            os.close(end)
+        """SIGKILL the components and wait until they have exited, so that the next ``ctl`` cannot find them running."""
+        pidfds = [os.pidfd_open(self.pid(component)) for component in components]
+        for pidfd in pidfds:
+            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+        for pidfd in pidfds:
+            select.select([pidfd], [], [])
+            os.close(pidfd)
 
 
 def until(look: Callable[[], T | None], what: str, deadline_s: float = 60) -> T:
-    """Look until there is something to see."""
-    ends = time.monotonic() + deadline_s
-    while (seen := look()) is None:
-        assert time.monotonic() < ends, f"not within {deadline_s} s: {what}"
+    """Poll until ``look`` returns a value other than None."""
+    deadline = time.monotonic() + deadline_s
+    while (result := look()) is None:
+        assert time.monotonic() < deadline, f"not within {deadline_s} s: {what}"
         time.sleep(0.2)
-    return seen
+    return result
 
 
 @pytest.fixture(scope="session")
@@ -77,7 +77,7 @@ def eventually() -> Callable[..., Any]:
 
 @pytest.fixture(scope="session")
 def images(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the first cluster leaves its images for the next ones. To pack Python takes 5 s of a processor."""
+    """Where the first cluster caches its images for later clusters. Packing Python takes 5 s of CPU time."""
     return tmp_path_factory.mktemp("images") / "images"
 
 
@@ -92,7 +92,7 @@ def cluster(
     if os.geteuid() != 0:
         pytest.skip("needs root")
     project = tmp_path_factory.mktemp("project")
-    for name in NAMES:  # a user's own packages, which nothing of ours may take for its own
+    for name in NAMES:  # a user's own packages, which must not shadow knarr's
         (project / name).mkdir()
         (project / name / "__init__.py").write_text("raise SystemExit('this is the package of the user')\n")
     instance = Cluster(getattr(request.module, "NODES", 1), hasattr(request.module, "REST"))

@@ -1,4 +1,4 @@
-"""docs/machines.md, step by step, on machines with two cards whose addresses change, and which are lost and replaced.
+"""docs/machines.md, step by step, on hosts with two interfaces that change addresses, get lost and are replaced.
 
 It takes minutes, so ``make soak-machines`` runs it.
 """
@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.skipif(not os.environ.get("KNARR_TEST_CHANGES"), reason="make soak-machines runs it"),
 ]
 
-PLACES = "jsonpath={range .items[*]}{.metadata.name}={.status.addresses[0].address} {end}"
+NODE_ADDRESSES = "jsonpath={range .items[*]}{.metadata.name}={.status.addresses[0].address} {end}"
 PODS = "jsonpath={range .items[*]}{.spec.nodeName}={.status.podIP}={.metadata.name} {end}"
 FILTER = "add table inet wall; add chain inet wall in { type filter hook input priority 0; }"
 
@@ -32,7 +32,7 @@ def machines() -> Iterator[list[Machine]]:
         yield group
 
 
-def invitation(machine: Machine, *flags: str) -> list[str]:
+def join_args(machine: Machine, *flags: str) -> list[str]:
     return machine.ctl("token", "create", *flags).split()[1:]
 
 
@@ -44,38 +44,43 @@ def fetch(machine: Machine, address: str) -> str:
     return output(machine, "busybox", "timeout", "3", "busybox", "wget", "-qO-", f"http://{address}/")
 
 
-def await_whole(*everyone: Machine) -> None:
-    """Wait until each machine finds all at their addresses, and reaches their pods. The first is a control plane."""
-    first, places = everyone[0], {f"{machine.name}={machine.address}" for machine in everyone}
-    for machine in everyone:
-        wait_for(lambda machine=machine: {*output(machine, "ctl", "get", "nodes", "-o", PLACES).split()} == places, 180)
+def wait_until_healthy(*hosts: Machine) -> None:
+    """Wait until every host sees all nodes at their addresses and reaches their pods. The first is a control plane."""
+    first, addresses = hosts[0], {f"{machine.name}={machine.address}" for machine in hosts}
+    for machine in hosts:
+        wait_for(
+            lambda machine=machine: (
+                {*output(machine, "ctl", "get", "nodes", "-o", NODE_ADDRESSES).split()} == addresses
+            ),
+            180,
+        )
 
-    def answers(machine: Machine) -> list[str]:
+    def responses(machine: Machine) -> list[str]:
         pods = [word.split("=") for word in output(first, "ctl", "get", "pods", "-l", "app=web", "-o", PODS).split()]
         execute = ("ctl", "exec", *(name for node, _, name in pods if node == machine.name), "--", "busybox", "echo")
         return [*sorted(fetch(machine, address) for _, address, _ in pods), output(first, *execute, "exec")]
 
-    for machine in everyone:
-        wait_for(lambda machine=machine: answers(machine) == [*sorted(each.name for each in everyone), "exec"], 180)
+    for machine in hosts:
+        wait_for(lambda machine=machine: responses(machine) == [*sorted(host.name for host in hosts), "exec"], 180)
         wait_for(lambda machine=machine: "no response" not in output(machine, "ctl", "status"), 180)
 
 
 def restart(machine: Machine, host: int) -> None:
-    """Pull the plug, and boot with another address."""
+    """Power the host off, and boot it with another address."""
     machine.kill()
     machine.revive()
     machine.move(host)
     machine.add_card()
 
 
-def test_machines_with_two_cards_use_the_one_that_others_reach(machines: list[Machine]) -> None:
+def test_hosts_with_two_interfaces_use_the_reachable_one(machines: list[Machine]) -> None:
     a, b, _, _ = machines
     a.ctl("up")
     start_web(a.state_dir, a.ctl)
-    assert "'ctl up --node-ip ADDRESS' there" in b.refused(*invitation(a))
+    assert "'ctl up --node-ip ADDRESS' there" in b.refused(*join_args(a))
     a.ctl("up", "--node-ip", a.address)
-    b.ctl(*invitation(a))
-    await_whole(a, b)
+    b.ctl(*join_args(a))
+    wait_until_healthy(a, b)
     for machine in (a, b):
         assert "overlaps the cluster's addresses" not in output(machine, "ctl", "doctor")
 
@@ -86,61 +91,61 @@ def test_a_node_and_its_only_control_plane_get_new_addresses_while_they_run(mach
     before = a.ctl(*restarts)
     for machine, host in ((b, 21), (a, 20)):
         machine.move(host)
-        await_whole(a, b)
+        wait_until_healthy(a, b)
     assert a.ctl(*restarts) == before
 
 
-def test_they_get_new_addresses_while_they_are_down(machines: list[Machine]) -> None:
+def test_hosts_get_new_addresses_while_they_are_down(machines: list[Machine]) -> None:
     a, b, _, _ = machines
     restart(b, 31)
     assert f" to {b.address}\n" in b.ctl("up")
-    await_whole(a, b)
+    wait_until_healthy(a, b)
     b.ctl("down")
     restart(a, 30)
     assert "no response from b" in a.ctl("up")
-    assert "--control-plane-ip" in b.ctl("up")  # it waits, until the control plane calls
-    await_whole(a, b)
+    assert "--control-plane-ip" in b.ctl("up")  # the node waits until the control plane contacts it
+    wait_until_healthy(a, b)
     restart(a, 40)
     restart(b, 41)
     a.ctl("up")
     b.ctl("up", "--control-plane-ip", a.address)
-    await_whole(a, b)
+    wait_until_healthy(a, b)
 
 
-def test_a_card_without_an_address_is_waited_for(machines: list[Machine]) -> None:
+def test_a_host_waits_for_its_interface_to_get_an_address(machines: list[Machine]) -> None:
     a, b, _, _ = machines
     b.run("ip", "address", "flush", "dev", "eth0")
     assert "eth0 has no other" in b.refused("up")
     b.move(51)
-    await_whole(a, b)
+    wait_until_healthy(a, b)
 
 
 def test_join_names_the_port_that_a_firewall_filters(machines: list[Machine]) -> None:
     a, _, c, _ = machines
-    words = invitation(a, "--control-plane")
-    for wall, port, named in ((a, 7443, a), (a, 2380, a), (c, 2380, c)):
-        wall.run("nft", f"{FILTER}; add rule inet wall in iif eth0 tcp dport {port} drop")
-        assert f"{named.address}:{port}: open this port" in c.refused(*words)
-        wall.run("nft", "delete table inet wall")
+    args = join_args(a, "--control-plane")
+    for filtered, port, named in ((a, 7443, a), (a, 2380, a), (c, 2380, c)):
+        filtered.run("nft", f"{FILTER}; add rule inet wall in iif eth0 tcp dport {port} drop")
+        assert f"{named.address}:{port}: open this port" in c.refused(*args)
+        filtered.run("nft", "delete table inet wall")
         assert not c.state_dir.exists()
 
 
 def test_control_planes_get_new_addresses(machines: list[Machine]) -> None:
     a, b, c, d = machines
-    c.ctl(*invitation(a, "--control-plane"))
-    a.move(60)  # the store needs both of its members to note that
-    await_whole(a, b, c)
-    d.ctl(*invitation(c, "--control-plane"))
+    c.ctl(*join_args(a, "--control-plane"))
+    a.move(60)  # the store needs both of its members to record the change
+    wait_until_healthy(a, b, c)
+    d.ctl(*join_args(c, "--control-plane"))
     writer = begin_writing(a, "moving")
     c.move(62)
-    await_whole(c, a, b, d)
+    wait_until_healthy(c, a, b, d)
     longest, written = end_writing(a, writer)
     print("longest time without a write:", longest)
     for machine, host in ((a, 70), (c, 72), (d, 73)):
         restart(machine, host)
     with ThreadPoolExecutor() as pool:
         [*pool.map(lambda machine: machine.ctl("up", "--control-plane-ip", a.address), (a, c, d))]
-    await_whole(a, b, c, d)
+    wait_until_healthy(a, b, c, d)
     assert {*written} <= {*stored(d)}
 
 
@@ -150,13 +155,13 @@ def test_a_range_for_load_balancers_is_set_later(machines: list[Machine]) -> Non
     a.ctl("patch", "service", "web", "-p", '{"spec": {"type": "LoadBalancer"}}')
     assert "set it on a control plane" in b.refused("up", "--load-balancer-range", f"{NETWORK}.240/28")
     c.ctl("up", "--load-balancer-range", f"{NETWORK}.240/28")
-    shown = ("ctl", "get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
-    wait_for(lambda: output(a, *shown) == f"{NETWORK}.241", 120)
+    get_address = ("ctl", "get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
+    wait_for(lambda: output(a, *get_address) == f"{NETWORK}.241", 120)
     for machine in machines:
         wait_for(lambda machine=machine: f"{NETWORK}.240/28" in (machine.state_dir / "up.json").read_text(), 120)
     wait_for(lambda: fetch(a.outside, f"{NETWORK}.241") in ("a", "b", "c", "d"), 120)
     d.ctl("up")
-    assert output(a, *shown) == f"{NETWORK}.241"
+    assert output(a, *get_address) == f"{NETWORK}.241"
 
 
 def test_a_control_plane_is_lost_and_returns(machines: list[Machine]) -> None:
@@ -164,7 +169,7 @@ def test_a_control_plane_is_lost_and_returns(machines: list[Machine]) -> None:
     restart(d, 83)
     wait_for(lambda: "run 'ctl delete node d'" in output(a, "ctl", "status"))
     d.ctl("up")
-    await_whole(a, b, c, d)
+    wait_until_healthy(a, b, c, d)
 
 
 def test_a_lost_control_plane_is_replaced_and_then_comes_back(machines: list[Machine]) -> None:
@@ -174,18 +179,18 @@ def test_a_lost_control_plane_is_replaced_and_then_comes_back(machines: list[Mac
     b.ctl("leave")
     restart(d, 83)
     a.ctl("delete", "node", "d")
-    assert "survives the loss of any one" in b.ctl(*invitation(a, "--control-plane"), "--node-name", "d")
+    assert "survives the loss of any one" in b.ctl(*join_args(a, "--control-plane"), "--node-name", "d")
     assert len({*a.ctl(*ranges).split()} - {*before}) == 1
     assert "was deleted from its cluster" in d.refused("up")
     assert "removed all files of node d" in d.ctl("leave")
-    shown = a.ctl("status")
-    assert f"{b.address}   d      Ready" in shown and shown.count("control-plane") == 3, shown
+    status = a.ctl("status")
+    assert f"{b.address}   d      Ready" in status and status.count("control-plane") == 3, status
     assert "SchedulingDisabled" not in c.ctl("get", "nodes")
 
 
 def test_a_deleted_node_comes_back_with_a_new_range(machines: list[Machine]) -> None:
     a, _, _, d = machines
-    d.ctl(*invitation(a), "--node-name", "late")
+    d.ctl(*join_args(a), "--node-name", "late")
     d.kill()
     a.ctl("delete", "node", "late")
     d.revive()
@@ -199,7 +204,7 @@ def test_a_replaced_node_leaves_its_name_to_the_replacement(machines: list[Machi
     d.kill()
     a.ctl("delete", "node", "late")
     b.ctl("leave")
-    b.ctl(*invitation(a), "--node-name", "late")
+    b.ctl(*join_args(a), "--node-name", "late")
     d.revive()
     assert f"the host at {b.address} has replaced this one" in d.refused("up")
     assert "removed all files of node late" in d.ctl("leave")

@@ -54,9 +54,9 @@ class Site:
     def kubectl(self, *words: str) -> str:
         """The output of kubectl with the user's own kubeconfig; empty if it fails."""
         unverified = ["--insecure-skip-tls-verify"] if self.days else []
-        done = self.plane.run("kubectl", "--request-timeout=20s", *unverified, *words, check=False)
-        print(done.stderr, end="")  # shown if a test fails
-        return done.stdout if done.returncode == 0 else ""
+        result = self.plane.run("kubectl", "--request-timeout=20s", *unverified, *words, check=False)
+        print(result.stderr, end="")  # shown if a test fails
+        return result.stdout if result.returncode == 0 else ""
 
     def serves_valid_certificates(self) -> bool:
         def login(directory: str, ca: str, name: str) -> str:
@@ -127,8 +127,8 @@ def test_certificates_are_renewed_before_they_expire(site: Site) -> None:
 
     site.set_clock(START + 340)
 
-    kept = {"ca.crt", "store-ca.crt", "user-bob.crt"}
-    wait_for(lambda: {file.name for file in files if file.read_bytes() == before[file]} == kept, 120)
+    unchanged = {"ca.crt", "store-ca.crt", "user-bob.crt"}
+    wait_for(lambda: {file.name for file in files if file.read_bytes() == before[file]} == unchanged, 120)
 
 
 def test_the_cluster_recovers_from_a_jump_past_the_expiry(site: Site) -> None:
@@ -138,7 +138,7 @@ def test_the_cluster_recovers_from_a_jump_past_the_expiry(site: Site) -> None:
     assert not site.kubectl("--context=bob", "auth", "whoami")
 
 
-def test_a_worker_recovers_whose_kubelet_slept_through_the_expiry(site: Site) -> None:
+def test_a_worker_recovers_after_its_kubelet_was_suspended_past_the_expiry(site: Site) -> None:
     kill(site.worker, "kubelet", "STOP")
     admin = site.plane.state_dir / "pki" / "admin.crt"
     before = admin.read_bytes()

@@ -1,4 +1,4 @@
-"""A cluster on three machines, each with a control plane: it outlives the loss of any one, also of the first."""
+"""A cluster with three control plane hosts survives the loss of any one, including the first."""
 
 import json
 import time
@@ -38,8 +38,8 @@ def machines() -> Iterator[list[Machine]]:
         yield group
 
 
-def invitation(machine: Machine) -> list[str]:
-    """The words of the command with which another control plane joins."""
+def join_args(machine: Machine) -> list[str]:
+    """Return the arguments of the command that joins another control plane."""
     return machine.ctl("token", "create", "--control-plane").split()[1:]
 
 
@@ -47,26 +47,26 @@ def backup_of(machines: list[Machine]) -> str:
     return str(machines[0].state_dir.parents[1] / "backup.tar")
 
 
-def test_machines_become_control_planes(machines: list[Machine]) -> None:
+def test_hosts_join_as_control_planes(machines: list[Machine]) -> None:
     a, b, c = machines
-    words = invitation(a)
-    assert "needs --certificate-key" in b.refused(*words[:-2])
-    assert "does not decrypt the cluster's keys" in b.refused(*words[:-1], "0" * 64)
+    args = join_args(a)
+    assert "needs --certificate-key" in b.refused(*args[:-2])
+    assert "does not decrypt the cluster's keys" in b.refused(*args[:-1], "0" * 64)
     plain = a.ctl("token", "create").split()[1:]
-    assert "is not for control planes" in b.refused(*plain, *words[-3:])
+    assert "is not for control planes" in b.refused(*plain, *args[-3:])
     assert not b.state_dir.exists()
     secrets = json.loads(a.ctl("get", "secrets", "-A", "-o", "json"))
     assert "PRIVATE KEY" not in str(secrets) and "UFJJVkFURSBLRV" not in str(secrets)  # neither as base64
-    assert "the cluster needs both" in b.ctl(*words)
-    assert "survives the loss of any one" in c.ctl(*invitation(b), "--kubeconfig")
+    assert "the cluster needs both" in b.ctl(*args)
+    assert "survives the loss of any one" in c.ctl(*join_args(b), "--kubeconfig")
     own = str(c.state_dir.parent / "kubeconfig")  # the machine's $KUBECONFIG
     assert "node/c" in c.run("kubectl", "--kubeconfig", own, "get", "nodes", "-o", "name").stdout
     for machine in machines:
-        shown = machine.ctl("status")
-        assert shown.count("control-plane") == 3 and shown.count("member") == 2, shown
+        status = machine.ctl("status")
+        assert status.count("control-plane") == 3 and status.count("member") == 2, status
 
 
-def test_undo_takes_back_the_last_command_also_if_another_server_took_it(machines: list[Machine]) -> None:
+def test_undo_reverts_the_last_command_even_if_another_server_handled_it(machines: list[Machine]) -> None:
     a, b, c = machines
     a.ctl("create", "configmap", "first")
     b.ctl("create", "configmap", "second")
@@ -76,16 +76,16 @@ def test_undo_takes_back_the_last_command_also_if_another_server_took_it(machine
 
 def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list[Machine]) -> None:
     a, b, c = machines
-    c.cut(a, b, one_way=True)  # it hears that there is a leader, but nobody hears it
+    c.cut(a, b, one_way=True)  # c receives the leader's heartbeats, but nothing that c sends arrives
     writer = begin_writing(a, "majority")
-    began = time.monotonic()
+    started = time.monotonic()
     assert "the store did not respond in time" in c.refused("create", "configmap", "minority")
     assert "no leader" in c.run("ctl", "status", check=False).stdout
-    assert time.monotonic() - began < 60
+    assert time.monotonic() - started < 60
     c.heal()
     _, written = end_writing(a, writer)
     wait_for(lambda: {*written} <= {*stored(c)})
-    c.run("ctl", "create", "configmap", "minority", check=False)  # the refused one may have been on its way
+    c.run("ctl", "create", "configmap", "minority", check=False)  # the failed write may still have been in flight
     for machine in machines:
         assert stored(machine).count("minority") == 1
         assert {*written} <= {*stored(machine)}
@@ -99,7 +99,7 @@ def test_a_killed_leader_costs_no_acknowledged_write_and_its_pods_run_elsewhere(
     a.ctl("rollout", "status", "deployment/web", "--timeout=120s")
     assert " leader " in next(line for line in b.ctl("status").splitlines() if line.startswith(a.address))
     writers = [(machine, begin_writing(machine, machine.name)) for machine in (b, c)]
-    a.cut(b, c)  # nobody is told: a machine without power sends no farewell
+    a.cut(b, c)  # a host that loses power does not close its connections
     a.kill()
     ready = ("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName!=a", "--no-headers")
     wait_for(lambda: b.ctl(*ready).count("1/1") == 3, 120)
@@ -110,10 +110,10 @@ def test_a_killed_leader_costs_no_acknowledged_write_and_its_pods_run_elsewhere(
     print("longest time without a write:", longest)
 
 
-def test_a_lost_machine_is_replaced(machines: list[Machine]) -> None:
+def test_a_lost_host_is_replaced(machines: list[Machine]) -> None:
     _, b, c = machines
-    shown = b.run("ctl", "status", check=False).stdout
-    assert "run 'ctl delete node a'" in shown
+    status = b.run("ctl", "status", check=False).stdout
+    assert "run 'ctl delete node a'" in status
     assert "run 'ctl delete node a'" in b.refused("leave")
     assert "'ctl leave' there" in b.refused("delete", "node", "c")
     assert "the cluster is still running on b: 'ctl leave' removes" in c.refused("down", "--purge")
@@ -125,8 +125,8 @@ def test_a_lost_machine_is_replaced(machines: list[Machine]) -> None:
     assert b.ctl("get", "nodes", "-o", "name").split() == ["node/b"]
 
 
-def test_a_new_cluster_begins_from_the_backup_and_others_join_it(machines: list[Machine]) -> None:
-    """One machine still has the old cluster, which has changed since. The new one is where another has left it."""
+def test_a_cluster_is_restored_from_the_backup_and_other_hosts_join_it(machines: list[Machine]) -> None:
+    """One host still runs the old cluster, which has changed since. The backup is restored on a host that left it."""
     _, old, new = machines
     backup = backup_of(machines)
     assert "there is a cluster in" in old.refused("backup", "restore", backup)
@@ -136,7 +136,7 @@ def test_a_new_cluster_begins_from_the_backup_and_others_join_it(machines: list[
     assert set(new.ctl("get", "nodes", "-o", "name").split()) == {"node/a", "node/b", "node/c"}
     new.ctl("delete", "node", "a", "c")
     assert "first" in stored(new) and not any(name.startswith("majority") for name in stored(new))
-    assert old.ctl("get", "nodes", "-o", "name").split() == ["node/b"]  # two clusters, neither of which has the other's
+    assert old.ctl("get", "nodes", "-o", "name").split() == ["node/b"]  # the two clusters are independent
     assert "majority" in "".join(stored(old))
     old.ctl("down", "--purge")
     assert "node old is Ready" in old.ctl(*new.ctl("token", "create").split()[1:], "--node-name", "old")
@@ -144,13 +144,13 @@ def test_a_new_cluster_begins_from_the_backup_and_others_join_it(machines: list[
     assert len(ranges) == len({*ranges}) == 2
 
 
-def test_a_revoked_node_joins_again_and_a_survivor_goes_on_in_place(machines: list[Machine]) -> None:
+def test_a_revoked_node_rejoins_and_a_survivor_recovers_in_place(machines: list[Machine]) -> None:
     _, lost, survivor = machines
     survivor.ctl("certificate", "revoke", "node/old")
     survivor.ctl("delete", "node", "old")
     assert "Unauthorized" in lost.refused("get", "services")
     (lost.state_dir / "volumes" / "kept").touch()
-    assert "the cluster needs both" in lost.ctl(*invitation(survivor), "--again")
+    assert "the cluster needs both" in lost.ctl(*join_args(survivor), "--again")
     assert (lost.state_dir / "volumes" / "kept").exists()
     assert "the store has a leader" in survivor.refused("recover")
     lost.ctl("create", "configmap", "last")

@@ -1,4 +1,4 @@
-"""Machines that encrypt what their pods say to each other. Where the kernel has no WireGuard: ``make test-kernels``."""
+"""Encryption of pod traffic between hosts. If the kernel has no WireGuard, use ``make test-kernels``."""
 
 import os
 import sys
@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import pytest
 from machines import Machine, Machines, has_wireguard, wait_for
 
-PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
-"""How many times longer to wait on an emulated machine."""
+TIMEOUT_FACTOR = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
+"""The factor by which timeouts are extended on an emulated machine."""
 
 pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
-    pytest.mark.timeout(600 * PATIENCE),
+    pytest.mark.timeout(600 * TIMEOUT_FACTOR),
     pytest.mark.skipif(not has_wireguard(), reason="the kernel has no WireGuard: make test-kernels has"),
 ]
 
@@ -55,7 +55,7 @@ with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as cable:
         sealed += frame[23] == 17 and frame[36:38] == (51820).to_bytes(2, "big") and frame[42] == 4
 print(plain, sealed)
 """
-"""Counts the packets on a machine's cable that everybody can read, and the data packets of WireGuard."""
+"""Counts the plaintext packets on a host's interface, and the WireGuard data packets."""
 END = 'import socket, sys; socket.socket(socket.AF_INET, socket.SOCK_DGRAM).sendto(b"the end", (sys.argv[1], 9))'
 
 
@@ -69,39 +69,42 @@ def machines() -> Iterator[list[Machine]]:
         (a.state_dir / "web.yaml").write_text(WEB % {"node": "a"} + WEB % {"node": "b"})
         (a.state_dir / "policy.yaml").write_text(POLICY)
         a.ctl("apply", "-f", str(a.state_dir / "web.yaml"))
-        a.ctl("wait", "--for=condition=Ready", "pod/a", "pod/b", f"--timeout={120 * PATIENCE}s")
+        a.ctl("wait", "--for=condition=Ready", "pod/a", "pod/b", f"--timeout={120 * TIMEOUT_FACTOR}s")
         yield group
 
 
-def asks(machine: Machine, pod: str, page: str) -> str:
-    """The response that a pod gets from a service; empty if it is not let through."""
-    fetch = ("busybox", "timeout", str(5 * PATIENCE), "busybox", "wget", "-qO-", f"http://{page}/")
+def fetch_from_pod(machine: Machine, pod: str, page: str) -> str:
+    """Return the response that a pod gets from a service; empty if the request is blocked."""
+    fetch = ("busybox", "timeout", str(5 * TIMEOUT_FACTOR), "busybox", "wget", "-qO-", f"http://{page}/")
     return machine.run("ctl", "exec", pod, "--", *fetch, check=False).stdout.strip()
 
 
-def test_pods_of_other_machines_are_reached_and_nobody_on_the_link_can_read_it(machines: list[Machine]) -> None:
+def test_traffic_between_pods_on_different_hosts_is_encrypted(machines: list[Machine]) -> None:
     a, b = machines
-    wait_for(lambda: asks(a, "a", "b") == "page of b", 60 * PATIENCE)
+    wait_for(lambda: fetch_from_pod(a, "a", "b") == "page of b", 60 * TIMEOUT_FACTOR)
     with b.start(sys.executable, "-c", LISTEN) as listener:
         assert listener.stdout is not None and listener.stdout.readline() == "ready\n", listener.communicate()
-        assert asks(a, "a", "b") == "page of b"
-        assert asks(a, "b", "a") == "page of a"
+        assert fetch_from_pod(a, "a", "b") == "page of b"
+        assert fetch_from_pod(a, "b", "a") == "page of a"
         a.run(sys.executable, "-c", END, b.address)
-        plain, sealed = listener.communicate()[0].split()
-    assert int(plain) == 0 and int(sealed) >= 12, "a connection with a page takes six packets or more"
+        plain, encrypted = listener.communicate()[0].split()
+    assert int(plain) == 0 and int(encrypted) >= 12, "a connection with a page takes six packets or more"
 
 
-def test_policies_hold(machines: list[Machine]) -> None:
+def test_network_policies_apply_to_encrypted_traffic(machines: list[Machine]) -> None:
     a, _ = machines
     a.ctl("apply", "-f", str(a.state_dir / "policy.yaml"))
-    wait_for(lambda: asks(a, "a", "b") == "", 60 * PATIENCE)
+    wait_for(lambda: fetch_from_pod(a, "a", "b") == "", 60 * TIMEOUT_FACTOR)
     a.ctl("label", "pod", "a", "is=friend")
-    wait_for(lambda: asks(a, "a", "b") == "page of b", 60 * PATIENCE)
+    wait_for(lambda: fetch_from_pod(a, "a", "b") == "page of b", 60 * TIMEOUT_FACTOR)
 
 
-def test_a_machine_that_died_gets_through_again(machines: list[Machine]) -> None:
+def test_a_rebooted_host_reconnects(machines: list[Machine]) -> None:
     a, b = machines
     b.kill()
     b.revive()
     b.ctl("up")
-    wait_for(lambda: asks(a, "a", "b") == "page of b" and asks(a, "b", "a") == "page of a", 60 * PATIENCE)
+    wait_for(
+        lambda: fetch_from_pod(a, "a", "b") == "page of b" and fetch_from_pod(a, "b", "a") == "page of a",
+        60 * TIMEOUT_FACTOR,
+    )

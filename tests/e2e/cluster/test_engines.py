@@ -1,5 +1,4 @@
-"""A cluster on engines that run already: Debian's etcd with three members and TLS as the store, Debian's containerd as
-the runtime of its node."""
+"""A cluster on external backends: Debian's etcd (three members, TLS) as its store, and containerd as its runtime."""
 
 import asyncio
 import importlib.util
@@ -42,7 +41,7 @@ ENTRYPOINT ["busybox", "httpd", "-f", "-p", "8080", "-h", "/www"]
 """
 
 pytestmark = pytest.mark.timeout(400)
-PATIENT = ("--heartbeat-interval=300", "--election-timeout=3000")
+RELAXED_TIMEOUTS = ("--heartbeat-interval=300", "--election-timeout=3000")
 
 
 class Etcd:
@@ -61,7 +60,7 @@ class Etcd:
 
     @property
     def flags(self) -> list[str]:
-        """How a cluster uses it."""
+        """The flags of ``ctl up`` that select this etcd cluster."""
         files = {"ca": "ca.crt", "certificate": "apiserver-client.crt", "key": "apiserver-client.key"}
         return [
             f"--store-endpoints={self.urls}",
@@ -84,7 +83,7 @@ class Etcd:
                     "--log-level=error",
                 ]
                 self.processes[name] = subprocess.Popen(
-                    [*command, *listen, *flags, *tls, *PATIENT], stdout=log, stderr=log
+                    [*command, *listen, *flags, *tls, *RELAXED_TIMEOUTS], stdout=log, stderr=log
                 )
 
     def kill(self, *names: str) -> None:
@@ -107,7 +106,7 @@ def etcd() -> Iterator[Etcd]:
 
 
 class OnEngines(Cluster):
-    """A cluster that ``ctl up`` starts with further flags."""
+    """A cluster that ``ctl up`` starts with additional flags."""
 
     flags: list[str]
 
@@ -121,7 +120,7 @@ class OnEngines(Cluster):
 
 
 class Containerd:
-    """A containerd without a network for pods, and a pod in it that is somebody else's."""
+    """A containerd without a pod network, running one pod that belongs to another client."""
 
     def __init__(self, directory: Path) -> None:
         self.directory, self.socket = directory, directory / "c.sock"
@@ -146,12 +145,14 @@ class Containerd:
         self.process.wait()
 
     def call(self, name: str, request: Any) -> Any:
-        """A call of CRI."""
-        with grpc.insecure_channel(f"unix://{self.socket}", options=[("grpc.default_authority", "localhost")]) as line:
-            return getattr(RuntimeServiceStub(line), name)(request, timeout=60)
+        """Call a CRI method."""
+        with grpc.insecure_channel(
+            f"unix://{self.socket}", options=[("grpc.default_authority", "localhost")]
+        ) as channel:
+            return getattr(RuntimeServiceStub(channel), name)(request, timeout=60)
 
     def _run_pod(self) -> str:
-        """As 'crictl runp' does."""
+        """Run a pod sandbox, as 'crictl runp' does."""
         config = cri.PodSandboxConfig(metadata={"name": "theirs", "uid": "theirs", "namespace": "default"})
         config.linux.security_context.namespace_options.network = cri.NODE
         return str(self.call("RunPodSandbox", cri.RunPodSandboxRequest(config=config)).pod_sandbox_id)
@@ -159,12 +160,12 @@ class Containerd:
     def pods(self) -> dict[str, str]:
         """The names of all pods that run, by id."""
         sandboxes = self.call("ListPodSandbox", cri.ListPodSandboxRequest()).items
-        return {each.id: each.metadata.name for each in sandboxes if each.state == cri.SANDBOX_READY}
+        return {sandbox.id: sandbox.metadata.name for sandbox in sandboxes if sandbox.state == cri.SANDBOX_READY}
 
 
-def iptables(*words: str) -> bool:
+def iptables(*args: str) -> bool:
     """Whether a command succeeds."""
-    return subprocess.run(["iptables", "-w", *words], capture_output=True, check=False).returncode == 0
+    return subprocess.run(["iptables", "-w", *args], capture_output=True, check=False).returncode == 0
 
 
 def remove_chains() -> None:
@@ -203,22 +204,22 @@ def grown(etcd: Etcd, containerd: Containerd) -> Iterator[OnEngines]:
 def refused(cluster: Cluster, *words: str, state_dir: Path | None = None) -> str:
     """The message of ``ctl`` when it refuses."""
     chosen = [f"--state-dir={state_dir}"] if state_dir else []
-    done = cluster.run(*chosen, *words)
-    assert done.returncode == 1, done.stdout
-    return done.stderr
+    result = cluster.run(*chosen, *words)
+    assert result.returncode == 1, result.stdout
+    return result.stderr
 
 
-def visited(url: str) -> bytes | None:
-    """A server's response; None if none answers yet."""
+def fetch(url: str) -> bytes | None:
+    """Return a server's response, or None if it does not respond yet."""
     try:
-        with urllib.request.urlopen(url, timeout=30) as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(url, timeout=30) as response:
+            return bytes(response.read())
     except OSError:
         return None
 
 
-def keys(etcd: Etcd, cluster: Cluster, prefix: str = "/registry/") -> int:
-    """How many keys there are."""
+def count_keys(etcd: Etcd, cluster: Cluster, prefix: str = "/registry/") -> int:
+    """Return the number of keys with this prefix."""
 
     async def count() -> int:
         async with Client(etcd.urls.split(","), cluster.layout.tls(ETCD)) as client:
@@ -228,13 +229,13 @@ def keys(etcd: Etcd, cluster: Cluster, prefix: str = "/registry/") -> int:
 
 
 def test_objects_are_in_etcd_with_their_history(grown: OnEngines, etcd: Etcd) -> None:
-    shown = grown.ctl("status")
-    assert re.search(r"^store +Healthy .*etcd 3\.", shown, re.M) and "raftstore" not in shown
+    status = grown.ctl("status")
+    assert re.search(r"^store +Healthy .*etcd 3\.", status, re.M) and "raftstore" not in status
     assert not (grown.state_dir / "store").exists()
-    before = keys(etcd, grown)
+    before = count_keys(etcd, grown)
     grown.ctl("create", "configmap", "one", "--from-literal=a=1")
     grown.ctl("label", "configmap", "one", "x=y")
-    assert keys(etcd, grown) > before
+    assert count_keys(etcd, grown) > before
     assert "metadata.labels.x: y" in grown.ctl("history", "configmap/one")
 
     async def compact() -> None:
@@ -247,17 +248,17 @@ def test_objects_are_in_etcd_with_their_history(grown: OnEngines, etcd: Etcd) ->
 
 
 def test_new_certificates_for_etcd_are_used_at_once(grown: OnEngines, etcd: Etcd) -> None:
-    def runs_as(component: str) -> str:
+    def pid_of(component: str) -> str:
         return next(line.split()[2] for line in grown.ctl("status").splitlines() if line.startswith(component))
 
-    before = {name: runs_as(name) for name in ("apiserver", "kubelet")}
+    before = {name: pid_of(name) for name in ("apiserver", "kubelet")}
     files = [flag.replace("apiserver-client", "admin") for flag in etcd.flags[2:]]
     grown.ctl("up", *files)
     assert (grown.layout.pki / "etcd.crt").read_bytes() == (etcd.pki / "admin.crt").read_bytes()
-    assert runs_as("apiserver") != before["apiserver"] and runs_as("kubelet") == before["kubelet"]
+    assert pid_of("apiserver") != before["apiserver"] and pid_of("kubelet") == before["kubelet"]
 
 
-def test_nobody_takes_the_objects_of_another_cluster(grown: OnEngines, etcd: Etcd, tmp_path: Path) -> None:
+def test_a_cluster_cannot_take_over_the_objects_of_another(grown: OnEngines, etcd: Etcd, tmp_path: Path) -> None:
     other = tmp_path / "b"
     assert "another knarr cluster" in refused(grown, "up", "--port-offset=1", *etcd.flags, state_dir=other)
     alone = etcd.flags[:2]
@@ -269,18 +270,18 @@ def test_nobody_takes_the_objects_of_another_cluster(grown: OnEngines, etcd: Etc
     assert "has none of this cluster's objects" in refused(grown, "up", "--store-prefix=/elsewhere")
 
 
-def test_a_backup_moves_the_objects_to_another_place(grown: OnEngines, etcd: Etcd, tmp_path: Path) -> None:
+def test_a_backup_is_restored_to_another_prefix_or_store(grown: OnEngines, etcd: Etcd, tmp_path: Path) -> None:
     file, other = tmp_path / "backup.tar", tmp_path / "b"
     grown.ctl("backup", "create", str(file))
     restore = ("backup", "restore", str(file))
     assert "has objects of" in refused(grown, *restore, *etcd.flags, state_dir=other)
     assert not other.exists()
     grown.ctl(f"--state-dir={other}", *restore, *etcd.flags, "--store-prefix=/b")
-    assert keys(etcd, grown, "/b/registry/configmaps/default/one") == 1
+    assert count_keys(etcd, grown, "/b/registry/configmaps/default/one") == 1
     assert "del --prefix /b/registry/' removes them" in grown.ctl(f"--state-dir={other}", "down", "--purge")
-    assert keys(etcd, grown, "/b/registry/configmaps/default/one") == 1
+    assert count_keys(etcd, grown, "/b/registry/configmaps/default/one") == 1
     own = tmp_path / "c"
-    grown.ctl(f"--state-dir={own}", *restore)  # from etcd to a store of our own
+    grown.ctl(f"--state-dir={own}", *restore)  # from etcd to the built-in store
     assert (own / "store").exists() and not (own / "pki" / f"{ETCD_CA}.crt").exists()
     grown.ctl(f"--state-dir={own}", "down", "--purge")
 
@@ -298,7 +299,7 @@ def test_the_steps_of_the_demo_work_on_containerd(
     first, _ = eventually(lambda: (grown.get("pods")["items"] or [0]) * 2, "pods")[:2]
     grown.ctl("wait", "--for=condition=Ready", "pods", "--all", "--timeout=120s")
     address = grown.get("service", "web")["status"]["loadBalancer"]["ingress"][0]["ip"]
-    assert eventually(lambda: visited(f"http://{address}:8080/"), "the service has its pods") == b"hello"
+    assert eventually(lambda: fetch(f"http://{address}:8080/"), "the service has its pods") == b"hello"
     name = first["metadata"]["name"]
     assert grown.ctl("exec", name, "--", "busybox", "cat", "/www/index.html") == "hello"
     assert name in grown.ctl("cri", "pods") and "theirs" in grown.ctl("cri", "pods")
@@ -307,7 +308,7 @@ def test_the_steps_of_the_demo_work_on_containerd(
     assert name not in containerd.pods().values() and containerd.foreign in containerd.pods()
 
 
-def test_pods_outlive_containerd_and_the_node_says_that_it_is_gone(
+def test_pods_outlive_containerd_and_status_reports_it_as_unhealthy(
     grown: OnEngines, containerd: Containerd, eventually: Callable[..., Any]
 ) -> None:
     before = containerd.pods()
@@ -319,7 +320,7 @@ def test_pods_outlive_containerd_and_the_node_says_that_it_is_gone(
     assert containerd.pods() == before
 
 
-def test_it_goes_on_while_most_members_run(grown: OnEngines, etcd: Etcd, eventually: Callable[..., Any]) -> None:
+def test_the_cluster_works_while_etcd_has_quorum(grown: OnEngines, etcd: Etcd, eventually: Callable[..., Any]) -> None:
     etcd.kill("m1")
     eventually(lambda: grown.run("create", "configmap", "two").returncode == 0 or None, "a write without one member")
     assert f"no response from {etcd.clients['m1']}" in grown.ctl("status")
@@ -331,12 +332,12 @@ def test_it_goes_on_while_most_members_run(grown: OnEngines, etcd: Etcd, eventua
     eventually(lambda: grown.run("create", "configmap", "three").returncode == 0 or None, "a write after that")
 
 
-def test_the_pods_of_others_stay_when_the_cluster_goes(grown: OnEngines, containerd: Containerd) -> None:
+def test_down_keeps_the_pods_of_other_clients(grown: OnEngines, containerd: Containerd) -> None:
     assert "cannot be changed: choose another --state-dir" in refused(
         grown, "up", f"--runtime-endpoint={containerd.directory}/other.sock"
     )
     assert "from unix://" in grown.ctl("down")
     assert list(containerd.pods()) == [containerd.foreign]
     assert not list((containerd.directory / "cni").iterdir())
-    left = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=True).stdout
-    assert read_settings(grown.layout).service_cidr.partition("/")[0].replace(".", "_") not in left
+    tables = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=True).stdout
+    assert read_settings(grown.layout).service_cidr.partition("/")[0].replace(".", "_") not in tables

@@ -1,4 +1,4 @@
-"""ctl beside the real kubectl on one cluster: the same words print the same text."""
+"""ctl and the real kubectl on one cluster: the same arguments produce the same output."""
 
 import asyncio
 import base64
@@ -31,8 +31,8 @@ KUBECTL = shutil.which("kubectl", path=f"{Path(sys.executable).parent}:{os.envir
 pytestmark = pytest.mark.skipif(KUBECTL is None, reason="kubectl is not installed")
 REST = True
 
-TRIES = 5
-"""Something may change between two commands; then both are asked again."""
+ATTEMPTS = 5
+"""The cluster may change between the two commands; in that case both are run again."""
 
 SERVE = "import http.server as h; h.ThreadingHTTPServer(('', 8000), h.SimpleHTTPRequestHandler).serve_forever()"
 
@@ -154,9 +154,9 @@ def populated(cluster: Any) -> Iterator[Any]:
 def kubectl(populated: Any) -> Callable[..., "subprocess.CompletedProcess[str]"]:
     environment = {**os.environ, "KUBECONFIG": str(populated.layout.kubeconfig)}
 
-    def run(*words: str) -> "subprocess.CompletedProcess[str]":
+    def run(*args: str) -> "subprocess.CompletedProcess[str]":
         assert KUBECTL is not None
-        return subprocess.run([KUBECTL, *words], env=environment, capture_output=True, text=True, timeout=60)
+        return subprocess.run([KUBECTL, *args], env=environment, capture_output=True, text=True, timeout=60)
 
     return run
 
@@ -288,15 +288,17 @@ def kubectl(populated: Any) -> Callable[..., "subprocess.CompletedProcess[str]"]
     ],
 )
 def test_ctl_prints_what_kubectl_prints(populated: Any, kubectl: Callable[..., Any], line: str) -> None:
-    for _ in range(TRIES):
-        began = time.monotonic()
-        ours, theirs = populated.run(*line.split()), kubectl(*line.split())
-        if ours.stderr == theirs.stderr and is_same_but_later(ours.stdout, theirs.stdout, time.monotonic() - began):
+    for _ in range(ATTEMPTS):
+        started = time.monotonic()
+        actual, expected = populated.run(*line.split()), kubectl(*line.split())
+        if actual.stderr == expected.stderr and is_same_but_later(
+            actual.stdout, expected.stdout, time.monotonic() - started
+        ):
             break
-    else:  # on a busy machine an age gets another digit every time
-        assert ageless(ours.stdout) == ageless(theirs.stdout)
-    assert ours.stderr == theirs.stderr
-    assert ours.returncode == theirs.returncode
+    else:  # on a busy host, the length of an age may change on every attempt
+        assert mask_ages(actual.stdout) == mask_ages(expected.stdout)
+    assert actual.stderr == expected.stderr
+    assert actual.returncode == expected.returncode
 
 
 AGE = r"\b(?:\d+[smhd]){1,2}\b"
@@ -316,19 +318,19 @@ def in_seconds(age: str) -> int:
     )
 
 
-def ageless(text: str) -> str:
-    """The text without its ages, and without the blanks that depend on their length."""
+def mask_ages(text: str) -> str:
+    """Return the text without its ages, and without the spaces that depend on their length."""
     return re.sub(r" +", " ", re.sub(AGE, "AGE", text))
 
 
 def test_events_are_the_same_in_the_order_of_their_seconds(populated: Any, kubectl: Callable[..., Any]) -> None:
-    """Those of one second come in no particular order from kubectl, which sorts them unstably."""
-    for _ in range(TRIES):
-        ours, theirs = populated.ctl("events").splitlines(), kubectl("events").stdout.splitlines()
-        if len(ours) == len(theirs):
+    """kubectl's sort is unstable, so events within the same second have no particular order."""
+    for _ in range(ATTEMPTS):
+        actual, expected = populated.ctl("events").splitlines(), kubectl("events").stdout.splitlines()
+        if len(actual) == len(expected):
             break
-    assert ours[0] == theirs[0]
-    assert sorted(map(ageless, ours)) == sorted(map(ageless, theirs))
+    assert actual[0] == expected[0]
+    assert sorted(map(mask_ages, actual)) == sorted(map(mask_ages, expected))
 
 
 def test_a_new_user_works_with_kubectl(populated: Any, kubectl: Callable[..., Any]) -> None:
@@ -336,19 +338,19 @@ def test_a_new_user_works_with_kubectl(populated: Any, kubectl: Callable[..., An
     assert "[guests system:authenticated]" in kubectl("--context=eve", "auth", "whoami").stdout
 
 
-def test_exec_ends_as_with_kubectl(populated: Any, kubectl: Callable[..., Any]) -> None:
-    words = ("exec", "rc/web", "--", "python3", "-c", "print('x'); raise SystemExit(3)")
-    ours, theirs = populated.run(*words), kubectl(*words)
-    assert (ours.stdout, ours.stderr, ours.returncode) == (theirs.stdout, theirs.stderr, theirs.returncode)
-    assert ours.stdout == "x\n"
+def test_exec_exits_as_with_kubectl(populated: Any, kubectl: Callable[..., Any]) -> None:
+    args = ("exec", "rc/web", "--", "python3", "-c", "print('x'); raise SystemExit(3)")
+    actual, expected = populated.run(*args), kubectl(*args)
+    assert (actual.stdout, actual.stderr, actual.returncode) == (expected.stdout, expected.stderr, expected.returncode)
+    assert actual.stdout == "x\n"
 
 
 def test_old_versions_of_kubectl_exec_over_spdy(populated: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", "false")
     monkeypatch.setenv("KUBECONFIG", str(populated.layout.kubeconfig))
-    words = ["exec", "-i", "rc/web", "--", "python3", "-c", "print(len(input())); raise SystemExit(3)"]
-    done = subprocess.run([str(KUBECTL), *words], input="x" * 100_000, capture_output=True, text=True, timeout=60)
-    assert (done.stdout, done.returncode) == ("100000\n", 3)
+    args = ["exec", "-i", "rc/web", "--", "python3", "-c", "print(len(input())); raise SystemExit(3)"]
+    result = subprocess.run([str(KUBECTL), *args], input="x" * 100_000, capture_output=True, text=True, timeout=60)
+    assert (result.stdout, result.returncode) == ("100000\n", 3)
 
 
 async def send_and_leave(cluster: Any, transport: str, pod: str, command: list[str], data: bytes) -> None:
@@ -382,7 +384,7 @@ async def send_and_leave(cluster: Any, transport: str, pod: str, command: list[s
 
 
 @pytest.mark.parametrize("transport", ["websocket", "spdy", "grpc"])
-def test_exec_delivers_the_input_of_a_client_that_has_left(
+def test_exec_delivers_the_input_of_a_disconnected_client(
     populated: Any, transport: str, eventually: Callable[..., Any]
 ) -> None:
     """The commands write more than a pipe holds, and only then read their input."""
@@ -406,7 +408,7 @@ open(f"{directory}/{{len(sys.stdin.buffer.read())}}", "w")"""
     assert eventually(received, "the end of the commands") == sizes
 
 
-def test_the_pages_of_a_kubelet_are_behind_the_api(populated: Any, kubectl: Callable[..., Any]) -> None:
+def test_kubelet_endpoints_are_proxied_by_the_api_server(populated: Any, kubectl: Callable[..., Any]) -> None:
     node = kubectl("get", "nodes", "-o", "name").stdout.split()[0].removeprefix("node/")
     page = kubectl("get", "--raw", f"/api/v1/nodes/{node}/proxy/metrics/resource")
     assert 'container_cpu_usage_seconds_total{container="web"' in page.stdout, page.stderr
@@ -439,18 +441,18 @@ def test_a_manifest_is_changed_without_the_server(
     populated: Any, kubectl: Callable[..., Any], tmp_path: Path, line: str
 ) -> None:
     (tmp_path / "m.yaml").write_text(DEPLOYMENT)
-    words = [*line.split(), "--local", "-f", str(tmp_path / "m.yaml")]
-    ours, theirs = populated.run(*words), kubectl(*words)
-    assert (ours.stdout, ours.stderr, ours.returncode) == (theirs.stdout, theirs.stderr, theirs.returncode)
+    args = [*line.split(), "--local", "-f", str(tmp_path / "m.yaml")]
+    actual, expected = populated.run(*args), kubectl(*args)
+    assert (actual.stdout, actual.stderr, actual.returncode) == (expected.stdout, expected.stderr, expected.returncode)
 
 
-def test_a_binding_gets_further_subjects(populated: Any, kubectl: Callable[..., Any]) -> None:
+def test_set_subject_adds_subjects_to_a_binding(populated: Any, kubectl: Callable[..., Any]) -> None:
     flags = ["--user=ann", "--group=staff", "--serviceaccount=default:robot"]
     results = []
     for run in (populated.run, kubectl):
         assert run("create", "rolebinding", "read", "--clusterrole=view", "--user=eve").returncode == 0
-        done = run("set", "subject", "rolebinding/read", *flags)
-        results.append((done.stdout, populated.get("rolebinding", "read")["subjects"]))
+        result = run("set", "subject", "rolebinding/read", *flags)
+        results.append((result.stdout, populated.get("rolebinding", "read")["subjects"]))
         populated.ctl("delete", "rolebinding", "read")
     assert results[0] == results[1]
 
@@ -460,7 +462,7 @@ MAPS = "".join(
 )
 
 
-def test_apply_removes_what_the_files_no_longer_have(
+def test_apply_prunes_objects_that_are_no_longer_in_the_files(
     populated: Any, kubectl: Callable[..., Any], tmp_path: Path
 ) -> None:
     both, one = tmp_path / "both.yaml", tmp_path / "one.yaml"
@@ -470,13 +472,13 @@ def test_apply_removes_what_the_files_no_longer_have(
     for run in (populated.run, kubectl):
         assert run("apply", "-f", str(both)).returncode == 0
         assert "without explicitly passing --all" in run("apply", "-f", str(one), *flags).stderr
-        done = run("apply", "-f", str(one), *flags, "-l", "set=pruned")
-        assert done.stdout == "configmap/a unchanged\nconfigmap/b pruned\n"
+        result = run("apply", "-f", str(one), *flags, "-l", "set=pruned")
+        assert result.stdout == "configmap/a unchanged\nconfigmap/b pruned\n"
         assert run("apply", "view-last-applied", "cm/a", "-o", "json").stdout.count('"pruned"') == 1
         assert run("delete", "cm", "-l", "set=pruned").returncode == 0
 
 
-def test_apply_makes_anew_what_cannot_change(populated: Any, tmp_path: Path) -> None:
+def test_apply_force_recreates_an_object_with_immutable_changes(populated: Any, tmp_path: Path) -> None:
     [job] = [part for part in OTHERS.split("---") if "kind: Job" in part]
     manifest = tmp_path / "job.yaml"
     manifest.write_text(job.replace("image: i", "image: j"))
@@ -498,29 +500,31 @@ def test_apply_makes_anew_what_cannot_change(populated: Any, tmp_path: Path) -> 
         "set image c=j --dry-run=server",
     ],
 )
-def test_a_manifest_says_which_object_is_meant(
-    populated: Any, kubectl: Callable[..., Any], tmp_path: Path, line: str
-) -> None:
+def test_a_manifest_selects_the_object(populated: Any, kubectl: Callable[..., Any], tmp_path: Path, line: str) -> None:
     [manifest] = [part for part in OTHERS.split("---") if "StatefulSet" in part]
     (tmp_path / "below").mkdir()
     (tmp_path / "below" / "m.yaml").write_text(manifest)
-    words = [*line.split(), "-R", "-f", str(tmp_path)]
+    args = [*line.split(), "-R", "-f", str(tmp_path)]
     for _ in range(2):  # the first may change something
-        ours, theirs = populated.run(*words), kubectl(*words)
-    said = ours.stdout.replace(" (no change)", "")  # kubectl's patch compares with what the file says
-    assert (ageless(said), ours.stderr) == (ageless(theirs.stdout), theirs.stderr)
-    assert ours.returncode == theirs.returncode == 0
+        actual, expected = populated.run(*args), kubectl(*args)
+    output = actual.stdout.replace(" (no change)", "")  # kubectl's patch compares with the content of the file
+    assert (mask_ages(output), actual.stderr) == (mask_ages(expected.stdout), expected.stderr)
+    assert actual.returncode == expected.returncode == 0
 
 
-def test_a_difference_can_be_that_of_the_server(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
+def test_client_side_and_server_side_diffs_match_kubectl(
+    populated: Any, kubectl: Callable[..., Any], tmp_path: Path
+) -> None:
     manifest = tmp_path / "m.yaml"
     manifest.write_text(
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings, labels: {a: b}}\ndata: {new: '1'}\n"
     )
     for flags, code in (("", 1), ("--server-side", 1), ("-l a=c", 0)):
-        ours, theirs = (run("diff", "-f", str(manifest), *flags.split()) for run in (populated.run, kubectl))
-        assert ours.returncode == theirs.returncode == code, ours.stderr
-        changes = [[line for line in each.stdout.splitlines() if line[0] in "+-"][2:] for each in (ours, theirs)]
+        actual, expected = (run("diff", "-f", str(manifest), *flags.split()) for run in (populated.run, kubectl))
+        assert actual.returncode == expected.returncode == code, actual.stderr
+        changes = [
+            [line for line in result.stdout.splitlines() if line[0] in "+-"][2:] for result in (actual, expected)
+        ]
         assert changes[0] == changes[1]
 
 
@@ -533,7 +537,7 @@ def test_the_objects_of_a_file_are_edited(populated: Any, tmp_path: Path, monkey
     assert populated.ctl("edit", "cm/settings") == "configmap/settings edited\n"
 
 
-def test_a_token_ends_with_its_pod(populated: Any) -> None:
+def test_a_token_is_bound_to_its_pod(populated: Any) -> None:
     [pod, *_] = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()
     bound = ["--bound-object-kind=Pod", f"--bound-object-name={pod.removeprefix('pod/')}"]
     token = populated.ctl("create", "token", "default", *bound, "-o", "jsonpath={.status.token}")
@@ -541,7 +545,7 @@ def test_a_token_ends_with_its_pod(populated: Any) -> None:
     assert claims["kubernetes.io"]["pod"]["name"] == pod.removeprefix("pod/")
 
 
-def test_both_apply_on_the_server(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
+def test_server_side_apply_matches_kubectl(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
     manifest = tmp_path / "m.yaml"
 
     def apply(run: Callable[..., Any], value: str, *flags: str) -> Any:
@@ -550,13 +554,13 @@ def test_both_apply_on_the_server(populated: Any, kubectl: Callable[..., Any], t
         return run("apply", "--server-side", "-f", str(manifest), *flags)
 
     assert apply(populated.run, "0").stdout == apply(kubectl, "1").stdout == "configmap/owned serverside-applied\n"
-    ours, theirs = (apply(run, "2", "--field-manager=other") for run in (populated.run, kubectl))
-    assert ours.returncode == theirs.returncode == 1
-    assert ours.stderr.splitlines()[0] == 'error: Apply failed with 1 conflict: conflict with "kubectl": .data.a'
-    assert theirs.stderr.splitlines()[0] == ours.stderr.splitlines()[0]
+    actual, expected = (apply(run, "2", "--field-manager=other") for run in (populated.run, kubectl))
+    assert actual.returncode == expected.returncode == 1
+    assert actual.stderr.splitlines()[0] == 'error: Apply failed with 1 conflict: conflict with "kubectl": .data.a'
+    assert expected.stderr.splitlines()[0] == actual.stderr.splitlines()[0]
     assert apply(kubectl, "2", "--field-manager=other", "--force-conflicts").returncode == 0
-    words = ("get", "cm", "owned", "-o", "yaml", "--show-managed-fields")
-    assert populated.ctl(*words) == kubectl(*words).stdout
+    args = ("get", "cm", "owned", "-o", "yaml", "--show-managed-fields")
+    assert populated.ctl(*args) == kubectl(*args).stdout
     assert apply(populated.run, "2").returncode == 0
     populated.ctl("delete", "cm", "owned")
 
@@ -569,45 +573,45 @@ def test_both_apply_on_the_server(populated: Any, kubectl: Callable[..., Any], t
         "debug POD -c web --copy-to=copy --share-processes=false --profile=sysadmin -- date",
     ],
 )
-def test_a_copy_for_debugging_is_what_kubectl_makes(populated: Any, kubectl: Callable[..., Any], line: str) -> None:
+def test_a_debug_copy_matches_kubectl(populated: Any, kubectl: Callable[..., Any], line: str) -> None:
     [pod, *_] = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()
     flags, _, command = line.replace("POD", pod).partition(" -- ")
-    words = [*flags.split(), *([] if "--profile" in line else ["--profile=general"]), "--", *command.split()]
+    args = [*flags.split(), *([] if "--profile" in line else ["--profile=general"]), "--", *command.split()]
     results = []
     for run in (populated.run, kubectl):
-        assert run(*words).returncode == 0
+        assert run(*args).returncode == 0
         copy = populated.get("pod", "copy")
         populated.ctl("delete", "pod", "copy", "--now")
-        for each in copy["spec"]["containers"]:
-            del each["volumeMounts"]  # the token's volume has a random name in each pod
+        for container in copy["spec"]["containers"]:
+            del container["volumeMounts"]  # the token's volume has a random name in each pod
         del copy["spec"]["volumes"]
         copy["spec"].pop("nodeName", None)  # it may have one by now
         results.append((copy["spec"], copy["metadata"].get("labels")))
     assert results[0] == results[1]
 
 
-def test_a_container_with_tools_joins_a_pod(populated: Any, kubectl: Callable[..., Any]) -> None:
+def test_debug_adds_an_ephemeral_container(populated: Any, kubectl: Callable[..., Any]) -> None:
     [pod, *_] = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()
-    look = "print('serve_forever' in open('/proc/1/cmdline').read(), input())"
+    script = "print('serve_forever' in open('/proc/1/cmdline').read(), input())"
     image = ["--image=python:host", "--image-pull-policy=Never"]
-    command = ["-i", "--target=web", "--", "python3", "-c", look]
-    ours = populated.run("debug", pod, "-c=ours", *image, *command, stdin="hello\n")
-    assert (ours.returncode, ours.stdout.splitlines()[-1], ours.stderr) == (0, "True hello", "")
+    command = ["-i", "--target=web", "--", "python3", "-c", script]
+    actual = populated.run("debug", pod, "-c=ours", *image, *command, stdin="hello\n")
+    assert (actual.returncode, actual.stdout.splitlines()[-1], actual.stderr) == (0, "True hello", "")
     assert kubectl("debug", pod, "-c=theirs", "--profile=general", *image, "--", "true").returncode == 0
-    ours, theirs = populated.get(pod)["spec"]["ephemeralContainers"]
-    assert ours.keys() - theirs.keys() == {"stdin", "targetContainerName"}
-    assert ours["securityContext"] == theirs["securityContext"]
+    actual, expected = populated.get(pod)["spec"]["ephemeralContainers"]
+    assert actual.keys() - expected.keys() == {"stdin", "targetContainerName"}
+    assert actual["securityContext"] == expected["securityContext"]
 
 
 def test_a_debugging_pod_sees_its_node(populated: Any) -> None:
     [node] = populated.ctl("get", "nodes", "-o", "name").split()
     image = ["--image=python:host", "--image-pull-policy=Never"]
     paths = f"'/host{populated.state_dir}/up.json', '/proc/{os.getpid()}'"
-    look = f"import os; input(); print(*map(os.path.exists, [{paths}]))"  # once somebody is attached
-    done = populated.run("debug", node, "-i", *image, "--", "python3", "-c", look, stdin="go\n")
-    assert done.returncode == 0
-    announcement, seen = done.stdout.splitlines()
-    assert seen == "True True"
+    script = f"import os; input(); print(*map(os.path.exists, [{paths}]))"  # waits until the client has attached
+    result = populated.run("debug", node, "-i", *image, "--", "python3", "-c", script, stdin="go\n")
+    assert result.returncode == 0
+    announcement, output = result.stdout.splitlines()
+    assert output == "True True"
     populated.ctl("delete", "pod", announcement.split()[3], "--now")
 
 
@@ -619,13 +623,13 @@ def test_port_forward_reaches_the_pod(populated: Any) -> None:
         try:
             assert forwarding.stdout is not None
             address = forwarding.stdout.readline().split()[2]
-            with urllib.request.urlopen(f"http://{address}/", timeout=30) as answer:
-                assert answer.status == 200
+            with urllib.request.urlopen(f"http://{address}/", timeout=30) as response:
+                assert response.status == 200
         finally:
             forwarding.terminate()
 
 
-def test_a_role_lets_its_user_do_what_it_says(populated: Any, kubectl: Callable[..., Any]) -> None:
+def test_a_role_grants_only_its_permissions(populated: Any, kubectl: Callable[..., Any]) -> None:
     assert "is forbidden" in kubectl("get", "pods", "--as=ann").stderr
     populated.ctl("create", "rolebinding", "ann", "--clusterrole=view", "--user=ann")
     assert "web-" in kubectl("get", "pods", "--as=ann").stdout
@@ -634,7 +638,7 @@ def test_a_role_lets_its_user_do_what_it_says(populated: Any, kubectl: Callable[
     populated.ctl("delete", "rolebinding", "ann")
 
 
-ASK = """
+LIST_PODS = """
 import ssl, urllib.error, urllib.request
 home = "/var/run/secrets/kubernetes.io/serviceaccount/"
 token, namespace = (open(home + name).read() for name in ("token", "namespace"))
@@ -647,14 +651,16 @@ except urllib.error.HTTPError as err:
 """
 
 
-def test_a_program_in_a_pod_asks_the_api_what_its_role_allows(populated: Any, kubectl: Callable[..., Any]) -> None:
-    ask = ["exec", "rc/web", "--", "python3", "-c", ASK]
-    assert populated.ctl(*ask) == "403\n"
+def test_a_pod_calls_the_api_with_the_permissions_of_its_service_account(
+    populated: Any, kubectl: Callable[..., Any]
+) -> None:
+    list_pods = ["exec", "rc/web", "--", "python3", "-c", LIST_PODS]
+    assert populated.ctl(*list_pods) == "403\n"
     populated.ctl("create", "rolebinding", "robot", "--clusterrole=view", "--serviceaccount=default:default")
-    assert populated.ctl(*ask) == "200\n"
+    assert populated.ctl(*list_pods) == "200\n"
     populated.ctl("delete", "rolebinding", "robot")
-    words = ["create", "token", "default", "--duration=10m"]
-    assert populated.ctl(*words).count(".") == kubectl(*words).stdout.count(".") == 2
+    args = ["create", "token", "default", "--duration=10m"]
+    assert populated.ctl(*args).count(".") == kubectl(*args).stdout.count(".") == 2
 
 
 VERIFY = """
@@ -668,15 +674,15 @@ print([key["alg"] for key in read(found["jwks_uri"])["keys"]])
 """
 
 
-def test_a_program_in_a_pod_finds_the_keys_of_tokens(populated: Any) -> None:
+def test_a_pod_discovers_the_token_signing_keys(populated: Any) -> None:
     assert populated.ctl("exec", "rc/web", "--", "python3", "-c", VERIFY) == "['ES256']\n"
 
 
 def test_a_user_gets_a_certificate(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "ann")])
-    wanted = x509.CertificateSigningRequestBuilder().subject_name(name).sign(key, hashes.SHA256())
-    text = base64.b64encode(wanted.public_bytes(serialization.Encoding.PEM)).decode()
+    request = x509.CertificateSigningRequestBuilder().subject_name(name).sign(key, hashes.SHA256())
+    text = base64.b64encode(request.public_bytes(serialization.Encoding.PEM)).decode()
     spec = {"request": text, "signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"]}
     head = {"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "ann"}}
     populated.ctl("create", "-f", "-", stdin=json.dumps({**head, "spec": spec}))
@@ -693,12 +699,12 @@ def test_a_user_gets_a_certificate(populated: Any, kubectl: Callable[..., Any], 
     populated.ctl("delete", "csr", "ann")
 
 
-def test_diff_and_replace_are_as_kubectls(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
+def test_diff_and_replace_match_kubectl(populated: Any, kubectl: Callable[..., Any], tmp_path: Path) -> None:
     manifest = tmp_path / "settings.yaml"
     manifest.write_text("apiVersion: v1\nkind: ConfigMap\nmetadata: {name: settings}\ndata: {a: '2'}\n")
-    ours, theirs = (run("diff", "-f", str(manifest)) for run in (populated.run, kubectl))
-    assert changes(ours.stdout) == changes(theirs.stdout) == ['-  a: "1"', '+  a: "2"']
-    assert ours.returncode == theirs.returncode == 1
+    actual, expected = (run("diff", "-f", str(manifest)) for run in (populated.run, kubectl))
+    assert changes(actual.stdout) == changes(expected.stdout) == ['-  a: "1"', '+  a: "2"']
+    assert actual.returncode == expected.returncode == 1
     assert populated.ctl("replace", "-f", str(manifest)) == kubectl("replace", "-f", str(manifest)).stdout
     assert populated.run("diff", "-f", str(manifest)).returncode == 0
 
@@ -708,18 +714,18 @@ def changes(text: str) -> list[str]:
     return [line for line in text.splitlines() if re.match(r"[-+](?![-+])", line)]
 
 
-def test_up_tells_kubectl_of_the_cluster_and_down_takes_it_back(
+def test_up_adds_a_kubeconfig_context_unless_disabled(
     populated: Any, kubectl: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = tmp_path / "config"
     monkeypatch.setenv("KUBECONFIG", str(file))
-    said = populated.ctl("up", "--kubeconfig")
+    output = populated.ctl("up", "--kubeconfig")
     name = f"knarr-{populated.state_dir.name}"
-    assert f"already up ({populated.state_dir})" in said and f"(context {name} in {file})" in said
+    assert f"already up ({populated.state_dir})" in output and f"(context {name} in {file})" in output
     environment = {name: value for name, value in os.environ.items() if name != "KNARR_STATE_DIR"}
     for program in ([str(KUBECTL)], [sys.executable, "-m", "ctl"]):  # over HTTP, and over gRPC
-        done = subprocess.run([*program, "get", "rc", "-o", "name"], env=environment, capture_output=True, text=True)
-        assert done.stdout == "replicationcontroller/web\n", done.stderr
+        result = subprocess.run([*program, "get", "rc", "-o", "name"], env=environment, capture_output=True, text=True)
+        assert result.stdout == "replicationcontroller/web\n", result.stderr
     assert populated.ctl("config", "current-context") == "knarr\n", "the state directory wins"
     populated.ctl("up", "--no-kubeconfig")
     assert subprocess.run([str(KUBECTL), "config", "delete-context", name], capture_output=True).returncode == 0

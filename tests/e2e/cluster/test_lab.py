@@ -1,4 +1,4 @@
-"""A cluster on the machines of ``ctl lab``, as programs and tests of users have it."""
+"""A cluster on the machines of ``ctl lab``, as users' programs and tests use it."""
 
 import subprocess
 from collections.abc import Iterator
@@ -17,24 +17,24 @@ def machines() -> Iterator[Cluster]:
         yield cluster
 
 
-async def test_programs_on_this_computer_use_the_cluster(machines: Cluster) -> None:
+async def test_programs_on_the_host_use_the_cluster(machines: Cluster) -> None:
     async with machines.client() as client:
         assert [node.metadata.name for node in (await client.list(core.Node)).items] == ["a", "b"]
 
 
-def test_kubectl_on_this_computer_uses_the_cluster(machines: Cluster) -> None:
-    words = ["kubectl", "--kubeconfig", str(machines.kubeconfig), "get", "nodes", "-o", "name"]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=60)
-    assert done.stdout.split() == ["node/a", "node/b"], done.stderr
+def test_kubectl_on_the_host_uses_the_cluster(machines: Cluster) -> None:
+    argv = ["kubectl", "--kubeconfig", str(machines.kubeconfig), "get", "nodes", "-o", "name"]
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+    assert result.stdout.split() == ["node/a", "node/b"], result.stderr
 
 
-def test_a_killed_machine_takes_part_again_and_the_cluster_knows_of_it(machines: Cluster, eventually: object) -> None:
+def test_a_killed_machine_rejoins_and_the_cluster_records_the_event(machines: Cluster, eventually: object) -> None:
     assert callable(eventually)
     machines.kill("b")
     machines.start("b")
     assert "Healthy" in machines.ctl("status", machine="b")
-    seen = eventually(lambda: machines.ctl("get", "events") if _has_event(machines) else None, "an event")
-    assert "machine b was killed" in seen
+    events = eventually(lambda: machines.ctl("get", "events") if _has_event(machines) else None, "an event")
+    assert "machine b was killed" in events
     assert "machine b was killed" in machines.ctl("history")
     assert "machine b was killed" in machines.ctl("history", "node/b")
     assert "machine b was killed" not in machines.ctl("history", "node/a")

@@ -1,4 +1,4 @@
-"""The commands of ``docs/learn`` work, and print what the lessons show. KNARR_RECORD=1 writes their output anew."""
+"""The commands of ``docs/learn`` work, and print what the lessons show. KNARR_RECORD=1 records their output again."""
 
 import json
 import os
@@ -29,7 +29,7 @@ WORD = re.compile(r"(?<![\w./:-])[A-Za-z]{3,}(?![\w./-])")
 """A word that stands alone: names, numbers, addresses and times differ each time."""
 VARYING = {
     *["Less", "than", "About", "second", "seconds", "minute", "ago"],
-    *["minutes", "hour", "hours", "days", "weeks", "months", "years"],  # the age of this machine's Python
+    *["minutes", "hour", "hours", "days", "weeks", "months", "years"],  # the age of this host's Python
     "ErrImagePull",
     "ImagePullBackOff",
     "ContainerCreating",
@@ -91,8 +91,8 @@ class Shell:
                 pytest.fail(f"the commands did not end: {(self.directory / 'output').read_text()}")
             output.seek(0)
             parts = re.split(r"\n<<(\d+)>>\n", output.read())
-        said = re.compile(r"^\S+: line \d+: .* Killed .*\n", re.M)  # by bash, of its own children
-        texts = [said.sub("", text.replace(str(self.state_dir), "/var/lib/knarr")) for text in parts[::2]]
+        job_notice = re.compile(r"^\S+: line \d+: .* Killed .*\n", re.M)  # by bash, of its own children
+        texts = [job_notice.sub("", text.replace(str(self.state_dir), "/var/lib/knarr")) for text in parts[::2]]
         return [(int(code), text) for text, code in zip(texts, parts[1::2], strict=False)]
 
 
@@ -111,19 +111,19 @@ def test_a_lesson_does_what_it_shows(shell: Shell, lesson: Path) -> None:
     if lesson.name.startswith(IN_A_LAB) and not os.environ.get("KNARR_TEST_LESSONS"):
         pytest.skip("make test-lessons runs it")
     text = lesson.read_text()
-    wanted = steps(text)
-    done = shell.run([step.command for step in wanted])
-    assert len(done) == len(wanted) > 0, done
-    for step, (code, printed) in zip(wanted, done, strict=True):
+    expected = steps(text)
+    results = shell.run([step.command for step in expected])
+    assert len(results) == len(expected) > 0, results
+    for step, (code, printed) in zip(expected, results, strict=True):
         assert code == 0, (step.command, printed)
         if not os.environ.get("KNARR_RECORD"):
             assert {*WORD.findall(step.shown)} - VARYING <= {*WORD.findall(printed)}, (step.command, printed)
     if os.environ.get("KNARR_RECORD"):
-        outputs = iter(done)
-        lesson.write_text(BLOCK.sub(lambda block: _shown(block.group(), outputs), text))
+        outputs = iter(results)
+        lesson.write_text(BLOCK.sub(lambda block: _render_block(block.group(), outputs), text))
 
 
-def _shown(block: str, outputs: Iterator[tuple[int, str]]) -> str:
+def _render_block(block: str, outputs: Iterator[tuple[int, str]]) -> str:
     return "".join(
         f"$ {step.command}\n" + (f"{printed.rstrip()}\n" if (printed := next(outputs)[1]).strip() else "")
         for step in steps(f"```console\n{block}```\n")

@@ -1,4 +1,4 @@
-"""A cluster's life: components killed, the whole taken down and brought up again."""
+"""The lifecycle of a cluster: killed components, and stopping and starting the whole cluster."""
 
 import json
 import subprocess
@@ -14,7 +14,7 @@ COMPONENTS = ("store", "apiserver", "scheduler", "controllers", "kubelet", "cri_
 
 
 @pytest.mark.parametrize("component", COMPONENTS)
-def test_up_starts_again_only_what_was_killed(cluster: Any, component: str) -> None:
+def test_up_restarts_only_the_killed_component(cluster: Any, component: str) -> None:
     before = {name: cluster.pid(name) for name in COMPONENTS}
     cluster.kill(component)
     text = cluster.up()
@@ -68,10 +68,10 @@ def test_everything_killed_at_once_comes_back_with_its_pods(cluster: Any, eventu
     cluster.ctl("wait", "rc/keep", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=60s")
 
 
-def test_objects_images_containers_and_volumes_are_there_again_after_down_and_up(cluster: Any) -> None:
+def test_objects_images_containers_and_volumes_survive_down_and_up(cluster: Any) -> None:
     cluster.ctl("create", "configmap", "kept", "--from-literal=a=b")
-    words = ("python:host", "python3", "-c", "open('/data/file', 'w')")
-    cluster.ctl("container", "run", "--name", "writer", "-v", "kept:/data", *words)
+    args = ("python:host", "python3", "-c", "open('/data/file', 'w')")
+    cluster.ctl("container", "run", "--name", "writer", "-v", "kept:/data", *args)
     job = ("--image=python:host", "--image-pull-policy=Never", "--restart=Never", "--command", "--", "python3", "-c")
     cluster.ctl("run", "finished", *job, "print('the result')")
     cluster.ctl("wait", "pod/finished", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s")
@@ -140,17 +140,17 @@ def test_down_removes_pods_whose_cluster_was_killed(cluster: Any) -> None:
     cluster.ctl("delete", "pod", "orphan", "--now")
 
 
-def test_a_component_that_cannot_start_is_named_with_its_log_and_nothing_stays(cluster: Any) -> None:
+def test_a_component_that_cannot_start_is_reported_with_its_log_and_the_rest_is_stopped(cluster: Any) -> None:
     cluster.ctl("down")
     wal = cluster.state_dir / "store"
-    kept = wal.rename(cluster.state_dir / "store.kept")
+    backup = wal.rename(cluster.state_dir / "store.kept")
     wal.write_text("in the way")
     try:
-        done = cluster.run("up", f"--port-offset={cluster.port_offset}")
-        assert done.returncode == 1
-        assert "store exited with code 1" in done.stderr and "logs/store.log" in done.stderr
+        result = cluster.run("up", f"--port-offset={cluster.port_offset}")
+        assert result.returncode == 1
+        assert "store exited with code 1" in result.stderr and "logs/store.log" in result.stderr
         assert cluster.run("status").stdout.count("Stopped") == 8
     finally:
         wal.unlink()
-        kept.rename(wal)
+        backup.rename(wal)
     cluster.up()

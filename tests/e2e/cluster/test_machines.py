@@ -1,4 +1,4 @@
-"""A cluster on two machines: a second one joins, runs pods, and leaves."""
+"""A cluster on two hosts: the second one joins, runs pods, and leaves."""
 
 import json
 import shlex
@@ -17,7 +17,7 @@ from proxy.lan import owner_of
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
 
 RANGE = f"{NETWORK}.240/28"
-"""Addresses of the machines' own network."""
+"""Addresses on the hosts' own network."""
 ELSEWHERE = "203.0.113.9"
 FAR = """
 apiVersion: v1
@@ -29,7 +29,7 @@ kind: Service
 metadata: {name: near}
 spec: {type: LoadBalancer, loadBalancerIP: %s, selector: {app: web}, ports: [{port: 80}]}
 """
-"""A machine that is on no link of ours, and a service."""
+"""A node on a different link, and a service."""
 READY = '{"status": {"addresses": [{"type": "InternalIP", "address": "%s"}], "conditions": [%s]}}'
 CLAIM = """
 apiVersion: v1
@@ -58,7 +58,7 @@ with upgrade_lock(layout, read_settings(layout)):
     while not (layout.state_dir.parent / "go").exists():
         time.sleep(0.1)
 """
-"""Is upgraded, as far as others can see, until there is a file."""
+"""Holds the upgrade lock until the file ``go`` exists."""
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +70,7 @@ def machines() -> Iterator[list[Machine]]:
 
 @pytest.fixture(scope="module")
 def invitation(machines: list[Machine]) -> list[str]:
-    """The words of the command that joins."""
+    """The arguments of the join command."""
     return machines[0].ctl("token", "create", "--ttl", "1h").split()[1:]
 
 
@@ -78,7 +78,7 @@ def fetch(host: str, path: str = "") -> tuple[str, ...]:
     return ("busybox", "timeout", "10", "busybox", "wget", "-qO-", f"http://{host}/{path}")
 
 
-def test_a_wrong_invitation_is_refused_and_leaves_nothing(machines: list[Machine], invitation: list[str]) -> None:
+def test_an_invalid_join_command_is_rejected_and_leaves_nothing(machines: list[Machine], invitation: list[str]) -> None:
     a, b = machines
     join, address, _, token, _, ca_hash = invitation
     rest = ("--ca-hash", ca_hash)
@@ -90,14 +90,14 @@ def test_a_wrong_invitation_is_refused_and_leaves_nothing(machines: list[Machine
         (f"{a.address}:1", "--token", token, *rest): f"nothing listens on {a.address}:1",
         (address, "--token", token, *rest, "--node-name", "a"): "the cluster already has a node a",
     }
-    for words, why in wrong.items():
-        assert why in b.refused(join, *words)
+    for args, message in wrong.items():
+        assert message in b.refused(join, *args)
     assert not b.state_dir.exists()
     assert "this host has a cluster" in a.refused(*invitation)
     assert "has not joined a cluster" in a.refused("leave")
 
 
-def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
+def test_a_host_joins_and_its_pods_are_reachable_from_everywhere(
     machines: list[Machine], invitation: list[str]
 ) -> None:
     a, b = machines
@@ -106,7 +106,7 @@ def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
     assert "b " in b.ctl("get", "nodes")
     for machine in machines:
         assert f"{b.address}   b      Ready" in machine.ctl("status")
-    start_web(a.state_dir, a.ctl)  # the other gets the image from here
+    start_web(a.state_dir, a.ctl)  # the other host gets the image from this one
     output = a.ctl(
         "get", "pods", "-l", "app=web", "-o", "jsonpath={range .items[*]}{.spec.nodeName}={.status.podIP} {end}"
     )
@@ -118,8 +118,8 @@ def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
             assert machine.run(*fetch(address)).stdout.strip() == node
         assert {machine.run(*fetch(service)).stdout.strip() for _ in range(12)} == {"a", "b"}
     for pod in a.ctl("get", "pods", "-l", "app=web", "-o", "name").split():
-        answers = {a.ctl("exec", pod, "--", *fetch("web")).strip() for _ in range(4)}
-        assert answers <= {"a", "b"} and answers
+        responses = {a.ctl("exec", pod, "--", *fetch("web")).strip() for _ in range(4)}
+        assert responses <= {"a", "b"} and responses
 
 
 def test_each_host_serves_a_route_with_https(machines: list[Machine]) -> None:
@@ -144,12 +144,12 @@ def test_each_host_serves_a_route_with_https(machines: list[Machine]) -> None:
     a.ctl("delete", "--ignore-not-found", "gateway/main", "service/main-knarr")
 
 
-def test_the_clusters_own_routes_are_no_finding(machines: list[Machine]) -> None:
+def test_doctor_does_not_report_the_clusters_own_routes(machines: list[Machine]) -> None:
     for machine in machines:
         assert "no other network overlaps" in machine.run("ctl", "doctor", check=False).stdout
 
 
-def test_a_build_begins_with_an_image_of_another_machine(machines: list[Machine]) -> None:
+def test_a_build_uses_a_base_image_from_another_host(machines: list[Machine]) -> None:
     a, b = machines
     a.ctl("image", "tag", "web.invalid/busybox:host", "web.invalid/base:1")
     (context := b.state_dir.parent / "context").mkdir()
@@ -157,7 +157,7 @@ def test_a_build_begins_with_an_image_of_another_machine(machines: list[Machine]
     assert "copied web.invalid/base:1 from node a" in b.run("ctl", "image", "build", str(context)).stderr
 
 
-def test_a_machine_follows_its_address_while_its_pods_run(machines: list[Machine]) -> None:
+def test_a_host_follows_an_address_change_while_its_pods_run(machines: list[Machine]) -> None:
     a, b = machines
     pod = a.ctl("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=b", "-o", "name").strip()
     address = a.ctl("get", pod, "-o", "jsonpath={.status.podIP}")
@@ -174,14 +174,14 @@ def test_a_node_may_not_touch_the_objects_of_another(machines: list[Machine]) ->
     assert "forbidden" in b.refused("create", "namespace", "mine")
 
 
-def test_a_machine_starts_its_node_again(machines: list[Machine]) -> None:
+def test_a_joined_host_restarts_its_node(machines: list[Machine]) -> None:
     a, b = machines
     b.ctl("down")
     b.ctl("up")
     assert "True" in a.ctl("get", "node", "b", "-o", "jsonpath={.status.conditions[?(@.type=='Ready')].status}")
 
 
-def test_one_machine_is_upgraded_at_a_time(machines: list[Machine]) -> None:
+def test_one_host_is_upgraded_at_a_time(machines: list[Machine]) -> None:
     a, b = machines
     newer = ("env", "PYTHONPATH=/elsewhere", "ctl", "upgrade")  # the installed code is not where it was
     with b.start(sys.executable, "-c", HOLD) as other:
@@ -191,7 +191,7 @@ def test_one_machine_is_upgraded_at_a_time(machines: list[Machine]) -> None:
     assert "NotFound" in a.refused("get", "lease", "knarr-upgrade", "-n", "kube-system")
 
 
-def test_nothing_is_left_of_a_machine_that_leaves(machines: list[Machine]) -> None:
+def test_a_host_that_leaves_is_cleaned_up(machines: list[Machine]) -> None:
     a, b = machines
     (a.state_dir / "claim.yaml").write_text(CLAIM)
     a.ctl("apply", "-f", str(a.state_dir / "claim.yaml"))
@@ -208,57 +208,61 @@ def test_nothing_is_left_of_a_machine_that_leaves(machines: list[Machine]) -> No
 
 @pytest.fixture(scope="module")
 def moving(machines: list[Machine]) -> str:
-    """An address on the link for which it is b's turn, and which the service gets. Every machine has a pod."""
+    """A LAN address that b owns, assigned to the service. Every host has a pod."""
     a, b = machines
     b.ctl(*a.ctl("token", "create").split()[1:])
     a.ctl("rollout", "status", "daemonset/web", "--timeout=120s")
     addresses = [str(address) for address in IPv4Network(RANGE).hosts()]
-    chosen = next(each for each in addresses if owner_of(each, (a.address, b.address)) == b.address)
+    chosen = next(address for address in addresses if owner_of(address, (a.address, b.address)) == b.address)
     spec = f'{{"type": "LoadBalancer", "loadBalancerIP": "{chosen}", "externalTrafficPolicy": "Local"}}'
     a.ctl("patch", "service", "web", "-p", f'{{"spec": {spec}}}')
-    shown = ("get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
-    wait_for(lambda: a.ctl(*shown) == chosen)
+    get_address = ("get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
+    wait_for(lambda: a.ctl(*get_address) == chosen)
     return chosen
 
 
-def test_a_pod_sees_clients_from_outside_and_only_its_machine_answers(machines: list[Machine], moving: str) -> None:
+def test_local_traffic_policy_preserves_the_client_ip_and_uses_only_the_pods_host(
+    machines: list[Machine], moving: str
+) -> None:
     a, b = machines
     neighbour = a.outside
     assert neighbour is not None
     port = a.ctl("get", "service", "web", "-o", "jsonpath={.spec.healthCheckNodePort}")
 
-    def answers(node: Machine) -> bool:
+    def responds(node: Machine) -> bool:
         return neighbour.run(*fetch(moving), check=False).stdout.strip() == node.name
 
-    wait_for(lambda: answers(b))
+    wait_for(lambda: responds(b))
     assert neighbour.address in neighbour.run(*fetch(moving, "cgi-bin/client")).stdout
     pod = a.ctl("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=a", "-o", "name").strip()
     a.ctl("label", pod, "only=a")
     a.ctl("patch", "service", "web", "-p", '{"spec": {"selector": {"only": "a"}}}')
-    wait_for(lambda: answers(a))
+    wait_for(lambda: responds(a))
     assert '"localEndpoints": 1' in neighbour.run(*fetch(f"{a.address}:{port}")).stdout
     assert "503" in neighbour.run(*fetch(f"{b.address}:{port}"), check=False).stderr
     assert b.run(*fetch(moving)).stdout.strip() == "a"
     a.ctl("patch", "service", "web", "-p", '{"spec": {"selector": {"only": null}}}')
-    wait_for(lambda: answers(b))
+    wait_for(lambda: responds(b))
 
 
-def test_a_machine_elsewhere_answers_for_no_address(machines: list[Machine], moving: str) -> None:
+def test_a_host_on_another_link_owns_no_address(machines: list[Machine], moving: str) -> None:
     a, b = machines
     addresses = [str(address) for address in IPv4Network(RANGE).hosts() if str(address) != moving]
-    its = next(each for each in addresses if owner_of(each, (a.address, b.address, ELSEWHERE)) == ELSEWHERE)
-    (a.state_dir / "far.yaml").write_text(FAR % its)
+    remote_owned = next(
+        address for address in addresses if owner_of(address, (a.address, b.address, ELSEWHERE)) == ELSEWHERE
+    )
+    (a.state_dir / "far.yaml").write_text(FAR % remote_owned)
     a.ctl("apply", "-f", str(a.state_dir / "far.yaml"))
     ready = READY % (ELSEWHERE, '{"type": "Ready", "status": "True"}')
     a.ctl("patch", "node", "far", "--subresource=status", "-p", ready)
     neighbour = a.outside
     assert neighbour is not None
-    wait_for(lambda: neighbour.run(*fetch(its), check=False).stdout.strip() in ("a", "b"))
+    wait_for(lambda: neighbour.run(*fetch(remote_owned), check=False).stdout.strip() in ("a", "b"))
     assert " Ready " in a.ctl("get", "node", "far")
     a.ctl("delete", "-f", str(a.state_dir / "far.yaml"))
 
 
-def test_an_address_on_the_link_moves_when_its_machine_dies(machines: list[Machine], moving: str) -> None:
+def test_a_lan_address_fails_over_when_its_host_dies(machines: list[Machine], moving: str) -> None:
     a, b = machines
     neighbour = a.outside
     assert neighbour is not None

@@ -1,4 +1,4 @@
-"""Several nodes on one machine, and our pytest plugin: the example of both, as users run it."""
+"""Several nodes on one host, and the pytest plugin's example, run as a user would run it."""
 
 import json
 import os
@@ -52,9 +52,9 @@ def test_the_examples_tests_pass_on_a_cluster_of_three_nodes() -> None:
     if os.geteuid() != 0:
         pytest.skip("needs root")
     argv = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--color=no", str(EXAMPLE)]
-    done = subprocess.run(argv, cwd=EXAMPLE, capture_output=True, text=True, timeout=170)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "3 passed" in done.stdout
+    result = subprocess.run(argv, cwd=EXAMPLE, capture_output=True, text=True, timeout=170)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "3 passed" in result.stdout
 
 
 def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> None:
@@ -83,7 +83,7 @@ def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> 
     name, address = second["spec"]["nodeName"], second["status"]["hostIP"]
     node_port = cluster.get("service", "hostnet")["spec"]["ports"][0]["nodePort"]
 
-    def check_from_the_machine() -> None:
+    def check_from_the_host() -> None:
         for pod in (first, second):
             assert pod["status"]["podIP"] == pod["status"]["hostIP"]
             wait_for(lambda pod=pod: fetch(f"{pod['status']['hostIP']}:{host_port}") == pod["spec"]["nodeName"])
@@ -91,34 +91,34 @@ def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> 
         assert fetch(f"{address}:{public}") == name
         wait_for(lambda: fetch(f"{address}:{node_port}"))
 
-    check_from_the_machine()
+    check_from_the_host()
     settings = read_settings(cluster.layout)
-    [runtime] = (each for each in components(cluster.layout, settings) if each.name == "cri_runtime-2")
+    [runtime] = (component for component in components(cluster.layout, settings) if component.name == "cri_runtime-2")
     os.kill(processes.find(runtime, cluster.layout).pid, signal.SIGKILL)
     wait_for(lambda: not processes.find(runtime, cluster.layout))
     cluster.up()
-    check_from_the_machine()
+    check_from_the_host()
 
     own = (f"127.0.0.1:{host_port}", f"{address}:{host_port}", f"127.0.0.1:{private}")
     services = ("hostnet", f"{address}:{node_port}", f"{first['status']['hostIP']}:{node_port}")
-    script = "; ".join(f"busybox wget -qO- http://{each}/" for each in (*own, *services))
+    script = "; ".join(f"busybox wget -qO- http://{target}/" for target in (*own, *services))
     pages = cluster.ctl("exec", second["metadata"]["name"], "--", "busybox", "sh", "-ec", script).split()
     assert (pages[:3], len(pages)) == ([name] * 3, 6)
     assert cluster.get("pod", second["metadata"]["name"])["status"]["containerStatuses"][0]["restartCount"] == 0
     cluster.ctl("delete", "-f", "-", "--wait=false", stdin=manifest)
 
 
-def test_a_node_gets_the_images_that_were_made_while_it_was_down(cluster: Cluster) -> None:
-    def made_of(program: str) -> str:
+def test_a_node_gets_the_images_that_were_created_while_it_was_down(cluster: Cluster) -> None:
+    def build_image(program: str) -> str:
         cluster.ctl("image", "from-host", "sh", program, "--tag", "tool")
         return cluster.ctl("image", "inspect", "--format", "{{.Id}}", "tool").strip()
 
-    before = made_of("true")
+    before = build_image("true")
     cluster.ctl("down")
-    after = made_of("false")
+    after = build_image("false")
     cluster.up()
     [runtime] = cluster.state_dir.glob("nodes/*/run/cri.sock")
-    there = cluster.ctl("cri", "-r", f"unix://{runtime}", "images", "--no-trunc")
+    listing = cluster.ctl("cri", "-r", f"unix://{runtime}", "images", "--no-trunc")
     assert before != after and ["docker.io/library/tool", "latest", after] in [
-        row.split()[:3] for row in there.splitlines()
+        row.split()[:3] for row in listing.splitlines()
     ]

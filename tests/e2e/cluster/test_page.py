@@ -1,4 +1,4 @@
-"""The page of ``ctl ui`` in a real browser: somebody finds out why a pod waits or fails, and uses a terminal.
+"""The web UI in a real browser: a user finds out why a pod is pending or failing, and uses a terminal.
 
 With ``$KNARR_TEST_SCREENSHOTS``, the screenshots stay in that directory.
 """
@@ -45,7 +45,7 @@ WARNING = """
 
 
 @pytest.mark.timeout(400)
-async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> None:
+async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Path) -> None:
     cluster.ctl("apply", "-f", "-", stdin=OBJECTS)
     cluster.ctl("wait", "--for=condition=Ready", "pod/web")
     async with Browser(tmp_path) as browser:
@@ -76,7 +76,7 @@ async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> N
         cluster.ctl("delete", "pod", "web", "--force")
         await browser.run("location.hash = '#/pods/default/web'")
         await browser.sees("The object was deleted.", "#story")
-        assert not [each for each in browser.problems if "ERR_NETWORK_CHANGED" not in each]
+        assert not [problem for problem in browser.problems if "ERR_NETWORK_CHANGED" not in problem]
 
         await browser.call("Page.addScriptToEvaluateOnNewDocument", source="delete window.WebSocket")
         await sign_in(browser, cluster)
@@ -98,7 +98,7 @@ async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> N
 
 
 async def sign_in(browser: Browser, cluster: Any) -> None:
-    """Open the page. Chromium aborts its loading if a network interface appears meanwhile, so try again then."""
+    """Open the web UI. Chromium aborts loading if a network interface appears meanwhile, so retry in that case."""
     for _ in range(10):
         await browser.call("Page.navigate", url="about:blank")
         await browser.call("Page.navigate", url=cluster.ctl("ui", "--no-browser").split()[0])
@@ -155,8 +155,8 @@ while True:
 
 @pytest.mark.skipif("KNARR_TEST_BROWSER" not in os.environ, reason="takes a minute: make test-browser runs it")
 @pytest.mark.timeout(400)
-async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, tmp_path: Path) -> None:
-    photos = Path(SCREENSHOTS or tmp_path)
+async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: Any, tmp_path: Path) -> None:
+    screenshots = Path(SCREENSHOTS or tmp_path)
     cluster.ctl("apply", "-f", "-", stdin=SHOP)
     cluster.ctl("rollout", "status", "deployment/shop")
     cluster.ctl("run", "buyer", "--image=python:host", "--restart=Never", "--command", "--", "python3", "-uc", CALLS)
@@ -166,8 +166,8 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
         await sign_in(browser, cluster)
         await browser.sees("billing, 2 pods", "#failing")
         await browser.sees("DATABASE_URL is not set", "#failing")
-        await browser.photograph(photos / "phone.png", 390, 844)
-        await browser.photograph(photos / "wide.png")
+        await browser.photograph(screenshots / "phone.png", 390, 844)
+        await browser.photograph(screenshots / "wide.png")
         assert (
             await browser.tab(await browser.run("location.href") + "#/services/default/shop")
             == "You are kubernetes-admin"
@@ -182,7 +182,7 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
         await browser.sees("exited with code 3. Last log line: DATABASE_URL is not set", "#story")
         await browser.choose("deployment billing")
         await browser.sees("Deployment billing has 0 of 2 pods ready", "#story")
-        await browser.photograph(photos / "failing.png", is_dark=True)
+        await browser.photograph(screenshots / "failing.png", is_dark=True)
         await browser.choose("Log")
         await browser.sees("connecting", "#story pre")
         await browser.press("Escape", "/", "Escape")
@@ -193,11 +193,11 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
             "It had connections from 1 client in the last two minutes.\nPod buyer in default: ", "#story"
         )
         await browser.sees("no pod accepted them.\nPod buyer in default: port 81", "#story")
-        await browser.photograph(photos / "service.png")
+        await browser.photograph(screenshots / "service.png")
 
         await browser.run("location.hash = '#/deployments/default/shop/log'")
         await browser.sees("GET /cart", "#story pre")
-        await browser.photograph(photos / "log.png")
+        await browser.photograph(screenshots / "log.png")
         await browser.press("/", *"serving")
         await browser.sees("2 of ", "#story .remark")
         assert len(await browser.run("[...new Set([...document.querySelectorAll('.log b')].map(b => b.title))]")) == 2
@@ -212,18 +212,18 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
             await browser.sees(label, "#story")
             await browser.choose(label)
             await browser.sees(f"Done: {command}", "#done")
-            assert before not in [each["spec"] for each in cluster.get("deployments")["items"]]
+            assert before not in [deployment["spec"] for deployment in cluster.get("deployments")["items"]]
             await browser.choose("Revert")
             await browser.sees(f"Reverted: {command}", "#done")
             assert cluster.get("deployment", "shop")["spec"] == before
-        await browser.photograph(photos / "changes.png")
+        await browser.photograph(screenshots / "changes.png")
 
         await go_back(browser, seen_at)
         await browser.sees("as it was at", "#story")
         await browser.sees("2 of 2 pods are ready.", "#story")
         await browser.sees("create deployment billing", "#time")
         await browser.run("scrollTo(0, 0)")
-        await browser.photograph(photos / "past.png")
+        await browser.photograph(screenshots / "past.png")
         await browser.run("location.hash = '#/pods/default/buyer/log'")
         await browser.sees("Connection reset", "#story pre")
         newest = await browser.run("Date.parse([...document.querySelectorAll('.log time')].at(-1).dateTime)")
@@ -231,8 +231,8 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
         await browser.choose("Back to now")
         await browser.choose("Overview")
         await browser.sees("allocatable on its node", "#story .chart")
-        await browser.photograph(photos / "chart.png")
-        assert not [each for each in browser.problems if "Failed to load resource" not in each]
+        await browser.photograph(screenshots / "chart.png")
+        assert not [problem for problem in browser.problems if "Failed to load resource" not in problem]
 
         cluster.ctl("down")
         await browser.sees("The cluster is not responding", "#notice")

@@ -1,4 +1,4 @@
-"""Network policies on two nodes: what they let through, by address and by service, and what they leave behind."""
+"""Network policies on two nodes: the traffic that they allow, by address and by service, and their cleanup."""
 
 import json
 import os
@@ -20,8 +20,8 @@ for port in (8000, 8001):
     server = http.server.ThreadingHTTPServer(("", port), http.server.SimpleHTTPRequestHandler)
     threading.Thread(target=server.serve_forever).start()
 """
-# Prints for each address:port whether it answers: accepting is not enough, since a proxy might.
-KNOCK = """
+# Prints for each address:port whether it responds. A connection alone is not enough, since a proxy might accept it.
+PROBE = """
 import concurrent.futures, http.client, sys
 def answers(target):
     try:
@@ -33,7 +33,7 @@ def answers(target):
 print(*concurrent.futures.ThreadPoolExecutor().map(answers, sys.argv[1:]))
 """
 
-# Asks over one connection until that ends.
+# Sends requests over one connection until it breaks.
 HOLD = """
 import http.client, sys, time
 connection = http.client.HTTPConnection(sys.argv[1], timeout=2)
@@ -68,13 +68,13 @@ def policy(name: str, selects: str, **spec: Any) -> dict[str, Any]:
 
 
 def hold(cluster: Any, target: str) -> subprocess.Popen[str]:
-    """``near`` asks ``target`` over one connection, until that ends."""
-    words = [sys.executable, "-m", "ctl", "exec", "near", "--", "python3", "-c", HOLD, target]
+    """Make the pod ``near`` send requests to ``target`` over one connection, until it breaks."""
+    argv = [sys.executable, "-m", "ctl", "exec", "near", "--", "python3", "-c", HOLD, target]
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir)}
-    return subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, text=True)
+    return subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True)
 
 
-def is_table_there(cluster: Any) -> bool:
+def table_exists(cluster: Any) -> bool:
     """Whether the packet filter has a table of this cluster's policies."""
     services = read_settings(cluster.layout).service_cidr.partition("/")[0]
     tables = subprocess.run(["nft", "list", "tables"], check=True, capture_output=True, text=True).stdout
@@ -98,15 +98,15 @@ def pods(cluster: Any) -> dict[str, str]:
 
 @pytest.fixture
 def opens(cluster: Any, pods: dict[str, str], eventually: Callable[..., Any]) -> Callable[..., None]:
-    """Waits until exactly these targets answer a client."""
+    """Wait until exactly these targets respond to a client."""
 
     def check(client: str, *names: str) -> None:
-        def look() -> bool | None:
-            said = cluster.ctl("exec", client, "--", "python3", "-c", KNOCK, *pods.values()).split()
-            reached = {name for name, answer in zip(pods, said, strict=True) if answer == "True"}
+        def matches() -> bool | None:
+            results = cluster.ctl("exec", client, "--", "python3", "-c", PROBE, *pods.values()).split()
+            reached = {name for name, result in zip(pods, results, strict=True) if result == "True"}
             return True if reached == set(names) else None
 
-        eventually(look, f"{client} reaches {names}")
+        eventually(matches, f"{client} reaches {names}")
 
     return check
 
@@ -121,9 +121,9 @@ def test_policies_decide_which_pods_reach_each_other(
     opens("far", *pods)
 
     holding = [hold(cluster, pods[name]) for name in ("http", "service")]
-    assert [each.stdout.readline() for each in holding] == ["answered\n"] * 2
+    assert [process.stdout.readline() for process in holding] == ["answered\n"] * 2
     apply(policy("deny", "web", policyTypes=["Ingress"]))
-    assert [each.communicate()[0].splitlines()[-1] for each in holding] == ["cut"] * 2
+    assert [process.communicate()[0].splitlines()[-1] for process in holding] == ["cut"] * 2
     opens("near")
     opens("far")
     opens("web", *pods)  # a pod always reaches itself
@@ -139,8 +139,8 @@ def test_policies_decide_which_pods_reach_each_other(
     apply(policy("quiet", "far", policyTypes=["Egress"]))
     opens("far")
 
-    cluster.kill("proxy")  # the packet filter still knows; its successor takes over
-    opens_directly = cluster.ctl("exec", "near", "--", "python3", "-c", KNOCK, pods["http"]).split()
+    cluster.kill("proxy")  # the nftables rules stay in force until the next proxy takes over
+    opens_directly = cluster.ctl("exec", "near", "--", "python3", "-c", PROBE, pods["http"]).split()
     assert opens_directly == ["False"]
     cluster.up()
     opens("near")
@@ -149,12 +149,12 @@ def test_policies_decide_which_pods_reach_each_other(
 
     cluster.ctl("delete", "netpol", "--all")
     opens("near", *pods)
-    assert not is_table_there(cluster)
+    assert not table_exists(cluster)
 
 
-def test_a_cluster_that_is_gone_leaves_no_table(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_a_stopped_cluster_leaves_no_table(cluster: Any, eventually: Callable[..., Any]) -> None:
     cluster.ctl("apply", "-f", "-", stdin=json.dumps(policy("deny", "web")))
-    eventually(lambda: is_table_there(cluster) or None, "the policy is kept")
+    eventually(lambda: table_exists(cluster) or None, "the policy is kept")
     cluster.kill("proxy")
     cluster.ctl("down")
-    assert not is_table_there(cluster)
+    assert not table_exists(cluster)

@@ -1,4 +1,4 @@
-"""One host is upgraded from a released version, and goes back to it, with its pods, containers and data."""
+"""One host is upgraded from a released version and rolled back, with its pods, containers and data."""
 
 import json
 from functools import partial
@@ -52,11 +52,11 @@ def before_engine(tmp_path_factory):
 def host():
     with Machines(1) as (machine,):
         yield machine
-        machine.run("ctl", "down", "--purge", check=False)  # the end of the machine would leave its cgroups
+        machine.run("ctl", "down", "--purge", check=False)  # removing the machine would leave its cgroups behind
 
 
-def ctl_of(release, host, *words):
-    return host.run("env", f"PYTHONPATH={release}", "ctl", *words).stdout
+def ctl_of(release, host, *args):
+    return host.run("env", f"PYTHONPATH={release}", "ctl", *args).stdout
 
 
 def wait_for_starts(host, count):
@@ -65,7 +65,7 @@ def wait_for_starts(host, count):
     wait_for(lambda: host.run(*page, check=False).stdout == "v\n" * count, 60)
 
 
-def test_a_cluster_is_upgraded_and_goes_back(host, with_engine):
+def test_a_cluster_is_upgraded_and_rolled_back(host, with_engine):
     old = partial(ctl_of, with_engine, host)
     old("up")
     start_web(host.state_dir, old, "hello")
@@ -98,7 +98,7 @@ def test_a_cluster_is_upgraded_and_goes_back(host, with_engine):
     old("rollout", "status", "daemonset/web", "--timeout=120s")
 
 
-def test_a_host_with_only_containers_is_upgraded_and_goes_back(host, before_engine):
+def test_a_host_with_only_containers_is_upgraded_and_rolled_back(host, before_engine):
     old = partial(ctl_of, before_engine, host)
     old("image", "from-host", "busybox", "--tag", "busybox")
     old("container", "run", "-d", "--name=first", *WEB)

@@ -77,11 +77,11 @@ def test_restart_replaces_every_pod(rolled: Any) -> None:
     before = {pod["metadata"]["name"] for pod in rolled.get("pods", "-l", "app=rolled")["items"]}
     assert rolled.ctl("rollout", "restart", "deploy") == "deployment.apps/rolled restarted\n"
     rolled.ctl("rollout", "status", "deploy/rolled", "--timeout=60s")
-    after = {pod["metadata"]["name"] for pod in rolled.get("pods", "-l", "app=rolled")["items"] if _lives(pod)}
+    after = {pod["metadata"]["name"] for pod in rolled.get("pods", "-l", "app=rolled")["items"] if _is_live(pod)}
     assert not before & after
 
 
-def _lives(pod: dict[str, Any]) -> bool:
+def _is_live(pod: dict[str, Any]) -> bool:
     return "deletionTimestamp" not in pod["metadata"]
 
 

@@ -1,4 +1,4 @@
-"""The clients that the sockets of a cluster refuse, and how certificates end."""
+"""The clients that a cluster's sockets reject, and the revocation of certificates."""
 
 import asyncio
 import http.client
@@ -34,9 +34,9 @@ def address(cluster: Any, listener: str) -> str:
     return read_settings(cluster.layout).address(listener)
 
 
-def status(place: str, tls: TLS, path: str, body: str | None = None) -> int | None:
+def status(endpoint: str, tls: TLS, path: str, body: str | None = None) -> int | None:
     """The status of an HTTPS request; None if the server refuses the certificate."""
-    with closing(http.client.HTTPSConnection(place, context=tls.client_context(["http/1.1"]))) as connection:
+    with closing(http.client.HTTPSConnection(endpoint, context=tls.client_context(["http/1.1"]))) as connection:
         try:
             connection.request("POST" if body else "GET", path, body)
             return connection.getresponse().status
@@ -44,21 +44,23 @@ def status(place: str, tls: TLS, path: str, body: str | None = None) -> int | No
             return None
 
 
-async def code(place: str, tls: TLS, method: str) -> grpc.StatusCode:
-    async with open_channel(place, tls) as channel:
+async def code(endpoint: str, tls: TLS, method: str) -> grpc.StatusCode:
+    async with open_channel(endpoint, tls) as channel:
         call = channel.unary_unary(method)(b"", timeout=30)
         return await call.code()
 
 
-def test_the_store_takes_no_certificate_of_the_clusters_ca(cluster: Any, viewer: TLS) -> None:
+def test_the_store_rejects_certificates_of_the_cluster_ca(cluster: Any, viewer: TLS) -> None:
     own, store, peers = cluster.layout.tls(STORE_CLIENT), address(cluster, "store"), address(cluster, "store-peer")
     read = ("/v3/kv/range", '{"key": "YQ=="}')
     assert status(store, own, *read) == 200
-    assert {asyncio.run(code(place, own, HEALTH)) for place in (store, peers)} == {grpc.StatusCode.OK}
-    for holder in (viewer, *map(cluster.layout.tls, ("kubelet", "admin", "apiserver-client"))):
-        tls = replace(holder, ca=own.ca)
+    assert {asyncio.run(code(endpoint, own, HEALTH)) for endpoint in (store, peers)} == {grpc.StatusCode.OK}
+    for identity in (viewer, *map(cluster.layout.tls, ("kubelet", "admin", "apiserver-client"))):
+        tls = replace(identity, ca=own.ca)
         assert status(store, tls, *read) is None
-        assert {asyncio.run(code(place, tls, HEALTH)) for place in (store, peers)} == {grpc.StatusCode.UNAVAILABLE}
+        assert {asyncio.run(code(endpoint, tls, HEALTH)) for endpoint in (store, peers)} == {
+            grpc.StatusCode.UNAVAILABLE
+        }
     assert status(address(cluster, "rest"), replace(own, ca=viewer.ca), "/api") is None
     assert "/registry/namespaces/default" in cluster.ctl(
         "store", "get", "/registry/namespaces/", "--prefix", "--keys-only"
@@ -66,7 +68,7 @@ def test_the_store_takes_no_certificate_of_the_clusters_ca(cluster: Any, viewer:
     assert cluster.ctl("--endpoints", f"https://{store}", "store", "status")
 
 
-def test_a_kubelet_answers_no_viewer_and_no_node(cluster: Any, viewer: TLS) -> None:
+def test_the_kubelet_denies_viewers_and_nodes(cluster: Any, viewer: TLS) -> None:
     kubelet, stats = address(cluster, "kubelet"), "/knarr.node.v1.Node/Stats"
     assert asyncio.run(code(kubelet, cluster.layout.admin_tls(), stats)) is grpc.StatusCode.OK
     for tls in (viewer, cluster.layout.tls("proxy"), cluster.layout.tls("kubelet")):
@@ -74,9 +76,9 @@ def test_a_kubelet_answers_no_viewer_and_no_node(cluster: Any, viewer: TLS) -> N
     assert {status(kubelet, viewer, path) for path in ("/pods", "/metrics", "/logs/", "/configz")} == {403}
 
 
-def test_the_metrics_of_the_api_server_need_a_right_on_both_ports(cluster: Any, viewer: TLS) -> None:
-    for place in (address(cluster, "apiserver"), address(cluster, "rest")):
-        assert [status(place, tls, "/metrics") for tls in (cluster.layout.admin_tls(), viewer)] == [200, 403]
+def test_api_server_metrics_require_authorization_on_both_ports(cluster: Any, viewer: TLS) -> None:
+    for endpoint in (address(cluster, "apiserver"), address(cluster, "rest")):
+        assert [status(endpoint, tls, "/metrics") for tls in (cluster.layout.admin_tls(), viewer)] == [200, 403]
 
 
 def test_only_root_opens_the_unix_sockets_and_pushes_images(cluster: Any) -> None:
@@ -90,24 +92,26 @@ def test_only_root_opens_the_unix_sockets_and_pushes_images(cluster: Any) -> Non
 
 
 def test_the_last_ten_backups_are_kept_for_root_alone(cluster: Any) -> None:
-    folder = cluster.layout.backups
+    directory = cluster.layout.backups
     cluster.ctl("backup", "create")
-    [first] = folder.iterdir()
-    assert [stat.S_IMODE(path.stat().st_mode) for path in (folder, first)] == [0o700, 0o600]
-    older = [folder / f"auto-200001{day}-000000Z.tar" for day in range(10, 20)]
-    for path in (*older, folder / "mine.tar"):
+    [first] = directory.iterdir()
+    assert [stat.S_IMODE(path.stat().st_mode) for path in (directory, first)] == [0o700, 0o600]
+    older = [directory / f"auto-200001{day}-000000Z.tar" for day in range(10, 20)]
+    for path in (*older, directory / "mine.tar"):
         path.touch()
     first.unlink()
     cluster.ctl("backup", "create")
-    assert [path.exists() for path in older] == [False] + [True] * 9 and len([*folder.iterdir()]) == 11
+    assert [path.exists() for path in older] == [False] + [True] * 9 and len([*directory.iterdir()]) == 11
 
 
-def copied(tls: TLS, directory: Path) -> TLS:
+def copy_credentials(tls: TLS, directory: Path) -> TLS:
     return replace(tls, cert=Path(shutil.copy(tls.cert, directory)), key=Path(shutil.copy(tls.key, directory)))
 
 
-def test_a_revoked_certificate_ends_and_the_user_can_get_another(cluster: Any, viewer: TLS, tmp_path: Path) -> None:
-    lost, pods = copied(viewer, tmp_path), "/api/v1/namespaces/default/pods"
+def test_a_revoked_certificate_is_rejected_and_the_user_can_get_another(
+    cluster: Any, viewer: TLS, tmp_path: Path
+) -> None:
+    lost, pods = copy_credentials(viewer, tmp_path), "/api/v1/namespaces/default/pods"
     assert status(address(cluster, "rest"), lost, pods) == 200
     cluster.ctl("certificate", "revoke", "viewer")
     cluster.ctl("config", "add-user", "viewer")
@@ -116,14 +120,17 @@ def test_a_revoked_certificate_ends_and_the_user_can_get_another(cluster: Any, v
         assert "ctl recover --new-keys" in cluster.run("certificate", "revoke", name).stderr
 
 
-def test_new_keys_end_the_administrators_certificate_and_all_tokens(cluster: Any, tmp_path: Path) -> None:
+def test_new_keys_invalidate_the_admin_certificate_and_all_tokens(cluster: Any, tmp_path: Path) -> None:
     layout, token = cluster.layout, cluster.ctl("create", "token", "default").strip()
-    leaked, of_store = copied(layout.admin_tls(), tmp_path), copied(layout.tls(STORE_CLIENT), tmp_path)
+    leaked, leaked_store = (
+        copy_credentials(layout.admin_tls(), tmp_path),
+        copy_credentials(layout.tls(STORE_CLIENT), tmp_path),
+    )
     cluster.ctl("create", "configmap", "kept")
     cluster.ctl("create", "secret", "generic", "bootstrap-token-abcdef", "-n", "kube-system", "--type", TOKEN_TYPE)
     assert "needs no other control plane" in cluster.run("recover").stderr
     assert "recovered with new keys" in cluster.ctl("recover", "--new-keys")
-    for listener, tls in (("rest", leaked), ("kubelet", leaked), ("store", of_store)):
+    for listener, tls in (("rest", leaked), ("kubelet", leaked), ("store", leaked_store)):
         assert status(address(cluster, listener), tls, "/version") is None
     assert status(address(cluster, "rest"), layout.admin_tls(), "/api/v1/namespaces/default/configmaps/kept") == 200
     assert "bootstrap-token" not in cluster.ctl("get", "secrets", "-n", "kube-system")

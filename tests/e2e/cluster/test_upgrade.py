@@ -19,9 +19,9 @@ if not OLD:
     pytest.skip("KNARR_OLD names no checkout of an older version", allow_module_level=True)
 
 
-def old(machine: Machine, *words: str) -> str:
+def old(machine: Machine, *args: str) -> str:
     """The output of the older version's ``ctl``."""
-    return machine.run("env", f"PYTHONPATH={OLD}", "ctl", *words).stdout
+    return machine.run("env", f"PYTHONPATH={OLD}", "ctl", *args).stdout
 
 
 @pytest.fixture(scope="module")
@@ -65,8 +65,8 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None
         print(machine.name, "writes", len(written), "longest time without one", longest)
         assert {*written} <= {*stored(machines[1])}
     assert not refused
-    shown = a.ctl("status")
-    assert "different versions" not in shown, shown
+    status = a.ctl("status")
+    assert "different versions" not in status, status
     assert "nothing to do" in a.ctl("upgrade")
     assert a.ctl(*pods) == before  # not one container has restarted
     assert "web" in a.ctl("--context", "ann", "get", "pods")

@@ -1,4 +1,4 @@
-"""Verbs against a real cluster: what a user does after the demo."""
+"""Everyday commands against a real cluster."""
 
 import http.client
 import json
@@ -38,35 +38,35 @@ def web(cluster: Any) -> Iterator[str]:
     cluster.ctl("delete", "pod", "web", "--now")
 
 
-def test_a_second_up_says_so_and_changes_nothing(cluster: Any) -> None:
+def test_a_second_up_reports_already_up_and_changes_nothing(cluster: Any) -> None:
     before = cluster.pid("apiserver")
     assert "already up" in cluster.up()
     assert cluster.pid("apiserver") == before
 
 
 def test_every_component_and_the_supervisor_are_healthy(cluster: Any) -> None:
-    expected = [each.name for each in components(cluster.layout, read_settings(cluster.layout))]
+    expected = [component.name for component in components(cluster.layout, read_settings(cluster.layout))]
     rows = [line.split()[:2] for line in cluster.ctl("status").splitlines()[1:]]
     assert rows == [[name, "Healthy"] for name in (*expected, "supervisor")]
     assert {"store", "apiserver", "scheduler", "controllers", "kubelet"} <= {*expected}
 
 
-def test_every_component_answers_the_supervisor(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_every_component_responds_to_liveness_probes(cluster: Any, eventually: Callable[..., Any]) -> None:
     for component in components(cluster.layout, read_settings(cluster.layout)):
         part = ComponentSpec(supervisor_client.part_of(component, cluster.layout, {}))
-        question = LivenessProbe(part, cluster.pid(component.name))
-        eventually(lambda asked=question: asked.is_answered() or None, f"{component.name} answers")
+        probe = LivenessProbe(part, cluster.pid(component.name))
+        eventually(lambda asked=probe: asked.is_answered() or None, f"{component.name} answers")
 
 
 def test_the_components_have_the_metrics_that_the_dashboard_shows(cluster: Any, web: str) -> None:
     samples = [line for line in cluster.ctl("metrics").splitlines() if line and not line.startswith("#")]
     for line in samples:
         float(re.sub(r"^\w+(\{.*\})? ", "", line).split()[0])  # Prometheus refuses a page with anything else
-    shown = {re.split(r"[{ ]", line)[0] for line in samples}
-    wanted = re.findall(
+    exported = {re.split(r"[{ ]", line)[0] for line in samples}
+    expected = re.findall(
         r"\b(?:[a-z]+_){2,}[a-z_]+(?=[\[{)]|$)", "\n".join(query for _, _, query, _ in PANELS), re.MULTILINE
     )
-    assert len(wanted) > 10 and set(wanted) <= shown
+    assert len(expected) > 10 and set(expected) <= exported
 
 
 def test_the_node_is_ready_and_described(cluster: Any) -> None:
@@ -78,9 +78,9 @@ def test_the_node_is_ready_and_described(cluster: Any) -> None:
 
 def test_exec_gives_the_commands_exit_code_and_streams(cluster: Any, web: str) -> None:
     script = "import sys; print(sys.stdin.read().upper()); print('e', file=sys.stderr); sys.exit(3)"
-    done = cluster.run("exec", "-i", web, "--", "python3", "-c", script, stdin="hello")
-    assert (done.returncode, done.stdout) == (3, "HELLO\n")
-    assert done.stderr == "e\ncommand terminated with exit code 3\n"
+    result = cluster.run("exec", "-i", web, "--", "python3", "-c", script, stdin="hello")
+    assert (result.returncode, result.stdout) == (3, "HELLO\n")
+    assert result.stderr == "e\ncommand terminated with exit code 3\n"
 
 
 def test_pods_find_services_by_name(cluster: Any, web: str) -> None:
@@ -97,22 +97,22 @@ def test_files_are_copied_to_and_from_a_pod(cluster: Any, web: str, tmp_path: Pa
     cluster.ctl("cp", str(tree / "a"), f"{web}:/tmp/b")
     cluster.ctl("cp", f"{web}:/tmp/tree", str(tmp_path / "back"))
     cluster.ctl("cp", f"{web}:/tmp/b", str(tmp_path / "back"))
-    assert {each.name for each in (tmp_path / "back").iterdir()} == {"a", "b"}
-    assert all(each.read_bytes() == (tree / "a").read_bytes() for each in (tmp_path / "back").iterdir())
+    assert {path.name for path in (tmp_path / "back").iterdir()} == {"a", "b"}
+    assert all(path.read_bytes() == (tree / "a").read_bytes() for path in (tmp_path / "back").iterdir())
     missing = cluster.run("cp", f"{web}:/none", str(tmp_path))
     assert missing.returncode == 1 and "none: Cannot stat: No such file or directory" in missing.stderr
 
 
-def test_exec_of_a_missing_program_fails_and_says_so(cluster: Any, web: str) -> None:
-    done = cluster.run("exec", web, "--", "/no/such/program")
-    assert done.returncode not in (0, None) and "/no/such/program" in done.stderr
+def test_exec_of_a_missing_program_fails_with_its_path(cluster: Any, web: str) -> None:
+    result = cluster.run("exec", web, "--", "/no/such/program")
+    assert result.returncode not in (0, None) and "/no/such/program" in result.stderr
 
 
-def test_the_output_of_a_pod_that_ended_before_the_attach_is_shown(cluster: Any) -> None:
+def test_the_output_of_a_pod_that_exited_before_the_attach_is_shown(cluster: Any) -> None:
     image = ["--image=python:host", "--image-pull-policy=Never"]
     command = ["--restart=Never", "--command", "--", "sh", "-c", "echo all; exit 3"]
-    done = cluster.run("run", "quick", "-i", "--rm", *image, *command)
-    assert (done.stdout, done.returncode) == ('all\npod "quick" deleted\n', 3)
+    result = cluster.run("run", "quick", "-i", "--rm", *image, *command)
+    assert (result.stdout, result.returncode) == ('all\npod "quick" deleted\n', 3)
 
 
 def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
@@ -127,21 +127,23 @@ def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
     cluster.ctl("delete", "pod", "talk")
 
 
-def test_the_way_from_a_workloads_name_to_its_last_words(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_a_workload_name_resolves_to_its_diagnosis_logs_and_history(
+    cluster: Any, eventually: Callable[..., Any]
+) -> None:
     crash = ("sh", "-c", "echo password is hunter2; exit 3")
     cluster.ctl("create", "deployment", "bill", "--image=python:host", "--", *crash)
     eventually(lambda: "Last log line: password is hunter2" in cluster.ctl("why") or None, "the last line")
     assert re.search("^deployment/bill +has 0 of 1 pod ready", cluster.ctl("why"), re.MULTILINE)
     for verb in ("why", "logs"):
-        done = eventually(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
-        assert done.stderr == "No pod is named bill: using deployment/bill\n"
+        result = eventually(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
+        assert result.stderr == "No pod is named bill: using deployment/bill\n"
     assert "using deployment/bill" in cluster.run("exec", "bill", "--", "true").stderr
     assert "using" not in cluster.run("logs", "pod/bill").stderr
 
     cluster.ctl("create", "role", "lister", "--verb=get,list", "--resource=pods,deployments,replicasets")
     cluster.ctl("create", "rolebinding", "lister", "--role=lister", "--user=lisa")
-    for words in (["why"], ["why", "bill", "-o", "json"]):
-        without_logs = cluster.ctl(*words, "--as", "lisa")
+    for args in (["why"], ["why", "bill", "-o", "json"]):
+        without_logs = cluster.ctl(*args, "--as", "lisa")
         assert "Pod bill-" in without_logs and "hunter2" not in without_logs
 
     cluster.ctl("scale", "deployment/bill", "--replicas=0")
@@ -154,8 +156,8 @@ def test_the_way_from_a_workloads_name_to_its_last_words(cluster: Any, eventuall
     cluster.ctl("delete", "deployment/bill", "role/lister", "rolebinding/lister")
 
 
-def test_a_pod_is_explained_traced_and_brought_back(cluster: Any) -> None:
-    """One pod from its creation to its return: the story that the commands tell of it."""
+def test_a_pod_is_explained_traced_and_restored(cluster: Any) -> None:
+    """Follows one pod from its creation through its deletion to its restoration."""
     run = ["run", "story", "--image=python:host", "--image-pull-policy=Never", "--restart=Never", "--command", "--"]
     cluster.ctl(*run, "python3", "-m", "http.server", "8000")
     cluster.ctl("wait", "pod/story", "--for=condition=Ready", "--timeout=60s")
@@ -183,18 +185,18 @@ def test_a_pod_is_explained_traced_and_brought_back(cluster: Any) -> None:
     cluster.ctl("delete", "pod", "story", "--now")
 
 
-def test_undo_takes_back_a_new_kind_with_its_objects(cluster: Any) -> None:
+def test_undo_reverts_a_new_crd_with_its_objects(cluster: Any) -> None:
     files = [f"--filename={EXAMPLES}/operator/{name}.yaml" for name in ("definition", "hello")]
     cluster.ctl("apply", *files)
-    done = cluster.ctl("undo", "--yes")
-    assert "crontab.stable.example.com/hello deleted" in done
-    assert "customresourcedefinition.apiextensions.k8s.io/crontabs.stable.example.com deleted" in done
+    output = cluster.ctl("undo", "--yes")
+    assert "crontab.stable.example.com/hello deleted" in output
+    assert "customresourcedefinition.apiextensions.k8s.io/crontabs.stable.example.com deleted" in output
 
 
 def test_port_forward_reaches_the_pod(cluster: Any, web: str) -> None:
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir), "PYTHONUNBUFFERED": "1"}
-    words = [sys.executable, "-m", "ctl", "port-forward", web, ":8000"]
-    with subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, text=True) as forward:
+    argv = [sys.executable, "-m", "ctl", "port-forward", web, ":8000"]
+    with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as forward:
         try:
             assert forward.stdout is not None
             port = int(forward.stdout.readline().split()[2].rpartition(":")[2])
@@ -217,17 +219,17 @@ def test_an_image_that_does_not_exist_is_reported(cluster: Any, eventually: Call
     cluster.ctl("delete", "pod", "lost", "--now")
 
 
-def test_a_manifest_with_a_wrong_field_stores_nothing(cluster: Any) -> None:
+def test_a_manifest_with_an_unknown_field_stores_nothing(cluster: Any) -> None:
     manifest = "apiVersion: v1\nkind: Pod\nmetadata: {name: wrong}\nspec: {containers: [{name: a, imag: x}]}\n"
-    done = cluster.run("apply", "-f", "-", stdin=manifest)
-    assert done.returncode == 1 and "spec.containers[0].imag: unknown field" in done.stderr
+    result = cluster.run("apply", "-f", "-", stdin=manifest)
+    assert result.returncode == 1 and "spec.containers[0].imag: unknown field" in result.stderr
     assert 'pods "wrong" not found' in cluster.run("get", "pod", "wrong").stderr
 
 
 def test_watch_shows_changes_as_they_come(cluster: Any) -> None:
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir), "PYTHONUNBUFFERED": "1"}
-    words = [sys.executable, "-m", "ctl", "get", "configmaps", "-w"]
-    with subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, text=True) as watch:
+    argv = [sys.executable, "-m", "ctl", "get", "configmaps", "-w"]
+    with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as watch:
         assert watch.stdout is not None
         cluster.ctl("create", "configmap", "first", "--from-literal=a=b")
         assert "NAME" in watch.stdout.readline()
@@ -277,14 +279,14 @@ def test_a_new_user_may_do_what_a_role_allows(cluster: Any) -> None:
     cluster.ctl("delete", "clusterrolebinding", "staff")
 
 
-def test_an_ingress_leads_to_services(cluster: Any, web: str, eventually: Callable[..., Any]) -> None:
+def test_an_ingress_routes_to_services(cluster: Any, web: str, eventually: Callable[..., Any]) -> None:
     cluster.ctl("expose", "pod", web, "--name=shop", "--port=80", "--target-port=8000")
     cluster.ctl("create", "ingress", "shop", "--rule=shop.test/etc*=shop:80")
     query = "jsonpath={.status.loadBalancer.ingress[0].ip}"
     cluster.ctl("wait", "ingress/shop", f"--for={query}", "--timeout=30s")
     address = cluster.ctl("get", "ingress", "shop", "-o", query)
 
-    def ask(path: str, host: str = "shop.test") -> int | None:
+    def status_of(path: str, host: str = "shop.test") -> int | None:
         connection = http.client.HTTPConnection(address, timeout=5)
         try:
             connection.request("GET", path, headers={"Host": host})
@@ -294,18 +296,18 @@ def test_an_ingress_leads_to_services(cluster: Any, web: str, eventually: Callab
         finally:
             connection.close()
 
-    assert eventually(lambda: ask("/etc/hostname"), "the address answers") == 200
-    assert (ask("/proc"), ask("/etc/hostname", "other.test")) == (404, 404)
+    assert eventually(lambda: status_of("/etc/hostname"), "the address answers") == 200
+    assert (status_of("/proc"), status_of("/etc/hostname", "other.test")) == (404, 404)
     cluster.ctl("delete", "ingress,service", "shop")
-    eventually(lambda: ask("/") is None or None, "nobody answers any more")
+    eventually(lambda: status_of("/") is None or None, "nobody answers any more")
 
 
 def test_a_route_divides_requests_by_weight(cluster: Any, web: str) -> None:
     backends = [gatewayapi.backend(name, 8000, weight=weight) for name, weight in (("stable", 3), ("canary", 1))]
     route = gatewayapi.route("shop", {"matches": [{"path": {"value": "/etc/hostname"}}], "backendRefs": backends})
     objects = [gatewayapi.gateway(), route]
-    for words in (("apply", "-f", "-"), ("get", "httproutes")):  # the fast paths
-        assert "standard-install.yaml" in cluster.run(*words, stdin=json.dumps(route)).stderr
+    for args in (("apply", "-f", "-"), ("get", "httproutes")):  # the fast paths
+        assert "standard-install.yaml" in cluster.run(*args, stdin=json.dumps(route)).stderr
     command = ["--command", "--", "python3", "-c", SERVER]
     cluster.ctl("run", "canary", "--image=python:host", "--image-pull-policy=Never", "--restart=Never", *command)
     for pod, name in ((web, "stable"), ("canary", "canary")):
@@ -358,12 +360,12 @@ def test_the_programs_in_the_docs_run(cluster: Any, tmp_path: Path, language: st
     for line in cluster.ctl("env").splitlines():
         name, _, value = line.removeprefix("export ").partition("=")
         environment[name] = value
-    for _ in range(2):  # the second time the object is there already
-        done = subprocess.run(
+    for _ in range(2):  # the second time, the object already exists
+        result = subprocess.run(
             [program, tmp_path / "program"], env=environment, capture_output=True, text=True, timeout=60
         )
-        assert (done.returncode, done.stderr) == (0, "")
-        assert f"from-{'node' if language == 'js' else 'python'} greeting\n" in done.stdout
+        assert (result.returncode, result.stderr) == (0, "")
+        assert f"from-{'node' if language == 'js' else 'python'} greeting\n" in result.stdout
 
 
 COMPOSE_FILE = """

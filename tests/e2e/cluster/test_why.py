@@ -1,4 +1,4 @@
-"""``ctl why`` on a cluster in which everything of ``brokenthings.py`` is wrong at once. ``make test-why`` runs it."""
+"""``ctl why`` on a cluster with all the failures of ``brokenthings.py`` at once. ``make test-why`` runs it."""
 
 import json
 import os
@@ -24,13 +24,13 @@ pytestmark = [
 NODES, REST = 3, True
 DEADLINE_S = 150
 LOGIN = "Basic YW5uOnNlc2FtZQ=="  # ann:sesame
-OTHER_MACHINE = b"\x7fELF\x02\x01\x01" + bytes(9) + b"\x02\x00\x16\x00" + bytes(100)
-"""The beginning of a program for IBM's s390x."""
+OTHER_ARCHITECTURE = b"\x7fELF\x02\x01\x01" + bytes(9) + b"\x02\x00\x16\x00" + bytes(100)
+"""The ELF header of a program for IBM's s390x."""
 
 
 @pytest.fixture(scope="module")
 def private(cluster: Any) -> Iterator[str]:
-    """The address of a registry that demands a login, and has the images of the cluster's own."""
+    """The address of a registry that requires a login, and serves the images of the cluster's registry."""
 
     class Registry(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -57,77 +57,79 @@ def registry_of(cluster: Any) -> str:
 
 @pytest.fixture(scope="module")
 def fill(cluster: Any, private: str, tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], str]:
-    """Breaks everything. Returns the function that puts in what a user knows and ``ctl why`` cannot."""
+    """Create all broken objects. Return a function that fills in the placeholders in the advice of ``ctl why``."""
     scratch, registry = tmp_path_factory.mktemp("scratch"), registry_of(cluster)
-    (scratch / "program").write_bytes(OTHER_MACHINE)
+    (scratch / "program").write_bytes(OTHER_ARCHITECTURE)
     (scratch / "Dockerfile").write_text("FROM scratch\nCOPY --chmod=755 program /program\n")
     cluster.ctl("image", "build", "-t", "arm:v1", str(scratch))
     (scratch / "program").write_text(f"#!/bin/sh\n{WAIT}\n")
     (scratch / "Dockerfile").write_text(f"FROM {IMAGE}\nCOPY --chmod=755 program /program\n")
     cluster.ctl("image", "tag", IMAGE, f"{registry}/python:v1")
     cluster.ctl("image", "push", f"{registry}/python:v1")
-    node = min(each["metadata"]["name"] for each in cluster.get("nodes")["items"])
-    known = {"REGISTRY": registry, "PRIVATE": private, "SCRATCH": scratch, "DIRECTORY": scratch, "NODE": node}
-    known |= {"IMAGE": IMAGE, "USER": "ann", "PASSWORD": "sesame", "PROGRAM": "python3", "PATH": "/"}
-    known["COPY"] = tmp_path_factory.mktemp("copy")
+    node = min(item["metadata"]["name"] for item in cluster.get("nodes")["items"])
+    placeholders = {"REGISTRY": registry, "PRIVATE": private, "SCRATCH": scratch, "DIRECTORY": scratch, "NODE": node}
+    placeholders |= {"IMAGE": IMAGE, "USER": "ann", "PASSWORD": "sesame", "PROGRAM": "python3", "PATH": "/"}
+    placeholders["COPY"] = tmp_path_factory.mktemp("copy")
 
     def filled(text: str) -> str:
-        return re.sub(rf"\b({'|'.join(known)})\b", lambda word: str(known[word[0]]), text)
+        return re.sub(rf"\b({'|'.join(placeholders)})\b", lambda word: str(placeholders[word[0]]), text)
 
     cluster.ctl("taint", "node", f"{node}-2", "gpu=only:NoSchedule")
     cluster.ctl("cordon", f"{node}-3")
-    objects = [each for thing in THINGS for each in thing.objects]
+    objects = [obj for thing in THINGS for obj in thing.objects]
     is_rule = ("Namespace", "ResourceQuota", "ValidatingWebhookConfiguration").__contains__
-    for part in ([each for each in objects if is_rule(each["kind"])], objects):
+    for part in ([obj for obj in objects if is_rule(obj["kind"])], objects):
         cluster.ctl("apply", "-f", "-", stdin=filled("\n---\n".join(map(json.dumps, part))))
     return filled
 
 
-def answers(cluster: Any, things: list[Broken], is_right: Callable[[Broken, Any], Any]) -> tuple[dict[str, Any], str]:
-    """Ask until all answers are right. Returns the right ones by their words, and the text of the others."""
-    right, wrong, ends_at = {}, {}, time.monotonic() + DEADLINE_S
-    while len(right) < len(things) and time.monotonic() < ends_at:
+def poll_explanations(
+    cluster: Any, things: list[Broken], matches: Callable[[Broken, Any], Any]
+) -> tuple[dict[str, Any], str]:
+    """Poll until all explanations match. Return those that match by their arguments, and the text of the others."""
+    matched, unmatched, deadline = {}, {}, time.monotonic() + DEADLINE_S
+    while len(matched) < len(things) and time.monotonic() < deadline:
         time.sleep(2)
-        wrong.clear()
-        for thing in (each for each in things if each.words not in right):
-            answer = json.loads(cluster.ctl("why", *thing.words.split(), "-o", "json"))
-            (right if is_right(thing, answer) else wrong)[thing.words] = answer
-    return right, "\n".join(f"{words}: {answer['summary']}" for words, answer in wrong.items())
+        unmatched.clear()
+        for thing in (case for case in things if case.words not in matched):
+            explanation = json.loads(cluster.ctl("why", *thing.words.split(), "-o", "json"))
+            (matched if matches(thing, explanation) else unmatched)[thing.words] = explanation
+    return matched, "\n".join(f"{words}: {result['summary']}" for words, result in unmatched.items())
 
 
 def test_the_first_line_is_the_cause_and_the_first_step_helps(
     cluster: Any, fill: Callable[[str], str], tmp_path: Path
 ) -> None:
-    def names_cause(thing: Broken, answer: Any) -> Any:
-        return answer.get("isProblem") and re.search(fill(thing.cause), answer["summary"])
+    def names_cause(thing: Broken, explanation: Any) -> Any:
+        return explanation.get("isProblem") and re.search(fill(thing.cause), explanation["summary"])
 
-    def is_mended(thing: Broken, answer: Any) -> Any:
-        return re.search("is running and ready|is ready [(]|has completed|sends requests", answer["summary"]) and (
-            not answer.get("isProblem")
+    def is_fixed(thing: Broken, explanation: Any) -> Any:
+        return re.search("is running and ready|is ready [(]|has completed|sends requests", explanation["summary"]) and (
+            not explanation.get("isProblem")
         )
 
-    explained, unexplained = answers(cluster, THINGS, names_cause)
+    explained, unexplained = poll_explanations(cluster, THINGS, names_cause)
     overview, quiet = cluster.ctl("why"), cluster.ctl("why", "-n", "kube-public")
     environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir), KUBECONFIG_VARIABLE: "no"}
     environment["PATH"] += f":{Path(sys.executable).parent}"
     useless, changed = [], []
-    for thing in (each for each in THINGS if each.words in explained):
+    for thing in (case for case in THINGS if case.words in explained):
         step = fill(explained[thing.words]["next"][0]["command"])
-        done = subprocess.run(
+        result = subprocess.run(
             ["bash", "-o", "pipefail", "-c", step], env=environment, cwd=tmp_path, capture_output=True, text=True
         )
         print(f"{explained[thing.words]['summary']}\n    {step}")
-        if done.returncode or thing.shows not in done.stdout:
-            useless.append(f"{step}: {done.stdout[-300:]}{done.stderr}")
+        if result.returncode or thing.shows not in result.stdout:
+            useless.append(f"{step}: {result.stdout[-300:]}{result.stderr}")
         elif not thing.shows:
             changed.append(thing)
-    mended, unmended = answers(cluster, changed, is_mended)
-    print(f"{len(explained) - len(useless) - len(changed) + len(mended)} of {len(THINGS)}; {len(mended)} are mended")
-    assert not any([unexplained, useless, unmended]), "\n".join([unexplained, *useless, unmended])
+    fixed, unfixed = poll_explanations(cluster, changed, is_fixed)
+    print(f"{len(explained) - len(useless) - len(changed) + len(fixed)} of {len(THINGS)}; {len(fixed)} are mended")
+    assert not any([unexplained, useless, unfixed]), "\n".join([unexplained, *useless, unfixed])
 
-    listed = [line.split()[0] for line in overview.splitlines()[1:] if line]
-    assert {thing.words for thing in THINGS if " -n " not in thing.words} <= set(listed)
-    assert listed[0] == "node/silent" and listed.index("deployment/crash") < listed.index("deployment/apart")
-    assert not {"deployment/web", "service/web"} & set(listed)
+    names = [line.split()[0] for line in overview.splitlines()[1:] if line]
+    assert {thing.words for thing in THINGS if " -n " not in thing.words} <= set(names)
+    assert names[0] == "node/silent" and names.index("deployment/crash") < names.index("deployment/apart")
+    assert not {"deployment/web", "service/web"} & set(names)
     assert re.search("^deployment/crash .*DATABASE_URL is not set", overview, re.MULTILINE)
     assert "deployment/crash" not in quiet

@@ -1,4 +1,4 @@
-"""Two nodes of one machine, each with its own runtime, directories and bridge, and a registry between them."""
+"""Two nodes on one host, each with its own runtime, directories and bridge, and a shared registry."""
 
 import asyncio
 import io
@@ -77,7 +77,7 @@ class Node:
         )
 
     def wait_ready(self) -> None:
-        """Until it serves."""
+        """Wait until the runtime accepts connections."""
         channel = grpc.insecure_channel(self.endpoint, options=[("grpc.default_authority", "localhost")])
         grpc.channel_ready_future(channel).result(timeout=30)
         channel.close()
@@ -88,7 +88,7 @@ class Node:
         return ["--runtime-endpoint", self.endpoint, "--state-dir", str(self.base / "x")]
 
     def run(self, *words: str, input: str | None = None) -> Done:
-        """``ctl words...``, whatever comes of it."""
+        """Run ``ctl`` and return the result, whether or not it succeeds."""
         if input is not None or words[1] in IN_ITS_OWN_PROCESS:
             return preloaded.run(["ctl", *self.flags, *words], input)
         out, err = io.StringIO(), io.StringIO()
@@ -100,10 +100,12 @@ class Node:
         return subprocess.CompletedProcess(words, code if isinstance(code, int) else 0, out.getvalue(), err.getvalue())
 
     def ctl(self, *words: str, input: str | None = None) -> str:
-        """``ctl words...`` must succeed; what it says."""
-        done = self.run(*words, input=input)
-        assert done.returncode == 0, f"ctl {' '.join(words)}: exit {done.returncode}\n{done.stdout}{done.stderr}"
-        return done.stdout
+        """Run ``ctl``, require success, and return its output."""
+        result = self.run(*words, input=input)
+        assert result.returncode == 0, (
+            f"ctl {' '.join(words)}: exit {result.returncode}\n{result.stdout}{result.stderr}"
+        )
+        return result.stdout
 
     def container(self, *words: str, input: str | None = None) -> str:
         """``ctl container words...`` must succeed."""
@@ -115,15 +117,15 @@ class Node:
             self.container("rm", "-f", "-v", *names)
 
     def traces(self) -> list[str]:
-        """The traces that containers leave while they are there. Sandboxes that wait for a pod are none."""
-        ahead = sandboxes_ahead(self.base / "run")
+        """Return the mounts and directories of containers, ignoring the sandboxes in the pool."""
+        pooled = sandboxes_ahead(self.base / "run")
         mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
-        folders = ("root/containers", "run/pods", "x/containers")
-        paths = mounts + [str(path) for folder in folders for path in (self.base / folder).glob("*")]
-        return [trace for trace in paths if not any(waiting in trace for waiting in ahead)]
+        directories = ("root/containers", "run/pods", "x/containers")
+        paths = mounts + [str(path) for directory in directories for path in (self.base / directory).glob("*")]
+        return [trace for trace in paths if not any(waiting in trace for waiting in pooled)]
 
     def close(self) -> None:
-        """End it, and take its network away."""
+        """Stop the runtime and remove its network."""
         self.clear()
         self.process.terminate()
         self.process.wait(20)
@@ -176,13 +178,13 @@ def _check_clean(node: Node) -> None:
     node.clear()
     deadline = time.monotonic() + 30
     while (traces := node.traces()) and time.monotonic() < deadline:
-        time.sleep(0.02)  # the runtime removes directories after its answer, and tells nobody
+        time.sleep(0.02)  # the runtime removes directories after it has responded, without any notification
     assert traces == []
 
 
 @pytest.fixture
 def free_port() -> int:
-    """A TCP port that nobody listens on."""
+    """An unused TCP port."""
     return claims.free_port()
 
 
@@ -232,7 +234,7 @@ def _eventually() -> Callable[..., Any]:
 
 
 class Terminal:
-    """``ctl words...`` on a terminal of its own, and who sits at it."""
+    """``ctl`` on its own pseudo-terminal, with methods to act as the user."""
 
     def __init__(self, words: Sequence[str]) -> None:
         self._master, slave = pty.openpty()
@@ -247,22 +249,22 @@ class Terminal:
         os.write(self._master, keys)
 
     def until(self, text: bytes) -> None:
-        """Read until ``text`` has been said."""
+        """Read until ``text`` appears in the output."""
         while text not in self.said:
             try:
                 self.said += os.read(self._master, 4096)
-            except OSError:  # EIO: nobody has the other side any more
+            except OSError:  # EIO: the other end is closed
                 raise AssertionError(f"it ended without saying {text!r}:\n{self.said.decode()}") from None
 
     def end(self) -> int:
-        """Read to the end; the exit code."""
-        with suppress(OSError):  # EIO: nobody has the other side any more
+        """Read until EOF and return the exit code."""
+        with suppress(OSError):  # EIO: the other end is closed
             while data := os.read(self._master, 4096):
                 self.said += data
         return self.process.wait(20)
 
     def close(self) -> None:
-        """Leave; whoever still runs loses the terminal."""
+        """Close the terminal, which hangs up any process that is still running."""
         os.close(self._master)
         self.process.wait(20)
 

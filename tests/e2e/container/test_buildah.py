@@ -1,4 +1,4 @@
-"""The results of RUN, by us and by buildah: every file's kind, mode, owner, time and content, and the image's config.
+"""The results of RUN in knarr and in buildah: each file's type, mode, owner, time and content, and the image config.
 
 ``tests/contract/images/test_buildah.py`` has the other instructions. Times are set by the commands themselves.
 """
@@ -46,18 +46,18 @@ LAST = """
 USER 0
 RUN find / -xdev -type f -exec touch -h -d "2001-02-03 04:05:06" {} +
 """
-OURS_OR_THEIRS = ("dev", "proc", "sys", "run", "etc/hosts", "etc/resolv.conf", "etc/hostname", "etc/mtab")
-"""Where builders put what containers need."""
+IGNORED_PATHS = ("dev", "proc", "sys", "run", "etc/hosts", "etc/resolv.conf", "etc/hostname", "etc/mtab")
+"""Paths where builders mount or create the files that containers need."""
 
 
-def described(root: Path) -> dict[str, tuple[Any, ...]]:
+def describe_tree(root: Path) -> dict[str, tuple[Any, ...]]:
     """Every file below a directory."""
     entries = {}
-    for folder, folders, files in os.walk(root):
-        for name in [*folders, *files]:
-            path = Path(folder) / name
+    for directory, subdirectories, files in os.walk(root):
+        for name in [*subdirectories, *files]:
+            path = Path(directory) / name
             st, inside = path.lstat(), str(path.relative_to(root))
-            if inside.startswith(OURS_OR_THEIRS):
+            if inside.startswith(IGNORED_PATHS):
                 continue
             content = str(path.readlink()) if path.is_symlink() else path.read_bytes() if path.is_file() else ""
             mtime = int(st.st_mtime) if stat.S_ISREG(st.st_mode) else 0
@@ -67,19 +67,19 @@ def described(root: Path) -> dict[str, tuple[Any, ...]]:
 
 @pytest.fixture(scope="module")
 def buildah(nodes: Any, tmp_path_factory: pytest.TempPathFactory) -> Any:
-    """``buildah(...)`` with the first node's image busybox; what it says."""
+    """Run buildah, which has the first node's busybox image, and return its output."""
     if shutil.which("buildah") is None:
         pytest.skip("buildah is not installed")
-    folder = tmp_path_factory.mktemp("buildah")
-    storage = ["--root", f"{folder}/root", "--runroot", f"{folder}/run", "--storage-driver", "vfs"]
+    directory = tmp_path_factory.mktemp("buildah")
+    storage = ["--root", f"{directory}/root", "--runroot", f"{directory}/run", "--storage-driver", "vfs"]
 
-    def run(*words: str) -> str:
-        done = subprocess.run(["buildah", *storage, *words], capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout.strip()
+    def run(*args: str) -> str:
+        result = subprocess.run(["buildah", *storage, *args], capture_output=True, text=True, check=False)
+        assert result.returncode == 0, result.stderr
+        return result.stdout.strip()
 
-    nodes[0].ctl("image", "save", "busybox", "--format", "oci", "-o", f"{folder}/busybox.tar")
-    run("tag", run("pull", "-q", f"oci-archive:{folder}/busybox.tar"), "localhost/busybox")
+    nodes[0].ctl("image", "save", "busybox", "--format", "oci", "-o", f"{directory}/busybox.tar")
+    run("tag", run("pull", "-q", f"oci-archive:{directory}/busybox.tar"), "localhost/busybox")
     return run
 
 
@@ -94,10 +94,10 @@ def test_buildah_agrees_on_commands(node: Any, buildah: Any, tmp_path: Path, wha
     buildah("bud", "-q", "--format", "docker", "--isolation", "chroot", "-t", "theirs", str(context))
     container = buildah("from", "--pull-never", "theirs")
     try:
-        assert described(tmp_path / "ours") == described(Path(buildah("mount", container)))
-        theirs = json.loads(buildah("inspect", "--type", "image", "theirs"))["Docker"]["config"]
-        [ours] = json.loads(node.ctl("image", "inspect", "ours"))
+        assert describe_tree(tmp_path / "ours") == describe_tree(Path(buildah("mount", container)))
+        reference = json.loads(buildah("inspect", "--type", "image", "theirs"))["Docker"]["config"]
+        [built] = json.loads(node.ctl("image", "inspect", "ours"))
         for name in ("Env", "WorkingDir", "Entrypoint", "Cmd", "User"):
-            assert (ours["Config"].get(name) or None) == (theirs.get(name) or None), name
+            assert (built["Config"].get(name) or None) == (reference.get(name) or None), name
     finally:
         buildah("rm", container)

@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 
 
-def write(folder: Path, text: str, **files: str) -> str:
-    folder.mkdir(exist_ok=True)
-    (folder / "Dockerfile").write_text(text)
+def write(directory: Path, text: str, **files: str) -> str:
+    directory.mkdir(exist_ok=True)
+    (directory / "Dockerfile").write_text(text)
     for name, content in files.items():
-        (folder / name).write_text(content)
-    return str(folder)
+        (directory / name).write_text(content)
+    return str(directory)
 
 
 def test_a_shell_in_a_failed_step(node: Any, tmp_path: Path, terminal: Any) -> None:
@@ -31,8 +31,8 @@ RUN --mount=type=secret,id=s --mount=target=/context echo left > half-done && ca
 """
     context = write(tmp_path / "c", text, a="A")
     (tmp_path / "s").write_text("hidden")
-    words = ("image", "build", "--on-error=shell", "-t", "broken", "--secret", f"id=s,src={tmp_path / 's'}", context)
-    with terminal(*node.flags, *words) as user:
+    args = ("image", "build", "--on-error=shell", "-t", "broken", "--secret", f"id=s,src={tmp_path / 's'}", context)
+    with terminal(*node.flags, *args) as user:
         user.until(b"You are in a shell in the failed step")
         user.type(b"echo $WHO in $PWD has $(busybox cat half-done /ctx/a /context/a /run/secrets/s); exit 3\r")
         user.until(b"me in /work has left AAhidden")
@@ -42,8 +42,8 @@ RUN --mount=type=secret,id=s --mount=target=/context echo left > half-done && ca
 
 
 def test_a_shell_needs_a_terminal(node: Any, tmp_path: Path) -> None:
-    done = node.run("image", "build", "--on-error=shell", write(tmp_path / "c", "FROM busybox"), input="")
-    assert done.returncode == 1 and "--on-error=shell needs a terminal" in done.stderr
+    result = node.run("image", "build", "--on-error=shell", write(tmp_path / "c", "FROM busybox"), input="")
+    assert result.returncode == 1 and "--on-error=shell needs a terminal" in result.stderr
 
 
 @pytest.mark.parametrize("moment", ["Step 2/2", "begun\n"], ids=["while it starts", "while it runs"])
@@ -74,12 +74,12 @@ def test_two_builds_of_one_tag_at_once(node: Any, tmp_path: Path) -> None:
         command = [sys.executable, "-m", "ctl", *node.flags, "image", "build", "-q", "-t", "twice", context]
         processes.append(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
     for process in processes:
-        said, _ = process.communicate(timeout=60)
+        output, _ = process.communicate(timeout=60)
         assert process.returncode == 0
-        ids.append(said.strip())
+        ids.append(output.strip())
     tagged = json.loads(node.ctl("image", "inspect", "twice"))[0]["Id"]
     assert tagged in ids and len(set(ids)) == 2
-    for number, image_id in enumerate(ids):  # the one that lost its name is whole, too
+    for number, image_id in enumerate(ids):  # the image that lost the tag is intact too
         assert node.container("run", "--rm", image_id) == f"{number}\n"
 
 
@@ -99,7 +99,7 @@ def test_a_base_image_behind_a_login(
     assert "Successfully tagged mine:latest" in other_node.ctl("image", "build", "-t", "mine", context)
 
 
-ASK = """import os, socket
+AGENT_CLIENT = """import os, socket
 place = os.environ["SSH_AUTH_SOCK"]
 print(place, oct(os.stat(place).st_mode & 0o777), os.stat(place).st_uid, os.getuid())
 with socket.socket(socket.AF_UNIX) as agent:
@@ -111,13 +111,13 @@ with socket.socket(socket.AF_UNIX) as agent:
 
 def test_an_ssh_agent_in_a_step(node: Any, tmp_path: Path) -> None:
     text = "FROM python:host\nCOPY ask.py /\nUSER 1234\nRUN --mount=type=ssh,uid=1234,required python3 /ask.py\n"
-    context = write(tmp_path / "c", text, **{"ask.py": ASK})
+    context = write(tmp_path / "c", text, **{"ask.py": AGENT_CLIENT})
     with socket.socket(socket.AF_UNIX) as agent:
         agent.bind(str(tmp_path / "agent"))
         agent.listen()
-        threading.Thread(target=answer_once, args=(agent,), daemon=True).start()
-        said = node.ctl("image", "build", "-t", "asked", "--ssh", f"default={tmp_path / 'agent'}", context)
-    assert "/run/buildkit/ssh_agent.0 0o600 1234 1234\n" in said and "it is me\n" in said
+        threading.Thread(target=respond_once, args=(agent,), daemon=True).start()
+        output = node.ctl("image", "build", "-t", "asked", "--ssh", f"default={tmp_path / 'agent'}", context)
+    assert "/run/buildkit/ssh_agent.0 0o600 1234 1234\n" in output and "it is me\n" in output
     assert "buildkit" not in node.container("run", "--rm", "asked", "busybox", "find", "/run")
     refused = node.run("image", "build", "--no-cache", context)
     assert (
@@ -127,7 +127,7 @@ def test_an_ssh_agent_in_a_step(node: Any, tmp_path: Path) -> None:
     assert "none is there" in node.ctl("image", "build", optional)
 
 
-def answer_once(agent: socket.socket) -> None:
+def respond_once(agent: socket.socket) -> None:
     connection, _ = agent.accept()
     with connection:
         if connection.recv(100) == b"who?":
@@ -137,8 +137,8 @@ def answer_once(agent: socket.socket) -> None:
 def test_the_networks_of_steps(node: Any, tmp_path: Path) -> None:
     show = "busybox ip -o -4 addr | busybox grep -o 'lo\\|eth0' | busybox sort -u | busybox tr '\\n' ' '"
     text = f"FROM busybox\nRUN --network=none echo none: $({show})\nRUN --network=default echo default: $({show})\n"
-    said = node.ctl("image", "build", "--progress", "plain", write(tmp_path / "c", text))
-    assert "none: lo\n" in said and "default: eth0 lo\n" in said
+    output = node.ctl("image", "build", "--progress", "plain", write(tmp_path / "c", text))
+    assert "none: lo\n" in output and "default: eth0 lo\n" in output
     host = write(tmp_path / "h", "FROM busybox\nRUN --network=host busybox ls -l /proc/self/ns/net\n")
     refused = node.run("image", "build", host)
     assert refused.returncode == 1 and "only for builds with --network host" in refused.stderr
@@ -147,8 +147,8 @@ def test_the_networks_of_steps(node: Any, tmp_path: Path) -> None:
 
 def test_the_id_of_a_build_in_a_file(node: Any, tmp_path: Path) -> None:
     context = write(tmp_path / "c", "FROM busybox\n")
-    said = node.ctl("image", "build", "-q", "--load", "--iidfile", str(tmp_path / "id"), context)
-    assert (tmp_path / "id").read_text() == said.strip()
+    output = node.ctl("image", "build", "-q", "--load", "--iidfile", str(tmp_path / "id"), context)
+    assert (tmp_path / "id").read_text() == output.strip()
     refused = node.run("image", "build", "--iidfile", str(tmp_path / "no/such/id"), context)
     assert refused.returncode == 1 and "--iidfile" in refused.stderr
 

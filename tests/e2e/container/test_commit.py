@@ -1,4 +1,4 @@
-"""A container as an image."""
+"""Creating images from containers: commit, export and import."""
 
 import io
 import subprocess
@@ -7,18 +7,20 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
-S = ("busybox", "busybox", "sh", "-c")
+BUSYBOX_SH = ("busybox", "busybox", "sh", "-c")
 
 
 def test_commit_and_export_have_what_the_container_changed(node: Any) -> None:
     script = "echo new >/new; busybox mkdir /dir; busybox rm /etc/gone; echo v >/vol/in"
-    node.container("run", "--name", "first", *S, "busybox mkdir -p /etc; echo x >/etc/gone; echo y >/etc/stays")
+    node.container(
+        "run", "--name", "first", *BUSYBOX_SH, "busybox mkdir -p /etc; echo x >/etc/gone; echo y >/etc/stays"
+    )
     assert node.container("commit", "first", "base:1").startswith("sha256:")
-    node.container("run", "--name", "second", "-v", "/vol", "-e", "A=1", "base:1", *S[1:], script)
+    node.container("run", "--name", "second", "-v", "/vol", "-e", "A=1", "base:1", *BUSYBOX_SH[1:], script)
     change = 'CMD ["busybox", "sh", "-c", "echo $A $(busybox cat /new) $(busybox ls /etc /vol)"]'
     node.container("commit", "-m", "why", "-c", change, "second", "mine")
-    said = node.container("run", "--rm", "mine")
-    assert said.startswith("1 new ") and "stays" in said and "gone" not in said and " in" not in said
+    output = node.container("run", "--rm", "mine")
+    assert output.startswith("1 new ") and "stays" in output and "gone" not in output and " in" not in output
     assert "why" in node.ctl("image", "history", "mine")
     command = [sys.executable, "-m", "ctl", *node.flags, "container", "export", "second"]
     packed = subprocess.run(command, capture_output=True, check=True, timeout=60).stdout
@@ -28,7 +30,7 @@ def test_commit_and_export_have_what_the_container_changed(node: Any) -> None:
 
 
 def test_an_archive_of_files_becomes_an_image(node: Any, tmp_path: Path) -> None:
-    node.container("run", "--name", "first", *S, "echo old >/old")
+    node.container("run", "--name", "first", *BUSYBOX_SH, "echo old >/old")
     archive = tmp_path / "root.tar"
     node.container("export", "-o", str(archive), "first")
     change = 'CMD ["busybox", "cat", "/old"]'

@@ -1,4 +1,4 @@
-"""Containers over ``ctl down`` and the next start, as docker's are over a restart of its daemon."""
+"""Containers survive ``ctl down`` and the next start, as they survive a restart of the Docker daemon."""
 
 import os
 import re
@@ -17,20 +17,20 @@ SERVE = "trap 'exit 5' TERM; echo run >>/runs; echo ready; while :; do busybox s
 
 @pytest.fixture
 def short_tmp() -> Iterator[Path]:
-    """A directory whose path leaves room for that of a socket."""
-    with tempfile.TemporaryDirectory(prefix="kd", dir="/tmp") as place:
-        yield Path(place)
+    """A directory whose path is short enough for Unix sockets."""
+    with tempfile.TemporaryDirectory(prefix="kd", dir="/tmp") as path:
+        yield Path(path)
 
 
 @pytest.fixture
 def ctl(short_tmp: Path) -> Iterator[Ctl]:
-    """``ctl words...`` with a state directory of its own must succeed; what it says."""
+    """Run ``ctl`` with a private state directory, require success, and return its output."""
 
-    def run(*words: str) -> str:
-        command = [sys.executable, "-m", "ctl", "--state-dir", str(short_tmp / "x"), *words]
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
-        assert done.returncode == 0, f"ctl {' '.join(words)}: exit {done.returncode}\n{done.stdout}{done.stderr}"
-        return done.stdout
+    def run(*args: str) -> str:
+        command = [sys.executable, "-m", "ctl", "--state-dir", str(short_tmp / "x"), *args]
+        result = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
+        assert result.returncode == 0, f"ctl {' '.join(args)}: exit {result.returncode}\n{result.stdout}{result.stderr}"
+        return result.stdout
 
     try:
         yield run
@@ -49,7 +49,9 @@ def runtime_cgroups(pid: str) -> list[Path]:
     return [top / name for top in tops for name in names if (top / name).is_dir()]
 
 
-def test_nothing_is_lost_on_the_way_down(ctl: Ctl, short_tmp: Path, eventually: Callable[..., object]) -> None:
+def test_containers_keep_their_state_across_ctl_down(
+    ctl: Ctl, short_tmp: Path, eventually: Callable[..., object]
+) -> None:
     ctl("image", "from-host", "busybox", "--tag", "busybox")
     shell = ("busybox", "busybox", "sh", "-c")
     ctl("container", "run", "-d", "--name", "web", "--restart", "unless-stopped", "-v", "data:/data", *shell, SERVE)

@@ -1,4 +1,4 @@
-"""Containers that have ended restart without a command."""
+"""Restart policies: containers that have exited restart automatically."""
 
 import json
 import signal
@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-B = ("busybox", "busybox", "sh", "-c")
+BUSYBOX_SH = ("busybox", "busybox", "sh", "-c")
 TICK = "trap 'exit 0' TERM; echo run >>/runs; while [ ! -e /end ]; do busybox sleep 0.05; done; rm /end; exit 3"
 
 
@@ -17,14 +17,14 @@ def state(node: Any, name: str) -> dict[str, Any]:
 
 
 def runs(node: Any, name: str) -> int:
-    done = node.run("container", "exec", name, "busybox", "cat", "/runs")
-    return len(done.stdout.split()) if done.returncode == 0 else 0
+    result = node.run("container", "exec", name, "busybox", "cat", "/runs")
+    return len(result.stdout.split()) if result.returncode == 0 else 0
 
 
 def test_policies_restart_with_the_layer_until_the_user_stops(node: Any, eventually: Callable[..., Any]) -> None:
-    node.container("run", "-d", "--name", "web", "--restart", "always", *B, TICK)
-    node.container("run", "-d", "--name", "twice", "--restart", "on-failure:2", *B, "echo x; exit 4")
-    node.container("run", "-d", "--name", "brief", "--rm", *B, "exit 0")
+    node.container("run", "-d", "--name", "web", "--restart", "always", *BUSYBOX_SH, TICK)
+    node.container("run", "-d", "--name", "twice", "--restart", "on-failure:2", *BUSYBOX_SH, "echo x; exit 4")
+    node.container("run", "-d", "--name", "brief", "--rm", *BUSYBOX_SH, "exit 0")
     eventually(lambda: runs(node, "web") == 1)
     node.container("exec", "web", "busybox", "touch", "/end")
     eventually(lambda: runs(node, "web") == 2)
@@ -44,8 +44,8 @@ def test_a_new_runtime_starts_the_containers_that_had_run(
     node: Any, eventually: Callable[..., Any], killed: signal.Signals
 ) -> None:
     for name, policy in (("al", "always"), ("un", "unless-stopped"), ("no", "no")):
-        node.container("run", "-d", "--name", name, "--restart", policy, *B, TICK)
-    node.container("stop", "al", "un")  # their user's wish holds for 'unless-stopped' alone
+        node.container("run", "-d", "--name", name, "--restart", policy, *BUSYBOX_SH, TICK)
+    node.container("stop", "al", "un")  # a manual stop persists only for 'unless-stopped'
     eventually(lambda: runs(node, "no") == 1)
     node.process.send_signal(killed)
     node.process.wait(20)
@@ -53,4 +53,4 @@ def test_a_new_runtime_starts_the_containers_that_had_run(
     node.wait_ready()
     eventually(lambda: runs(node, "al") == 2)
     assert state(node, "un")["Status"] == "exited"
-    assert runs(node, "no") == 1  # it ran on
+    assert runs(node, "no") == 1  # it kept running

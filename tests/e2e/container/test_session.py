@@ -1,4 +1,4 @@
-"""The session with which books on Kubernetes begin, line by line, without docker and without the internet."""
+"""The introductory session of books on Kubernetes, line by line, without docker and without internet access."""
 
 import json
 import shutil
@@ -12,8 +12,8 @@ KUBIA = Path(__file__).parents[3] / "examples" / "kubia"
 
 def get(port: int) -> str:
     try:
-        with urllib.request.urlopen(f"http://localhost:{port}", timeout=5) as answer:
-            return str(answer.read().decode())
+        with urllib.request.urlopen(f"http://localhost:{port}", timeout=5) as response:
+            return str(response.read().decode())
     except OSError:
         return ""
 
@@ -51,10 +51,10 @@ def test_the_session(
         user.type(b"busybox ps; echo at $HOSTNAME; exit 3\r")
         user.until(b"at " + container_id[:12].encode())
         assert user.end() == 3
-    listed = [line.split() for line in user.said.decode().splitlines() if "python3 /app.py" in line]
-    assert [words[0] for words in listed] == ["1"]
-    outside = inspected["State"]["Pid"]
-    assert outside != 1 and b"/app.py" in Path(f"/proc/{outside}/cmdline").read_bytes()
+    rows = [line.split() for line in user.said.decode().splitlines() if "python3 /app.py" in line]
+    assert [cells[0] for cells in rows] == ["1"]
+    host_pid = inspected["State"]["Pid"]
+    assert host_pid != 1 and b"/app.py" in Path(f"/proc/{host_pid}/cmdline").read_bytes()
 
     assert node.container("stop", "kubia") == "kubia\n"
     assert get(free_port) == ""

@@ -1,16 +1,16 @@
-"""The room that containers take: their logs, and ``system df`` and ``prune``."""
+"""Disk usage of containers: their logs, ``system df`` and ``system prune``."""
 
 import json
 from pathlib import Path
 from typing import Any
 
-B = ("busybox", "busybox")
+BUSYBOX = ("busybox", "busybox")
 
 
-def test_a_log_with_a_limit_is_read_over_its_files(node: Any) -> None:
+def test_a_rotated_log_is_read_across_its_files(node: Any) -> None:
     script = "i=100; while [ $i -lt 400 ]; do echo line$i; i=$((i+1)); done"
     flags = ("--log-opt", "max-size=8k", "--log-opt", "max-file=3")
-    container = node.container("run", "-d", *flags, *B, "sh", "-c", script).strip()
+    container = node.container("run", "-d", *flags, *BUSYBOX, "sh", "-c", script).strip()
     node.container("wait", container)
     assert node.container("logs", container) == "".join(f"line{number}\n" for number in range(100, 400))
     assert node.container("logs", "-n", "250", container).splitlines()[0] == "line150"
@@ -21,8 +21,10 @@ def test_a_log_with_a_limit_is_read_over_its_files(node: Any) -> None:
 
 def test_df_and_prune(node: Any) -> None:
     node.container("volume", "create", "kept")
-    node.container("run", "--name", "stopped", "-v", "/data", *B, "sh", "-c", "echo 12345 >/file; echo 1 >/data/file")
-    running = node.container("run", "-d", *B, "sleep", "1000").strip()
+    node.container(
+        "run", "--name", "stopped", "-v", "/data", *BUSYBOX, "sh", "-c", "echo 12345 >/file; echo 1 >/data/file"
+    )
+    running = node.container("run", "-d", *BUSYBOX, "sleep", "1000").strip()
     rows = {row["Type"]: row for row in map(json.loads, node.container("system", "df", "--format=json").splitlines())}
     assert (rows["Containers"]["TotalCount"], rows["Containers"]["Active"]) == ("2", "1")
     images = set(node.ctl("image", "ls", "-q").split())  # other tests of this node have some, too
@@ -30,8 +32,8 @@ def test_df_and_prune(node: Any) -> None:
     assert rows["Images"]["Reclaimable"].endswith("%)") and not rows["Images"]["Reclaimable"].endswith("(0%)")
     assert (rows["Local Volumes"]["TotalCount"], rows["Local Volumes"]["Active"]) == ("2", "1")
     assert node.container("system", "df").split()[:5] == ["TYPE", "TOTAL", "ACTIVE", "SIZE", "RECLAIMABLE"]
-    said = node.container("system", "prune", "--volumes", "-f")
-    assert "Deleted Containers:" in said and "Deleted Volumes:" in said and "Total reclaimed space: " in said
+    output = node.container("system", "prune", "--volumes", "-f")
+    assert "Deleted Containers:" in output and "Deleted Volumes:" in output and "Total reclaimed space: " in output
     assert node.container("ps", "-aq", "--no-trunc").split() == [running]
     assert node.container("volume", "ls", "-q").split() == ["kept"]
     node.container("volume", "rm", "kept")

@@ -45,8 +45,8 @@ SLEEP = (*B, "sleep", "1000")
     ],
 )
 def test_exit_codes(node: Any, words: tuple[str, ...], code: int, says: str) -> None:
-    done = node.run("container", "run", "--rm", *words)
-    assert done.returncode == code and says in done.stderr
+    result = node.run("container", "run", "--rm", *words)
+    assert result.returncode == code and says in result.stderr
 
 
 @pytest.mark.parametrize(
@@ -60,27 +60,27 @@ def test_exit_codes(node: Any, words: tuple[str, ...], code: int, says: str) -> 
         (("image", "rm", "-f", "nosuch"), 0, 'no image "nosuch" here'),
     ],
 )
-def test_names_that_are_wrong(node: Any, words: tuple[str, ...], code: int, says: str) -> None:
+def test_invalid_names_are_reported(node: Any, words: tuple[str, ...], code: int, says: str) -> None:
     node.container("create", "--name", "one", *SLEEP)
-    done = node.run(*words)
-    assert done.returncode == code and says in done.stderr
+    result = node.run(*words)
+    assert result.returncode == code and says in result.stderr
 
 
-def test_output_is_complete_and_apart(node: Any) -> None:
+def test_stdout_and_stderr_are_complete_and_separate(node: Any) -> None:
     script = r"i=0; while [ $i -lt 20000 ]; do echo line$i; i=$((i+1)); done; printf 'no newline'; echo oops >&2"
-    done = node.run("container", "run", "--rm", *B, "sh", "-c", script)
-    assert done.stdout == "".join(f"line{i}\n" for i in range(20000)) + "no newline"
-    assert done.stderr == "oops\n"
+    result = node.run("container", "run", "--rm", *B, "sh", "-c", script)
+    assert result.stdout == "".join(f"line{i}\n" for i in range(20000)) + "no newline"
+    assert result.stderr == "oops\n"
 
 
-def test_input_to_its_end(node: Any) -> None:
+def test_stdin_is_forwarded_until_eof(node: Any) -> None:
     text = "".join(f"line {number}\n" for number in range(5000))
     assert node.container("run", "--rm", "-i", *B, "cat", input=text) == text
 
 
 def test_a_terminal_and_the_detach_keys(node: Any, terminal: Any) -> None:
     with terminal(*node.flags, "container", "run", "--name", "term", "-it", *B, "sh") as user:
-        user.until(b"# ")  # the prompt, which comes before anybody could have attached
+        user.until(b"# ")  # the prompt, which is printed before any client could have attached
         user.type(b"busybox tty; echo pid=$$\r")
         user.until(b"/dev/pts/0")
         user.until(b"pid=1\r\n")
@@ -89,7 +89,7 @@ def test_a_terminal_and_the_detach_keys(node: Any, terminal: Any) -> None:
     assert node.container("ps", "--format", "{{.Names}} {{.State}}") == "term running\n"
 
 
-def test_signals_are_passed_on(node: Any, eventually: Callable[..., Any]) -> None:
+def test_signals_are_forwarded(node: Any, eventually: Callable[..., Any]) -> None:
     script = "trap 'echo got it; exit 5' TERM; echo ready; while :; do busybox sleep 0.05; done"
     command = [sys.executable, "-m", "ctl", *node.flags, "container", "run", "--rm", *B, "sh", "-c", script]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
@@ -108,14 +108,14 @@ def test_docker_flags_take_effect_inside_the_container(node: Any, tmp_path: Path
         "busybox touch /x || echo read-only; busybox grep -c /scratch /proc/mounts;"
         "busybox grep NoNewPrivs /proc/self/status"
     )
-    words = (
+    args = (
         *("-e", "A=b", "--env-file", str(tmp_path / "env"), "--user", "12:34", "-w", "/scratch", "--hostname", "me"),
         *("--read-only", "--tmpfs", "/scratch:size=1m", "-v", f"{tmp_path / 'host'}:/bound:ro", "--memory", "64m"),
         *("--mount", f"type=bind,src={tmp_path},dst=/deep/er,readonly", "--security-opt", "no-new-privileges"),
         *("--cap-drop", "ALL", "--label", "k=v", "--cpus", "0.5", "--name", "full"),
     )
-    said = node.container("run", *words, *B, "sh", "-c", script).splitlines()
-    assert said == ["b 1", "12", "/scratch", "me", "read-only", "1", "NoNewPrivs:\t1"]
+    lines = node.container("run", *args, *B, "sh", "-c", script).splitlines()
+    assert lines == ["b 1", "12", "/scratch", "me", "read-only", "1", "NoNewPrivs:\t1"]
     [document] = json.loads(node.container("inspect", "full"))
     assert document["HostConfig"]["Memory"] == 64 << 20 and document["HostConfig"]["NanoCpus"] == 500_000_000
     assert document["Config"]["Labels"] == {"k": "v"} and document["Config"]["User"] == "12:34"
@@ -124,7 +124,7 @@ def test_docker_flags_take_effect_inside_the_container(node: Any, tmp_path: Path
     assert node.container("ps", "-aq", "--filter", "label=k=v", "--filter", "exited=0").strip() == document["Id"][:12]
 
 
-def test_start_goes_on_with_the_layer_and_the_log(node: Any) -> None:
+def test_start_keeps_the_writable_layer_and_the_log(node: Any) -> None:
     script = "echo run >>/count; busybox wc -l </count"
     assert node.container("run", "--name", "again", *B, "sh", "-c", script).strip() == "1"
     identity = node.container("inspect", "-f", "{{.Id}}", "again")
@@ -139,19 +139,22 @@ def test_start_goes_on_with_the_layer_and_the_log(node: Any) -> None:
 
 def test_names_and_prefixes(node: Any) -> None:
     first = node.container("create", "--name", "one", *SLEEP).strip()
-    done = node.run("container", "create", "--name", "one", *SLEEP)
-    assert done.returncode == 1 and f'The container name "/one" is already in use by container "{first}"' in done.stderr
+    result = node.run("container", "create", "--name", "one", *SLEEP)
+    assert (
+        result.returncode == 1
+        and f'The container name "/one" is already in use by container "{first}"' in result.stderr
+    )
     assert node.container("inspect", "-f", "{{.Name}}", first[:6]) == "/one\n"
     assert "No such container: two" in node.run("container", "stop", "two").stderr
     assert node.container("stop", "/one") == "/one\n" and node.container("rm", "-f", "", "one/x") == ""
     assert "Created" in node.container("ps", "-a")
 
 
-def test_a_port_can_be_had_once(node: Any, free_port: int) -> None:
+def test_a_host_port_is_published_by_one_container_at_a_time(node: Any, free_port: int) -> None:
     node.container("run", "-d", "--name", "first", "-p", f"{free_port}:80", *SLEEP)
-    done = node.run("container", "run", "-d", "-p", f"{free_port}:80", *SLEEP)
-    assert done.returncode == 125 and f":{free_port} failed: port is already allocated" in done.stderr
-    assert 'to container "first"' in done.stderr
+    result = node.run("container", "run", "-d", "-p", f"{free_port}:80", *SLEEP)
+    assert result.returncode == 125 and f":{free_port} failed: port is already allocated" in result.stderr
+    assert 'to container "first"' in result.stderr
     assert node.container("port", "first", "80") == f"0.0.0.0:{free_port}\n"
     node.container("kill", "first")
     node.container("run", "-d", "--name", "second", "-p", f"{free_port}:80", *SLEEP)
@@ -163,8 +166,8 @@ def test_exec(node: Any) -> None:
     assert node.run("container", "exec", "box", "busybox", "sh", "-c", "exit 9").returncode == 9
     assert node.run("container", "exec", "box", "nosuch").returncode == 127
     node.container("stop", "-t", "0", "box")
-    done = node.run("container", "exec", "box", "busybox", "true")
-    assert done.returncode == 1 and "is not running" in done.stderr
+    result = node.run("container", "exec", "box", "busybox", "true")
+    assert result.returncode == 1 and "is not running" in result.stderr
 
 
 def test_rm_refuses_a_running_container(node: Any) -> None:
@@ -199,11 +202,11 @@ def test_cp_both_ways_without_tar(node: Any, tmp_path: Path, running: bool) -> N
     node.container("cp", str(tmp_path / "new"), "box:/d/")
     node.container("cp", "box:/d/new", str(tmp_path / "back"))
     assert (tmp_path / "back").read_text() == "new\n"
-    # A link of the container's that names a place of ours leads nowhere of ours.
+    # A symlink in the container that names a host path must not resolve on the host.
     node.run("container", "cp", str(tmp_path / "new"), "box:/escape/planted")
     assert not (tmp_path / "planted").exists()
-    for words in (("box:/nosuch", str(tmp_path)), (str(tmp_path / "new"), "box:/no/such/place")):
-        assert node.run("container", "cp", *words).returncode == 1
+    for args in (("box:/nosuch", str(tmp_path)), (str(tmp_path / "new"), "box:/no/such/place")):
+        assert node.run("container", "cp", *args).returncode == 1
     assert "A /d/new" in node.container("diff", "box").splitlines()
 
 
@@ -216,22 +219,22 @@ def test_cp_as_an_archive(node: Any, tmp_path: Path) -> None:
         archive.addfile(member, io.BytesIO(b"hi"))
     command = [sys.executable, "-m", "ctl", *node.flags, "container", "cp"]
     subprocess.run([*command, "-", "box:/"], input=packed.getvalue(), check=True, timeout=30)
-    done = subprocess.run([*command, "box:/etc/app.conf", "-"], capture_output=True, check=True, timeout=30)
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+    result = subprocess.run([*command, "box:/etc/app.conf", "-"], capture_output=True, check=True, timeout=30)
+    with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:
         assert archive.getnames() == ["app.conf"]
     node.container("start", "box")
-    done = subprocess.run([*command, "box:/.", "-"], capture_output=True, check=True, timeout=30)
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:  # docker's export
+    result = subprocess.run([*command, "box:/.", "-"], capture_output=True, check=True, timeout=30)
+    with tarfile.open(fileobj=io.BytesIO(result.stdout)) as archive:  # docker's export
         names = [name.removeprefix("./") for name in archive.getnames()]
     assert {"etc/app.conf", "proc", "sys", "dev"} <= {*names} and not any(name.startswith("proc/") for name in names)
 
 
-def test_a_detached_container_with_rm_is_removed_when_it_ends(node: Any, eventually: Callable[..., Any]) -> None:
+def test_a_detached_container_with_rm_is_removed_when_it_exits(node: Any, eventually: Callable[..., Any]) -> None:
     node.container("run", "-d", "--rm", "--name", "gone", *B, "true")
     eventually(lambda: node.container("ps", "-aq") == "")
 
 
-def test_volumes_begin_with_what_the_image_has(node: Any, tmp_path: Path) -> None:
+def test_new_volumes_are_populated_from_the_image(node: Any, tmp_path: Path) -> None:
     (tmp_path / "seed").write_text("from the image")
     text = "FROM busybox\nCOPY --chown=7:8 seed /data/in/\nVOLUME /data /empty\n"
     (tmp_path / "Dockerfile").write_text(text)
@@ -260,29 +263,29 @@ def test_a_container_is_renamed(node: Any) -> None:
     assert node.container("ps", "--format", "{{.Names}}").split() == ["one", "two"]
 
 
-def test_a_paused_container_stands_still(node: Any) -> None:
+def test_a_paused_container_is_reported_and_rejects_commands(node: Any) -> None:
     node.container("run", "-d", "--name", "box", *SLEEP)
     assert node.container("pause", "box") == "box\n"
     assert node.container("ps", "-f", "status=paused", "--format", "{{.Names}}") == "box\n"
     assert " (Paused)" in node.container("ps")
     state = json.loads(node.container("inspect", "-f", "{{json .State}}", "box"))
     assert state["Paused"] and state["Running"] and state["Status"] == "paused"
-    for words, text in (
+    for args, text in (
         (("pause", "box"), "is already paused"),
         (("exec", "box", "busybox", "true"), "is paused, unpause the container before exec"),
         (("attach", "box"), "You cannot attach to a paused container"),
         (("start", "box"), "cannot start a paused container"),
         (("rm", "box"), "is paused and must be unpaused first"),
     ):
-        done = node.run("container", *words)
-        assert done.returncode == 1 and text in done.stderr
+        result = node.run("container", *args)
+        assert result.returncode == 1 and text in result.stderr
     node.container("unpause", "box")
     assert "is not paused" in node.run("container", "unpause", "box").stderr
     assert node.container("exec", "box", "busybox", "echo", "back") == "back\n"
 
 
 @pytest.mark.parametrize("words", [("stop",), ("stop", "-s", "KILL"), ("kill",), ("rm", "-f"), ("restart",)])
-def test_a_paused_container_can_be_ended(node: Any, words: tuple[str, ...]) -> None:
+def test_a_paused_container_can_be_stopped(node: Any, words: tuple[str, ...]) -> None:
     script = "trap 'exit 5' TERM; echo ready; while :; do busybox sleep 0.05; done"
     node.container("run", "-d", "--name", "box", *B, "sh", "-c", script)
     while "ready" not in node.container("logs", "box"):
@@ -290,11 +293,11 @@ def test_a_paused_container_can_be_ended(node: Any, words: tuple[str, ...]) -> N
     node.container("pause", "box")
     assert node.container(*words, "box") == "box\n"
     if words[0] == "stop":
-        code = "137" if "KILL" in words else "5"  # it was let go on, so that it could end as it likes
+        code = "137" if "KILL" in words else "5"  # the container was unpaused, so it could handle the signal
         assert node.container("inspect", "-f", "{{.State.ExitCode}}", "box").strip() == code
 
 
-def test_networks_of_docker(node: Any) -> None:
+def test_network_modes_none_and_container(node: Any) -> None:
     alone = node.container("run", "--rm", "--network", "none", *B, "sh", "-c", "busybox ip -o -4 addr")
     assert "127.0.0.1/8" in alone and "eth0" not in alone
     node.container(
@@ -302,29 +305,29 @@ def test_networks_of_docker(node: Any) -> None:
     )
     joined = ("--rm", "--network", "container:web", *B, "sh", "-c")
     script = "busybox hostname; busybox cat /etc/hosts; until busybox nc 127.0.0.1 80; do :; done"
-    said = node.container("run", *joined, script)
+    output = node.container("run", *joined, script)
     address = node.container("inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web").strip()
-    assert said.startswith("w\n") and f"{address}\tw\n" in said and said.endswith("hi\n")
+    assert output.startswith("w\n") and f"{address}\tw\n" in output and output.endswith("hi\n")
     node.container("stop", "-t", "0", "web")
-    done = node.run("container", "run", *joined, "true")
-    assert done.returncode == 125 and "cannot join network namespace of a non running container" in done.stderr
+    result = node.run("container", "run", *joined, "true")
+    assert result.returncode == 125 and "cannot join network namespace of a non running container" in result.stderr
 
 
-def test_limits_and_files_of_docker(node: Any) -> None:
-    words = (
+def test_ulimits_shm_size_pids_limit_and_extra_hosts(node: Any) -> None:
+    args = (
         *("--ulimit", "nofile=100:200", "--ulimit", "core=0", "--shm-size", "10m", "--add-host", "db:1.2.3.4"),
         *("--add-host", "host.docker.internal:host-gateway", "--pids-limit", "20", "--user", "root:users"),
     )
     script = """ulimit -n; ulimit -Hn; busybox df -k /dev/shm | busybox awk 'NR==2 {print $2}'; busybox cat /etc/hosts
 i=0; while [ $i -lt 40 ]; do busybox sleep 5 & i=$((i+1)); done"""
-    done = node.run("container", "run", "--rm", *words[:-2], *B, "sh", "-c", script)
-    assert done.stdout.split()[:3] == ["100", "200", "10240"] and "can't fork" in done.stderr
-    lines = dict(line.split("\t")[::-1] for line in done.stdout.splitlines() if "\t" in line)
+    result = node.run("container", "run", "--rm", *args[:-2], *B, "sh", "-c", script)
+    assert result.stdout.split()[:3] == ["100", "200", "10240"] and "can't fork" in result.stderr
+    lines = dict(line.split("\t")[::-1] for line in result.stdout.splitlines() if "\t" in line)
     gateway = node.network[1].replace("0/24", "1")
     assert lines["db"] == "1.2.3.4" and lines["host.docker.internal"] == gateway
 
 
-def test_an_init_reaps_and_passes_signals_on(node: Any, eventually: Callable[..., Any]) -> None:
+def test_an_init_reaps_zombies_and_forwards_signals(node: Any, eventually: Callable[..., Any]) -> None:
     script = "trap 'echo got it; exit 5' TERM; (busybox true &); echo ready; while :; do busybox sleep 0.05; done"
     node.container("run", "-d", "--init", "--name", "box", *B, "sh", "-c", script)
     while "ready" not in node.container("logs", "box"):
@@ -342,7 +345,7 @@ def test_an_init_leaves_the_terminal_to_the_program(node: Any, terminal: Any) ->
         user.until(b"# ")
         user.type(b"busybox sh -c 'echo under; echo way; exec busybox sleep 1000'\r")
         user.until(b"under\r\nway\r\n")
-        user.type(b"\x03")  # the key's signal ends the program in front, and not the shell
+        user.type(b"\x03")  # SIGINT stops the foreground program, not the shell
         user.until(b"^C")
         user.type(b"\recho pid=$$\r")
         user.until(b"pid=2\r\n")
@@ -354,31 +357,33 @@ def test_exec_as_another_user_with_another_environment(node: Any) -> None:
     node.container("run", "-d", "--name", "box", "-e", "A=1", "--user", "7", *SLEEP)
     script = "echo $(busybox id -u) $(busybox id -g) $(busybox id -G) $PWD $HOME $A $B"
     shell = ("box", "busybox", "sh", "-c", script)
-    words = ("exec", "-u", "root", "-w", "/etc", "-e", "B=2 3", "-e", "A=x", *shell)
-    assert node.container(*words) == "0 0 0 /etc /root x 2 3\n"
+    args = ("exec", "-u", "root", "-w", "/etc", "-e", "B=2 3", "-e", "A=x", *shell)
+    assert node.container(*args) == "0 0 0 /etc /root x 2 3\n"
     assert node.container("exec", "-u", "3:4", *shell) == "3 4 4 / / 1\n"
     assert node.container("exec", *shell) == "7 0 0 / / 1\n"
-    known = "echo me:x:9:8::/srv:/bin/sh >>/etc/passwd; echo team:x:5:me >>/etc/group"
-    node.container("exec", "-u", "0", "box", "busybox", "sh", "-c", known)
+    add_user = "echo me:x:9:8::/srv:/bin/sh >>/etc/passwd; echo team:x:5:me >>/etc/group"
+    node.container("exec", "-u", "0", "box", "busybox", "sh", "-c", add_user)
     assert node.container("exec", "-u", "me", *shell) == "9 8 8 5 / /srv 1\n"  # the container's own files count
     assert node.container("exec", "-u", "me:4", *shell) == "9 4 4 / /srv 1\n"
-    for words, text in (
+    for args, text in (
         (("-u", "nosuch"), "unable to find user nosuch"),
         (("-w", "/no/such"), "working directory"),
         (("-w", "relative"), "needs to be an absolute path"),
     ):
-        done = node.run("container", "exec", *words, *shell)
-        assert done.returncode == (1 if "abs" in text else 126) and text in done.stderr
-    rights = ("box", "busybox", "grep", "CapEff", "/proc/self/status")
-    assert node.container("exec", "-u", "0", "--privileged", *rights) > node.container("exec", "-u", "0", *rights)
-    assert node.run("container", "exec", "box", "busybox", "ls", "/no").returncode != 0  # nothing was made
+        result = node.run("container", "exec", *args, *shell)
+        assert result.returncode == (1 if "abs" in text else 126) and text in result.stderr
+    capabilities = ("box", "busybox", "grep", "CapEff", "/proc/self/status")
+    assert node.container("exec", "-u", "0", "--privileged", *capabilities) > node.container(
+        "exec", "-u", "0", *capabilities
+    )
+    assert node.run("container", "exec", "box", "busybox", "ls", "/no").returncode != 0  # nothing was created
 
 
 def test_a_users_first_command_knows_the_terminals_size_and_opens_its_streams(node: Any, terminal: Any) -> None:
     script = "busybox stty size > /dev/stdout && echo error > /dev/stderr && echo own > $(busybox tty)"
     node.container("run", "-d", "--name", "box", "--user", "7", *SLEEP)
-    for words in (("run", "--rm", "-it", "--user", "1000", *B), ("exec", "-it", "-u", "1000", "box", "busybox")):
-        with terminal(*node.flags, "container", *words, "sh", "-c", script) as user:
+    for args in (("run", "--rm", "-it", "--user", "1000", *B), ("exec", "-it", "-u", "1000", "box", "busybox")):
+        with terminal(*node.flags, "container", *args, "sh", "-c", script) as user:
             assert (user.end(), user.said) == (0, b"33 111\r\nerror\r\nown\r\n")
     assert node.container("exec", "-u", "1000", "box", "busybox", "sh", "-c", "echo x > /dev/stdout") == "x\n"
 

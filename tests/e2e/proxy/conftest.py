@@ -1,4 +1,4 @@
-"""A network namespace of the test's own, a proxy process in it, and sockets there for the test to use."""
+"""A private network namespace for each test, with a proxy process and sockets in it."""
 
 import asyncio
 import contextlib
@@ -30,8 +30,10 @@ PODS = "10.244.0.0/24"
 
 
 class Namespace:
-    """A fresh network namespace, entered by one thread: sockets and processes that it makes are born there. The
-    namespace ends with the thread and what it made."""
+    """A new network namespace, entered by one thread.
+
+    Sockets and processes that the thread creates belong to the namespace, and keep it alive.
+    """
 
     def __init__(self) -> None:
         self._thread = ThreadPoolExecutor(1, initializer=self._enter)
@@ -49,14 +51,14 @@ class Namespace:
         return self._thread.submit(function, *args, **kwargs).result()
 
     def run(self, *command: str) -> str:
-        """Run a program in the namespace; its output."""
-        done = self.call(subprocess.run, command, check=True, capture_output=True, text=True)
-        return str(done.stdout)
+        """Run a program in the namespace and return its output."""
+        result = self.call(subprocess.run, command, check=True, capture_output=True, text=True)
+        return str(result.stdout)
 
     def connect_to(self, other: "Namespace", device: str, address: str) -> None:
-        """Lay a cable from our ``device`` to ``eth0`` of the other, which has ``address`` and is no host of pods."""
-        there = f"/proc/{os.getpid()}/task/{other.call(threading.get_native_id)}/ns/net"
-        self.run("ip", "link", "add", device, "up", "type", "veth", "peer", "name", "eth0", "netns", there)
+        """Connect ``device`` by a veth pair to ``eth0`` of ``other``, which gets ``address`` and hosts no pods."""
+        netns = f"/proc/{os.getpid()}/task/{other.call(threading.get_native_id)}/ns/net"
+        self.run("ip", "link", "add", device, "up", "type", "veth", "peer", "name", "eth0", "netns", netns)
         other.run("ip", "route", "flush", "table", "local", PODS)
         other.run("ip", "address", "add", address, "dev", "eth0")
         other.run("ip", "link", "set", "eth0", "up")
@@ -76,7 +78,7 @@ class Namespace:
         return sock
 
     def listen(self, address: str, port: int) -> socket.socket:
-        """A listening one."""
+        """A listening TCP socket of the namespace."""
         sock = self.new_socket()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((address, port))
@@ -98,20 +100,20 @@ class Namespace:
         return await asyncio.open_connection(sock=sock, limit=1 << 20)
 
     async def ask(self, address: str, port: int, request: bytes = b"", source: str = "") -> bytes:
-        """Send ``request``, end our half, and return all that is answered."""
+        """Send ``request``, half-close the connection, and return the whole response."""
         reader, writer = await self.connect(address, port, source)
         try:
             writer.write(request)
             try:
                 writer.write_eof()
-            except OSError as err:  # ENOTCONN: it was reset before we said anything
+            except OSError as err:  # ENOTCONN: the connection was reset before the first write
                 raise ConnectionResetError("reset") from err
             return await reader.read()
         finally:
             writer.close()
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the thread."""
         self._thread.shutdown()
 
 
@@ -166,8 +168,8 @@ class ProxyProcess:
         stub = health_pb2_grpc.HealthStub(self.channel)
         watch = stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True, timeout=20)
         try:
-            async for answer in watch:
-                if answer.status == health_pb2.HealthCheckResponse.SERVING:
+            async for response in watch:
+                if response.status == health_pb2.HealthCheckResponse.SERVING:
                     watch.cancel()
                     return
         except grpc.aio.AioRpcError as err:
@@ -202,14 +204,14 @@ class ProxyProcess:
 @pytest.fixture
 async def start_proxy(ns: Namespace) -> AsyncIterator[Callable[..., Awaitable[ProxyProcess]]]:
     """Start a proxy on these objects: ``await start_proxy(service(...), slices(...), flags=[...])``."""
-    with tempfile.TemporaryDirectory(prefix="knarr-proxy-") as folder, contextlib.ExitStack():
+    with tempfile.TemporaryDirectory(prefix="knarr-proxy-") as directory, contextlib.ExitStack():
         started: list[ProxyProcess] = []
 
         async def start(*objects: dict[str, Any], flags: tuple[str, ...] = (), wait: bool = True) -> ProxyProcess:
-            own = Path(folder) / str(len(started))
-            own.mkdir()
-            (own / "services.yaml").write_text(yaml.safe_dump_all(objects))
-            proxy = ProxyProcess(ns, own, "--drain-seconds", "1", *flags)
+            proxy_dir = Path(directory) / str(len(started))
+            proxy_dir.mkdir()
+            (proxy_dir / "services.yaml").write_text(yaml.safe_dump_all(objects))
+            proxy = ProxyProcess(ns, proxy_dir, "--drain-seconds", "1", *flags)
             started.append(proxy)
             if wait:
                 await proxy.ready()

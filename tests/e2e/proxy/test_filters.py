@@ -1,4 +1,4 @@
-"""Services behind the packet filters of others: a neighbour of the node asks for them."""
+"""Services behind third-party firewalls, accessed from a neighbor of the node."""
 
 import asyncio
 import shutil
@@ -19,7 +19,7 @@ VIP, NODE, NEIGHBOUR = "10.96.0.10", "192.168.77.1", "192.168.77.2"
 
 @pytest.fixture
 def neighbour(ns: Any) -> Iterator[Any]:
-    """A machine whose way to the services is the node."""
+    """A host that routes service traffic through the node."""
     other = type(ns)()
     ns.connect_to(other, "uplink0", f"{NEIGHBOUR}/24")
     ns.run("ip", "address", "add", f"{NODE}/24", "dev", "uplink0")
@@ -28,33 +28,33 @@ def neighbour(ns: Any) -> Iterator[Any]:
     other.close()
 
 
-async def answer(reader: Any, writer: Any) -> None:
+async def respond(reader: Any, writer: Any) -> None:
     writer.write(b"pod")
 
 
-async def asked(end: Any, address: str, port: int) -> bytes:
+async def try_request(client: Any, address: str, port: int) -> bytes:
     try:
         async with asyncio.timeout(0.5):
-            return bytes(await end.ask(address, port))
+            return bytes(await client.ask(address, port))
     except (OSError, TimeoutError):
         return b""
 
 
-async def test_a_foreign_firewall_lets_only_packets_for_services_pass(
+async def test_a_third_party_firewall_is_opened_only_for_services(
     ns: Any, neighbour: Any, pods: Any, start_proxy: Any, service: Any, slices: Any, eventually: Any
 ) -> None:
-    await pods("10.244.0.2", answer)
+    await pods("10.244.0.2", respond)
     web = service(type="NodePort", ports=[{"port": 80, "targetPort": 8080, "nodePort": 30080}])
     proxy = await start_proxy(web, slices("10.244.0.2"))
     private = ns.listen("0.0.0.0", 5432)
 
-    async def answers() -> bool:
-        return [await asked(neighbour, *way) for way in ((VIP, 80), (NODE, 30080))] == [b"pod"] * 2
+    async def responds() -> bool:
+        return [await try_request(neighbour, *target) for target in ((VIP, 80), (NODE, 30080))] == [b"pod"] * 2
 
     for name in ("ufw", "firewalld", "nftables"):
         ns.run("nft", "flush", "ruleset")  # with the proxy's own table
         ns.call(load, name)
-        await eventually(answers)
+        await eventually(responds)
         for address in (NODE, VIP):
             with pytest.raises(OSError), neighbour.call(socket.create_connection, (address, 5432), 0.1):
                 pass
@@ -62,4 +62,4 @@ async def test_a_foreign_firewall_lets_only_packets_for_services_pass(
     proxy.terminate()
     assert await proxy.wait() == 0, proxy.output()
     neighbour.call(load, name)
-    assert ns.call(saved) == neighbour.call(saved)  # nothing of ours is left, nothing of theirs is gone
+    assert ns.call(saved) == neighbour.call(saved)  # the proxy's rules are gone, and the firewall's are intact

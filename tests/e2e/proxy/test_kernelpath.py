@@ -1,4 +1,4 @@
-"""Pods reach services through the kernel: what the called pod sees, and what nobody loses by it."""
+"""Pods reach services through the kernel path, which preserves the source address and loses no connections."""
 
 import asyncio
 import socket
@@ -26,11 +26,11 @@ def node(ns: Any) -> Iterator[Callable[[str], Any]]:
     ns.run("ip", "address", "add", "10.244.0.1/24", "dev", "knarr0")
     ns.run("ip", "link", "set", "knarr0", "up")
     ns.run("sysctl", "-qw", "net.ipv4.ip_forward=1")
-    made = []
+    pods = []
 
     def add(address: str) -> Any:
         pod = type(ns)()
-        made.append(pod)
+        pods.append(pod)
         name = "pod" + address.rpartition(".")[2]
         ns.connect_to(pod, name, f"{address}/24")
         ns.run("ip", "link", "set", name, "master", "knarr0")
@@ -38,7 +38,7 @@ def node(ns: Any) -> Iterator[Callable[[str], Any]]:
         return pod
 
     yield add
-    for pod in made:
+    for pod in pods:
         pod.close()
 
 
@@ -47,7 +47,7 @@ Start = Callable[[Any, str], Any]
 
 @pytest.fixture
 async def serving() -> AsyncIterator[Start]:
-    """``await serving(pod, address)``: it answers with its address and the client's."""
+    """``await serving(pod, address)`` starts a server that responds with its address and the client's."""
     servers = []
 
     async def start(pod: Any, address: str) -> asyncio.Server:
@@ -80,17 +80,17 @@ async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
         await serving(pod, address)
     proxy = await start_proxy(service(), slices("10.244.0.3", "10.244.0.4"), flags=FLAGS)
     reader, writer = await client.connect(VIP, 80)
-    answers = [await reader.read(99), *[await client.ask(VIP, 80) for _ in range(3)]]
-    assert sorted(answers) == [b"10.244.0.3 10.244.0.2"] * 2 + [b"10.244.0.4 10.244.0.2"] * 2
+    responses = [await reader.read(99), *[await client.ask(VIP, 80) for _ in range(3)]]
+    assert sorted(responses) == [b"10.244.0.3 10.244.0.2"] * 2 + [b"10.244.0.4 10.244.0.2"] * 2
     (listener,) = await proxy.listeners()
     assert listener.connections_accepted == 4
-    assert [each.connections_total for each in listener.backends] == [2, 2]
-    assert sum(each.connections_open for each in listener.backends) == 1
-    # A pod that gets itself, and the node, come by the proxy.
+    assert [backend.connections_total for backend in listener.backends] == [2, 2]
+    assert sum(backend.connections_open for backend in listener.backends) == 1
+    # Hairpin connections, and connections from the node, go through the proxy.
     assert {await pods[0].ask(VIP, 80) for _ in range(4)} == {b"10.244.0.3 10.244.0.1", b"10.244.0.4 10.244.0.3"}
     assert (await ns.ask(VIP, 80)).endswith(b" 10.244.0.1")
 
-    ns.run("sysctl", "-qw", f"{BRIDGED}=0")  # answers between pods of a node do not pass the kernel's translation
+    ns.run("sysctl", "-qw", f"{BRIDGED}=0")  # responses between pods of one node now bypass the kernel's NAT
     rewrite(proxy, service(), slices("10.244.0.3"))
 
     async def follows() -> bool:
@@ -107,24 +107,24 @@ async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
 async def test_a_pod_that_refuses_costs_no_connection(
     ns: Any, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
 ) -> None:
-    client, alive, _, stranger = (node(f"10.244.0.{number}") for number in (2, 3, 4, 9))
+    client, alive, _, outsider = (node(f"10.244.0.{number}") for number in (2, 3, 4, 9))
     await serving(alive, "10.244.0.3")
     await start_proxy(service(), slices("10.244.0.3", "10.244.0.4"), flags=FLAGS)
-    began = time.monotonic()
-    answers = [(await client.ask(VIP, 80)).split()[0] for _ in range(8)]
-    assert answers == [b"10.244.0.3"] * 8
-    assert time.monotonic() - began < 4, "the client waited a second for each refusal, as if the packet was lost"
+    started = time.monotonic()
+    responses = [(await client.ask(VIP, 80)).split()[0] for _ in range(8)]
+    assert responses == [b"10.244.0.3"] * 8
+    assert time.monotonic() - started < 4, "the client waited a second for each refusal, as if the packet was lost"
 
-    # One that others lead to the pod, as for externalTrafficPolicy Local, has no proxy to go to.
+    # A connection that another DNAT rule sends to the pod, as for externalTrafficPolicy Local, has no proxy fallback.
     chain = "add chain t c { type nat hook prerouting priority -150; }"
-    lead = f"add rule t c ip saddr 10.244.0.9 ip daddr {VIP} tcp dport 80 dnat to 10.244.0.4:8080"
-    ns.run("nft", f"add table t; {chain}; {lead}")
+    dnat_rule = f"add rule t c ip saddr 10.244.0.9 ip daddr {VIP} tcp dport 80 dnat to 10.244.0.4:8080"
+    ns.run("nft", f"add table t; {chain}; {dnat_rule}")
     with pytest.raises(ConnectionRefusedError):
-        await stranger.connect(VIP, 80)
+        await outsider.connect(VIP, 80)
 
 
 @pytest.mark.parametrize("is_from_client", [False, True])
-async def test_a_segment_that_fits_no_connection_does_not_end_one(
+async def test_an_invalid_segment_does_not_reset_a_connection(
     is_from_client: bool, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
 ) -> None:
     client, server = (node(f"10.244.0.{number}") for number in (2, 3))
@@ -132,28 +132,28 @@ async def test_a_segment_that_fits_no_connection_does_not_end_one(
     await start_proxy(service(), slices("10.244.0.3"), flags=FLAGS)
     reader, writer = await client.connect(VIP, 80)
     await reader.read(99)
-    near = writer.get_extra_info("sockname")
-    source, target = (near, (VIP, 80)) if is_from_client else (("10.244.0.3", 8080), near)
-    for end in (client, server):
+    local = writer.get_extra_info("sockname")
+    source, target = (local, (VIP, 80)) if is_from_client else (("10.244.0.3", 8080), local)
+    for peer in (client, server):
         chain = "add chain t c { type filter hook input priority 0; }"
-        end.run("nft", f"add table t; {chain}; add rule t c tcp flags & rst == rst counter")
+        peer.run("nft", f"add table t; {chain}; add rule t c tcp flags & rst == rst counter")
     with (client if is_from_client else server).call(socket.socket, socket.AF_INET, socket.SOCK_RAW, 6) as raw:
         raw.sendto(invalid_segment(source, target), (target[0], 0))
     assert await client.ask(VIP, 80)  # a reset would have come by now
-    for end in (client, server):
-        assert "counter packets 0" in end.run("nft", "list", "table", "t")
+    for peer in (client, server):
+        assert "counter packets 0" in peer.run("nft", "list", "table", "t")
     writer.close()
 
 
 def invalid_segment(source: tuple[str, int], target: tuple[str, int]) -> bytes:
-    """A segment that the kernel's table of connections rejects, as kernels before 6.1 do with late ones."""
+    """Return a segment that conntrack considers invalid, as kernels before 6.1 do with late segments."""
     syn_fin_ack = 0x13
     segment = struct.pack("!HHIIBBH", source[1], target[1], 1, 1, 5 << 4, syn_fin_ack, 1000)
     summed = socket.inet_aton(source[0]) + socket.inet_aton(target[0]) + struct.pack("!HH", 6, 20) + segment
     return segment + struct.pack("!HH", -int.from_bytes(summed) % 0xFFFF, 0)
 
 
-async def test_a_pod_that_is_silent_is_passed_over(
+async def test_an_unresponsive_pod_is_skipped(
     node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
 ) -> None:
     client, alive = (node(f"10.244.0.{number}") for number in (2, 3))
@@ -162,14 +162,14 @@ async def test_a_pod_that_is_silent_is_passed_over(
     silent = "add chain t c { type filter hook input priority 0; }; add rule t c ip daddr 10.244.0.4 drop"
     alive.run("nft", f"add table t; {silent}")
     await start_proxy(service(), slices("10.244.0.3", "10.244.0.4"), flags=FLAGS)
-    answers = await asyncio.gather(*(client.ask(VIP, 80) for _ in range(4)))
-    assert [each.split()[0] for each in answers] == [b"10.244.0.3"] * 4
+    responses = await asyncio.gather(*(client.ask(VIP, 80) for _ in range(4)))
+    assert [response.split()[0] for response in responses] == [b"10.244.0.3"] * 4
 
 
-async def test_a_datagram_goes_to_a_pod_that_is_there(
+async def test_a_udp_flow_moves_to_a_live_pod(
     ns: Any, node: Any, start_proxy: Any, service: Any, slices: Any, eventually: Any
 ) -> None:
-    """A client that keeps its port would keep its pod, too."""
+    """A client that keeps its source port would otherwise stay with the same pod."""
 
     def objects(*addresses: str) -> tuple[Any, Any]:
         endpoints = slices(*addresses)
@@ -179,9 +179,9 @@ async def test_a_datagram_goes_to_a_pod_that_is_there(
     client, one, other = (node(f"10.244.0.{number}") for number in (2, 3, 4))
     proxy = await start_proxy(*objects("10.244.0.3", "10.244.0.4"), flags=FLAGS)
     servers = {address: pod.datagram_socket(address, 8080) for pod, address in ((one, "10.244.0.3"),)}
-    asking = [client.datagram_socket() for _ in range(2)]
+    clients = [client.datagram_socket() for _ in range(2)]
 
-    async def answers(sock: Any, address: str) -> bool:
+    async def responds(sock: Any, address: str) -> bool:
         sock.settimeout(0.2)
         servers[address].settimeout(0.2)
         with suppress(TimeoutError):
@@ -191,19 +191,19 @@ async def test_a_datagram_goes_to_a_pod_that_is_there(
             return bool(sock.recv(9))
         return False
 
-    for sock in asking:  # one of them gets the pod that has closed the port
-        await eventually(lambda sock=sock: answers(sock, "10.244.0.3"))
+    for sock in clients:  # one of them gets the pod that has closed the port
+        await eventually(lambda sock=sock: responds(sock, "10.244.0.3"))
     servers["10.244.0.4"] = other.datagram_socket("10.244.0.4", 8080)
     rewrite(proxy, *objects("10.244.0.4"))
-    for sock in asking:
-        await eventually(lambda sock=sock: answers(sock, "10.244.0.4"))
+    for sock in clients:
+        await eventually(lambda sock=sock: responds(sock, "10.244.0.4"))
 
     proxy.process.kill()  # its successor learns of the change
     await proxy.wait()
-    asking.append(client.datagram_socket())
-    assert await answers(asking[-1], "10.244.0.4"), "the kernel goes on"
+    clients.append(client.datagram_socket())
+    assert await responds(clients[-1], "10.244.0.4"), "the kernel goes on"
     await start_proxy(*objects("10.244.0.3"), flags=FLAGS)
-    for sock in asking:
-        await eventually(lambda sock=sock: answers(sock, "10.244.0.3"))
-    for each in (*servers.values(), *asking):
-        each.close()
+    for sock in clients:
+        await eventually(lambda sock=sock: responds(sock, "10.244.0.3"))
+    for opened in (*servers.values(), *clients):
+        opened.close()

@@ -1,4 +1,4 @@
-"""Three machines and a client on a link: who answers for the addresses of services when machines are cut off."""
+"""Three hosts and a client on one link: which host announces the service addresses during a partition."""
 
 import asyncio
 import socket
@@ -17,14 +17,14 @@ from proxy.routes import AnyIPRoutes, own_addresses
 
 pytestmark = pytest.mark.root
 
-HOMES = {"a": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
+HOST_IPS = {"a": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
 RANGE = "192.0.2.128/26"
-ADDRESS_OF = {owner_of(f"192.0.2.{number}", HOMES.values()): f"192.0.2.{number}" for number in range(129, 160)}
-"""For each machine a service address for which it is its turn."""
+ADDRESS_OF = {owner_of(f"192.0.2.{number}", HOST_IPS.values()): f"192.0.2.{number}" for number in range(129, 160)}
+"""For each host, a service address that it owns."""
 
 
 class Machine:
-    """The part of a proxy that answers for addresses, in a thread of a network namespace."""
+    """The part of a proxy that announces addresses, running in a thread in a network namespace."""
 
     def __init__(self, ns: Any, homes: dict[str, str]) -> None:
         self.ns = ns
@@ -42,7 +42,7 @@ class Machine:
         running.cancel()
 
     def heard(self) -> list[str]:
-        """The machines that it hears, and that hear all others."""
+        """Return the hosts whose heartbeats arrive here, and that receive heartbeats from all others."""
         heard = dict(self.addresses._neighbours._hearsay._heard)
         return [sender for sender, (_, theirs) in heard.items() if len(theirs) == len(self._homes) - 1]
 
@@ -66,18 +66,18 @@ class Link:
     def start(self, *names: str) -> list[Machine]:
         for name in names:
             ns = type(self.switch)()
-            self.switch.connect_to(ns, f"to-{name}", f"{HOMES[name]}/24")
+            self.switch.connect_to(ns, f"to-{name}", f"{HOST_IPS[name]}/24")
             self.switch.run("ip", "link", "set", f"to-{name}", "master", "br0")
             ns.run("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.ip_nonlocal_bind=1")
-            self.machines.append(Machine(ns, {name: HOMES[name] for name in names}))
-        wait_for(lambda: all(len(each.heard()) == len(names) - 1 for each in self.machines))
+            self.machines.append(Machine(ns, {name: HOST_IPS[name] for name in names}))
+        wait_for(lambda: all(len(machine.heard()) == len(names) - 1 for machine in self.machines))
         return self.machines
 
     def cut(self, match: str) -> None:
         self.switch.run("nft", f"add rule bridge t cuts {match} drop")
 
     def serves(self, machine: Machine, address: str) -> bool:
-        """Whether the client's connection to the address arrives at the machine."""
+        """Return whether the client's connection to the address reaches this host."""
         with machine.ns.listen("0.0.0.0", 80), suppress(OSError):
             self.switch.call(socket.create_connection, (address, 80), 2.5).close()
             return True
@@ -86,30 +86,30 @@ class Link:
 
 @pytest.fixture
 def link(ns: Any) -> Iterator[Link]:
-    made = Link(ns)
-    yield made
-    for machine in made.machines:
+    instance = Link(ns)
+    yield instance
+    for machine in instance.machines:
         machine.close()
         machine.ns.close()
 
 
-def test_a_machine_that_is_cut_off_takes_only_addresses_that_nobody_answers_for(link: Link) -> None:
+def test_a_partitioned_host_takes_over_only_unclaimed_addresses(link: Link) -> None:
     a, b, c = machines = link.start("a", "b", "c")
-    assert a.ns.call(own_addresses) == ["127.0.0.1", HOMES["a"]]
-    own = [ADDRESS_OF[home] for home in HOMES.values()]
-    wait_for(lambda: all(link.serves(each, address) for each, address in zip(machines, own, strict=True)))
+    assert a.ns.call(own_addresses) == ["127.0.0.1", HOST_IPS["a"]]
+    own = [ADDRESS_OF[host_ip] for host_ip in HOST_IPS.values()]
+    wait_for(lambda: all(link.serves(machine, address) for machine, address in zip(machines, own, strict=True)))
     link.cut('iifname "to-c"')
     link.cut('oifname "to-c"')
-    wait_for(lambda: c.addresses.silent == {"a", "b", HOMES["a"], HOMES["b"]})
-    wait_for(lambda: a.addresses.silent == {"c", HOMES["c"]} and own[2] in a.held() | b.held())
+    wait_for(lambda: c.addresses.silent == {"a", "b", HOST_IPS["a"], HOST_IPS["b"]})
+    wait_for(lambda: a.addresses.silent == {"c", HOST_IPS["c"]} and own[2] in a.held() | b.held())
     assert c.held() == {own[2]}
     assert link.serves(a, own[0]) and link.serves(b, own[1])
 
     link.switch.run("sh", "-ec", "ip link set to-a down; ip link set to-b down; ip neighbour flush all")
-    wait_for(lambda: link.serves(c, own[0]))  # the others have failed indeed
+    wait_for(lambda: link.serves(c, own[0]))  # now the others really have failed
 
 
-def test_clients_stay_with_the_machine_that_hears(link: Link) -> None:
+def test_clients_stay_with_the_host_that_still_receives_packets(link: Link) -> None:
     a, b = link.start("a", "b")
     link.cut('iifname "to-a"')
     wait_for(lambda: a.held() == b.held() == {*ADDRESS_OF.values()} and "b" in a.addresses.silent)

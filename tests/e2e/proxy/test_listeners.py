@@ -22,7 +22,7 @@ async def refused(ns, address, port):
         _, writer = await ns.connect(address, port)
     except ConnectionRefusedError:
         return True
-    except ConnectionResetError:  # the listener closed in this very moment
+    except ConnectionResetError:  # the listener has just closed
         return False
     writer.close()
     return False
@@ -37,10 +37,12 @@ async def test_cluster_ip_node_port_and_load_balancer_all_lead_to_the_pods(ns, p
         status={"loadBalancer": {"ingress": [{"ip": "10.98.0.1"}]}},
     )
     proxy = await start_proxy(web, slices("10.244.0.2"))
-    ways = [(VIP, 80), ("10.98.0.1", 80), ("192.0.2.7", 80), ("127.0.0.1", 30080)]
-    assert [await ns.ask(*way) for way in ways] == [b"pod"] * 4
-    found = {(each.role, each.address): each.connections_accepted for each in await proxy.listeners()}
-    assert found == {
+    addresses = [(VIP, 80), ("10.98.0.1", 80), ("192.0.2.7", 80), ("127.0.0.1", 30080)]
+    assert [await ns.ask(*address) for address in addresses] == [b"pod"] * 4
+    accepted = {
+        (listener.role, listener.address): listener.connections_accepted for listener in await proxy.listeners()
+    }
+    assert accepted == {
         ("ClusterIP", f"{VIP}:80"): 1,
         ("ExternalIP", "192.0.2.7:80"): 1,
         ("LoadBalancer", "10.98.0.1:80"): 1,
@@ -54,11 +56,11 @@ async def test_unserved_port_and_service_without_endpoints_are_refused(ns, pods,
     proxy = await start_proxy(service(), slices("10.244.0.2"), empty)
     assert await refused(ns, VIP, 81)
     assert await refused(ns, "10.96.0.11", 80)
-    errors = {each.service: each.error for each in await proxy.listeners()}
+    errors = {listener.service: listener.error for listener in await proxy.listeners()}
     assert errors == {"web": "", "empty": "no ready endpoints: connections are refused"}
 
 
-async def test_a_pod_that_refuses_is_passed_over(ns, pods, start_proxy, service, slices):
+async def test_a_pod_that_refuses_connections_is_skipped(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", named("alive"))
     await start_proxy(service(), slices("10.244.0.2", "10.244.0.3", "10.244.0.4"))
     assert [await ns.ask(VIP, 80) for _ in range(6)] == [b"alive"] * 6
@@ -89,7 +91,7 @@ async def test_live_connections_outlive_endpoint_changes(ns, pods, start_proxy, 
 
     async def backends():
         (listener,) = await proxy.listeners()
-        return {each.address: (each.ready, each.connections_open) for each in listener.backends}
+        return {backend.address: (backend.ready, backend.connections_open) for backend in listener.backends}
 
     async def is_draining():
         return await backends() == {"10.244.0.2:8080": (False, 1), "10.244.0.3:8080": (True, 0)}
@@ -100,7 +102,7 @@ async def test_live_connections_outlive_endpoint_changes(ns, pods, start_proxy, 
     writer.write(b"two")
     assert await reader.readexactly(3) == b"two"
 
-    rewrite(proxy)  # even the service goes
+    rewrite(proxy)  # now delete the service too
 
     async def is_gone():
         return await refused(ns, VIP, 80)
@@ -125,34 +127,36 @@ async def test_listeners_come_and_go_with_their_services(ns, pods, start_proxy, 
     for chosen in (names, names[::2], names[1::2]):
         rewrite(proxy, *objects(chosen))
 
-        async def in_force(chosen=chosen):
-            return {each.service for each in await proxy.listeners()} == set(chosen)
+        async def is_applied(chosen=chosen):
+            return {listener.service for listener in await proxy.listeners()} == set(chosen)
 
-        await eventually(in_force)
+        await eventually(is_applied)
         for name in names[:10]:
             assert await refused(ns, f"10.96.1.{name[1:]}", 80) == (name not in chosen)
 
 
-async def test_a_taken_address_harms_nobody_else_and_is_tried_again(ns, pods, start_proxy, service, slices, eventually):
+async def test_an_address_in_use_is_retried_and_does_not_affect_other_listeners(
+    ns, pods, start_proxy, service, slices, eventually
+):
     await pods("10.244.0.2", named("pod"))
     holder = ns.listen("0.0.0.0", 30080)
     blocked = service("blocked", type="NodePort", clusterIP="10.96.0.11")
     blocked["spec"]["ports"][0]["nodePort"] = 30080
     proxy = await start_proxy(service(), slices("10.244.0.2"), blocked, slices("10.244.0.2", name="blocked"))
-    errors = {each.address: each.error for each in await proxy.listeners()}
+    errors = {listener.address: listener.error for listener in await proxy.listeners()}
     assert errors[f"{VIP}:80"] == errors["10.96.0.11:80"] == ""
     assert errors["0.0.0.0:30080"] == "cannot listen on 0.0.0.0:30080: Address already in use"
     assert await ns.ask("10.96.0.11", 80) == b"pod"
     holder.close()
 
     async def is_open():
-        return not any(each.error for each in await proxy.listeners())
+        return not any(listener.error for listener in await proxy.listeners())
 
     await eventually(is_open)
     assert await ns.ask("127.0.0.1", 30080) == b"pod"
 
 
-async def test_source_ranges_keep_strangers_out(ns, pods, start_proxy, service, slices):
+async def test_source_ranges_reject_other_clients(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", named("pod"))
     web = service(
         type="LoadBalancer",
@@ -189,14 +193,14 @@ async def test_an_unusable_file_leaves_the_last_state_in_force(ns, pods, start_p
     broken["spec"]["prots"] = []
     rewrite(proxy, broken)
 
-    async def complained():
+    async def error_is_logged():
         return "spec.prots" in proxy.output()
 
-    await eventually(complained)
+    await eventually(error_is_logged)
     assert await ns.ask(VIP, 80) == b"pod"
 
 
-async def test_sctp_says_that_it_is_not_served(start_proxy, service, slices):
+async def test_sctp_is_reported_as_unsupported(start_proxy, service, slices):
     endpoints = slices("10.244.0.2")
     endpoints["ports"][0]["protocol"] = "SCTP"
     proxy = await start_proxy(service(ports=[{"port": 53, "protocol": "SCTP"}]), endpoints)
@@ -273,7 +277,7 @@ async def test_connections_survive_a_killed_control_process_and_its_successor_ta
     second = await start_proxy(service(), slices("10.244.0.2"))
 
     async def is_open():
-        return not any(each.error for each in await second.listeners())
+        return not any(listener.error for listener in await second.listeners())
 
     await eventually(is_open)
     assert await ns.ask(VIP, 80, b"new") == b"new"
@@ -295,12 +299,12 @@ async def test_dead_data_plane_is_replaced(ns, pods, start_proxy, service, slice
     children = ns.run("pgrep", "-P", str(proxy.process.pid), "-f", "proxy.worker").split()
     os.kill(int(children[0]), signal.SIGKILL)
 
-    async def answers():
+    async def responds():
         with contextlib.suppress(OSError):
             return await ns.ask(VIP, 80, b"back") == b"back"
         return False
 
-    await eventually(answers)
+    await eventually(responds)
 
 
 async def test_many_clients_while_endpoints_change_lose_nothing(ns, pods, start_proxy, service, slices):

@@ -27,8 +27,8 @@ def network(ns: Any) -> Iterator[dict[str, Any]]:
     for name, pod in pods.items():
         address = ADDRESSES[name]
         pod.run("ip", "route", "flush", "table", "local", "10.244.0.0/24")
-        there = f"/proc/{os.getpid()}/task/{pod.call(threading.get_native_id)}/ns/net"
-        ns.run("ip", "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", there)
+        netns = f"/proc/{os.getpid()}/task/{pod.call(threading.get_native_id)}/ns/net"
+        ns.run("ip", "link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", netns)
         ns.run("ip", "addr", "add", f"{address[:-1]}1/24", "dev", name)
         ns.run("ip", "link", "set", name, "up")
         pod.run("ip", "addr", "add", f"{address}/24", "dev", "eth0")
@@ -39,8 +39,8 @@ def network(ns: Any) -> Iterator[dict[str, Any]]:
         pod.close()
 
 
-def known(*policies: NetworkPolicy) -> Any:
-    """The result of these policies for both pods."""
+def isolation_for(*policies: NetworkPolicy) -> Any:
+    """Return the isolation that these policies produce for both pods."""
     pods = [
         Pod(metadata={"name": n, "namespace": "a", "labels": {"app": n}}, status={"podIP": ip})
         for n, ip in ADDRESSES.items()
@@ -48,67 +48,67 @@ def known(*policies: NetworkPolicy) -> Any:
     return isolate(policies, pods, [KubernetesNamespace(metadata={"name": "a"})], [])
 
 
-def deny(app: str, way: str) -> NetworkPolicy:
-    """Isolates a pod, and opens nothing."""
-    spec = {"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [way]}
+def deny(app: str, direction: str) -> NetworkPolicy:
+    """Return a policy that isolates a pod and allows nothing."""
+    spec = {"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [direction]}
     return NetworkPolicy(metadata={"name": "deny", "namespace": "a"}, spec=spec)
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM], ids=["tcp", "udp"])
-def test_a_connection_that_is_forbidden_ends_even_when_its_server_does_the_talking(
+def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_sends(
     network: dict[str, Any], kind: int
 ) -> None:
     node, client, server = network.values()
     packet_filter = PacketFilter("knarr_policy_test")
-    node.call(packet_filter.keep, known(), [])
+    node.call(packet_filter.keep, isolation_for(), [])
     listening = server.call(socket.socket, socket.AF_INET, kind)
     listening.bind((ADDRESSES["server"], 7))
-    asking = client.call(socket.socket, socket.AF_INET, kind)
-    asking.settimeout(1)
+    client_sock = client.call(socket.socket, socket.AF_INET, kind)
+    client_sock.settimeout(1)
     if kind == socket.SOCK_STREAM:
         listening.listen()
-        asking.connect((ADDRESSES["server"], 7))
-        talking, _ = listening.accept()
+        client_sock.connect((ADDRESSES["server"], 7))
+        server_sock, _ = listening.accept()
     else:
-        asking.connect((ADDRESSES["server"], 7))
-        asking.send(b"?")
+        client_sock.connect((ADDRESSES["server"], 7))
+        client_sock.send(b"?")
         listening.connect(listening.recvfrom(1)[1])
-        talking = listening
-    talking.send(b"a")
-    assert asking.recv(1) == b"a"
+        server_sock = listening
+    server_sock.send(b"a")
+    assert client_sock.recv(1) == b"a"
 
-    node.call(packet_filter.keep, known(deny("server", "Ingress")), [])
-    talking.send(b"b")
+    node.call(packet_filter.keep, isolation_for(deny("server", "Ingress")), [])
+    server_sock.send(b"b")
     with pytest.raises(TimeoutError):
-        asking.recv(1)
+        client_sock.recv(1)
 
-    node.call(packet_filter.keep, known(), [])
-    asking.settimeout(10)
-    talking.send(b"c")
-    assert asking.recv(1) in b"bc"  # allowed again, it goes on: TCP sends what was lost, too
+    node.call(packet_filter.keep, isolation_for(), [])
+    client_sock.settimeout(10)
+    server_sock.send(b"c")
+    assert client_sock.recv(1) in b"bc"  # the connection resumes, and TCP retransmits what was lost
 
 
-def test_an_isolated_pod_goes_on_talking_to_its_node(network: dict[str, Any]) -> None:
+def test_an_isolated_pod_keeps_its_connection_to_its_node(network: dict[str, Any]) -> None:
     node, client, _ = network.values()
     packet_filter = PacketFilter("knarr_policy_test")
-    node.call(packet_filter.keep, known(), [])
+    node.call(packet_filter.keep, isolation_for(), [])
     listening = node.call(socket.create_server, ("10.244.1.1", 7))
-    asking = client.call(socket.create_connection, ("10.244.1.1", 7), 10)
-    answering, _ = listening.accept()
+    client_sock = client.call(socket.create_connection, ("10.244.1.1", 7), 10)
+    server_sock, _ = listening.accept()
 
-    node.call(packet_filter.keep, known(deny("client", "Egress")), [])
-    answering.settimeout(10)
-    for speaker, listener in ((asking, answering), (answering, asking)):
-        speaker.send(b"a")
-        assert listener.recv(1) == b"a"
+    node.call(packet_filter.keep, isolation_for(deny("client", "Egress")), [])
+    server_sock.settimeout(10)
+    for sender, receiver in ((client_sock, server_sock), (server_sock, client_sock)):
+        sender.send(b"a")
+        assert receiver.recv(1) == b"a"
 
 
-def test_policies_are_written_again_when_somebody_flushed_them(ns: Any) -> None:
+def test_policies_are_restored_after_a_ruleset_flush(ns: Any) -> None:
     packet_filter = PacketFilter("knarr_policy_test")
     assert not packet_filter.forget()  # there is nothing to write
-    ns.call(packet_filter.keep, known(deny("server", "Ingress")), [])
+    ns.call(packet_filter.keep, isolation_for(deny("server", "Ingress")), [])
     written = ns.run("nft", "list", "ruleset")
     ns.run("nft", "flush", "ruleset")
     assert packet_filter.forget()
-    ns.call(packet_filter.keep, known(deny("server", "Ingress")), [])
+    ns.call(packet_filter.keep, isolation_for(deny("server", "Ingress")), [])
     assert ns.run("nft", "list", "ruleset") == written != ""

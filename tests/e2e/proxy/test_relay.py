@@ -1,4 +1,4 @@
-"""Bytes through the proxy: what TCP promises end to end must hold with us in the middle."""
+"""TCP through the proxy: the end-to-end guarantees of TCP must hold with the proxy in the path."""
 
 import asyncio
 import hashlib
@@ -16,8 +16,8 @@ async def test_connections_are_spread_over_all_ready_pods(ns, pods, start_proxy,
     for number in (2, 3, 4):
         await pods(f"10.244.0.{number}", named(f"pod{number}"))
     await start_proxy(service(), slices("10.244.0.2", "10.244.0.3", "10.244.0.4"))
-    answers = [await ns.ask(VIP, 80) for _ in range(9)]
-    assert sorted(answers) == sorted([b"pod2", b"pod3", b"pod4"] * 3)
+    responses = [await ns.ask(VIP, 80) for _ in range(9)]
+    assert sorted(responses) == sorted([b"pod2", b"pod3", b"pod4"] * 3)
 
 
 async def test_least_connections_prefers_the_idle_pod(ns, pods, start_proxy, service, slices):
@@ -26,8 +26,8 @@ async def test_least_connections_prefers_the_idle_pod(ns, pods, start_proxy, ser
     least = {"knarr.dev/balance": "least-connections"}
     await start_proxy(service(annotations=least), slices("10.244.0.2", "10.244.0.3"))
     held = [await ns.connect(VIP, 80) for _ in range(10)]
-    answers = [await reader.readexactly(4) for reader, _ in held]
-    assert answers.count(b"pod2") == answers.count(b"pod3") == 5
+    responses = [await reader.readexactly(4) for reader, _ in held]
+    assert responses.count(b"pod2") == responses.count(b"pod3") == 5
     for _, writer in held:
         writer.close()
 
@@ -40,10 +40,10 @@ async def test_affinity_keeps_a_client_on_its_pod(ns, pods, start_proxy, service
     by_client = {
         source: {await ns.ask(VIP, 80, source=source) for _ in range(5)} for source in ("127.0.0.5", "127.0.0.6")
     }
-    assert all(len(answers) == 1 for answers in by_client.values())
+    assert all(len(responses) == 1 for responses in by_client.values())
 
 
-async def test_client_may_end_its_half_and_still_read_the_answer(ns, pods, start_proxy, service, slices):
+async def test_client_may_half_close_and_still_read_the_response(ns, pods, start_proxy, service, slices):
     async def count(reader, writer):
         request = await reader.read()  # to end of file: arrives only if the half-close does
         writer.write(str(len(request)).encode())
@@ -53,7 +53,7 @@ async def test_client_may_end_its_half_and_still_read_the_answer(ns, pods, start
     assert await ns.ask(VIP, 80, b"x" * 100_000) == b"100000"
 
 
-async def test_server_may_end_its_half_and_still_read_the_request(ns, pods, start_proxy, service, slices):
+async def test_server_may_half_close_and_still_read_the_request(ns, pods, start_proxy, service, slices):
     received = asyncio.get_running_loop().create_future()
 
     async def bye_then_listen(reader, writer):
@@ -96,7 +96,7 @@ async def test_megabytes_arrive_unchanged_both_ways_at_once(ns, pods, start_prox
 
 
 async def test_mixed_sizes_and_pauses_arrive_unchanged(ns, pods, start_proxy, service, slices):
-    """Crosses the border between copying and splicing again and again."""
+    """Repeatedly crosses the threshold between copying and splicing."""
     await pods("10.244.0.2", echo)
     await start_proxy(service(), slices("10.244.0.2"))
     rng = random.Random(7)
@@ -108,7 +108,9 @@ async def test_mixed_sizes_and_pauses_arrive_unchanged(ns, pods, start_proxy, se
     writer.close()
 
 
-async def test_a_client_that_does_not_read_stops_the_server_and_not_the_others(ns, pods, start_proxy, service, slices):
+async def test_a_client_that_does_not_read_applies_backpressure_only_to_its_connection(
+    ns, pods, start_proxy, service, slices
+):
     stuck = asyncio.Event()
 
     async def flood(reader, writer):
@@ -130,7 +132,7 @@ async def test_a_client_that_does_not_read_stops_the_server_and_not_the_others(n
     reader, writer = await ns.connect(VIP, 80)
     writer.transport.pause_reading()
     writer.write(b"f")
-    await asyncio.wait_for(stuck.wait(), 20)  # 256 MiB were on offer; the proxy took a bounded part of them
+    await asyncio.wait_for(stuck.wait(), 20)  # the pod has 256 MiB to send; the proxy buffered a bounded part
     assert await ns.ask(VIP, 80, b"q") == b"quick"
     writer.transport.resume_reading()
     total = 0
@@ -140,7 +142,7 @@ async def test_a_client_that_does_not_read_stops_the_server_and_not_the_others(n
     writer.close()
 
 
-async def test_a_reset_is_passed_on(ns, pods, start_proxy, service, slices):
+async def test_a_pod_reset_reaches_the_client(ns, pods, start_proxy, service, slices):
     async def reset(reader, writer):
         await reader.read(1)
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
@@ -174,7 +176,7 @@ async def test_a_client_reset_reaches_the_pod(ns, pods, start_proxy, service, sl
 
 
 async def test_the_last_data_of_a_closing_pod_is_delivered(ns, pods, start_proxy, service, slices):
-    """The pod answers and closes without reading all of the request: its kernel resets the connection."""
+    """The pod responds and closes without reading the whole request, so its kernel resets the connection."""
 
     async def rude(reader, writer):
         await reader.read(1)
@@ -183,13 +185,13 @@ async def test_the_last_data_of_a_closing_pod_is_delivered(ns, pods, start_proxy
 
     await pods("10.244.0.2", rude)
     await start_proxy(service(), slices("10.244.0.2"))
-    answers = []
+    responses = []
     for _ in range(20):
         reader, writer = await ns.connect(VIP, 80)
         writer.write(b"x" * 300)
-        answers.append(await reader.readexactly(13))
+        responses.append(await reader.readexactly(13))
         writer.close()
-    assert set(answers) == {b"413 too large"}
+    assert set(responses) == {b"413 too large"}
 
 
 async def test_a_thousand_connections_are_served_at_once(ns, pods, start_proxy, service, slices):
@@ -199,8 +201,8 @@ async def test_a_thousand_connections_are_served_at_once(ns, pods, start_proxy, 
     held = await asyncio.gather(*(ns.connect(VIP, 80) for _ in range(1000)))
     for number, (_, writer) in enumerate(held):
         writer.write(number.to_bytes(4, "big"))
-    answers = [int.from_bytes(await reader.readexactly(4), "big") for reader, _ in held]
-    assert answers == list(range(1000))
+    responses = [int.from_bytes(await reader.readexactly(4), "big") for reader, _ in held]
+    assert responses == list(range(1000))
     (listener,) = await proxy.listeners()
     assert [backend.connections_open for backend in listener.backends] == [500, 500]
     for _, writer in held:

@@ -1,4 +1,4 @@
-"""Datagrams through the proxy: DNS and its like."""
+"""UDP through the proxy, for DNS and similar protocols."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,7 @@ VIP = "10.96.0.53"
 
 
 class Pod:
-    """Answers every datagram with its name and the datagram, until closed."""
+    """Responds to every datagram with its name and the datagram, until closed."""
 
     def __init__(self, ns, address, port=5353):
         self.sock = ns.datagram_socket(address, port)
@@ -70,7 +70,7 @@ async def ask(sock, address, datagram):
     return await asyncio.to_thread(call)
 
 
-async def test_datagrams_are_answered_from_the_address_that_was_asked(ns, start_pod, start_proxy, dns):
+async def test_responses_come_from_the_destination_address_of_the_request(ns, start_pod, start_proxy, dns):
     start_pod("10.244.0.2")
     await start_proxy(*dns("10.244.0.2"))
     with contextlib.closing(ns.datagram_socket()) as client:
@@ -84,20 +84,20 @@ async def test_a_client_keeps_its_pod_and_clients_are_spread(ns, start_pod, star
     for number in (2, 3):
         start_pod(f"10.244.0.{number}")
     proxy = await start_proxy(*dns("10.244.0.2", "10.244.0.3"))
-    answers = []
+    responses = []
     for _ in range(4):
         with contextlib.closing(ns.datagram_socket()) as client:
-            own = {(await ask(client, (VIP, 53), b"x"))[0] for _ in range(3)}
-        assert len(own) == 1
-        answers += own
-    assert sorted(answers) == [b"10.244.0.2 x"] * 2 + [b"10.244.0.3 x"] * 2
-    (listener,) = [each for each in await proxy.listeners() if each.role == "ClusterIP"]
+            client_responses = {(await ask(client, (VIP, 53), b"x"))[0] for _ in range(3)}
+        assert len(client_responses) == 1
+        responses += client_responses
+    assert sorted(responses) == [b"10.244.0.2 x"] * 2 + [b"10.244.0.3 x"] * 2
+    (listener,) = [entry for entry in await proxy.listeners() if entry.role == "ClusterIP"]
     assert (listener.protocol, listener.connections_accepted) == ("UDP", 4)
     assert [backend.connections_open for backend in listener.backends] == [2, 2]
 
 
 async def test_flow_to_a_removed_pod_moves_to_another_at_once(ns, start_pod, start_proxy, dns, eventually):
-    """The stale conntrack entry, which this proxy does not have."""
+    """This proxy does not have the problem of stale conntrack entries."""
     start_pod("10.244.0.2")
     start_pod("10.244.0.3")
     proxy = await start_proxy(*dns("10.244.0.2"))
@@ -109,7 +109,7 @@ async def test_flow_to_a_removed_pod_moves_to_another_at_once(ns, start_pod, sta
         client.settimeout(0.5)
 
         async def moved():
-            with contextlib.suppress(TimeoutError):  # an answer that was under way when the flow ended is lost
+            with contextlib.suppress(TimeoutError):  # a response in flight when the flow ends is lost
                 return (await ask(client, (VIP, 53), b"x"))[0] == b"10.244.0.3 x"
             return False
 
@@ -125,7 +125,7 @@ async def test_flow_to_a_dead_pod_moves_to_another(ns, start_pod, start_proxy, d
         client.settimeout(0.5)
 
         async def moved():
-            with contextlib.suppress(TimeoutError):  # the datagram that brought the bad news is lost
+            with contextlib.suppress(TimeoutError):  # the datagram that reveals the dead pod is lost
                 return (await ask(client, (VIP, 53), b"x"))[0].split()[0] != first
             return False
 

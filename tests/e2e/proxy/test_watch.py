@@ -1,4 +1,4 @@
-"""The proxy on a real apiserver: follows it, and serves on without it."""
+"""The proxy with a real API server: it follows changes, and keeps serving while the API server is down."""
 
 import asyncio
 import contextlib
@@ -104,7 +104,7 @@ async def add_nodes(client, *names):
         await client.update_status(node)
 
 
-async def test_the_proxy_follows_the_apiserver_and_serves_on_without_it(
+async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(
     ns, pods, start_proxy, apiserver, client, eventually
 ):
     await pods("10.244.0.2", named("first"))
@@ -138,14 +138,14 @@ async def test_the_proxy_follows_the_apiserver_and_serves_on_without_it(
             await ns.ask(vip, 80)
         except ConnectionRefusedError:
             return True
-        except ConnectionResetError:  # the listener closed in this very moment
+        except ConnectionResetError:  # the listener has just closed
             return False
         return False
 
     await eventually(is_refused)
 
 
-async def test_pods_answer_as_the_cluster_dns_while_there_are_any(
+async def test_dns_pods_replace_the_built_in_dns_while_they_exist(
     ns, pods, start_proxy, apiserver, client, eventually, tmp_path
 ):
     await pods("10.244.0.2", named("pod"))
@@ -158,14 +158,14 @@ async def test_pods_answer_as_the_cluster_dns_while_there_are_any(
         flags=("--server", apiserver.address, "--cluster-dns", vip, f"--resolv-conf={tmp_path}/resolv.conf")
     )
 
-    async def pod_answers():
+    async def pod_responds():
         try:
             async with asyncio.timeout(1):
                 return await ns.ask(vip, 53) == b"pod"
-        except (OSError, TimeoutError):  # our server waits for a query
+        except (OSError, TimeoutError):  # the proxy's DNS server waits for a query
             return False
 
-    async def proxy_answers():
+    async def proxy_responds():
         question = DNSRecord.question("web.default.svc.cluster.local")
         try:
             reply = await asyncio.to_thread(ns.call, question.send, vip, 53, timeout=1)
@@ -173,31 +173,31 @@ async def test_pods_answer_as_the_cluster_dns_while_there_are_any(
             return False
         return vip in str(DNSRecord.parse(reply))
 
-    await eventually(proxy_answers)
-    await client.create(web_slice("10.244.0.2"))  # of a service that chooses no pods
-    assert await proxy_answers()
+    await eventually(proxy_responds)
+    await client.create(web_slice("10.244.0.2"))  # for a service without a selector
+    assert await proxy_responds()
     service.spec.selector["app"] = "dns"
     await client.update(service)
-    await eventually(pod_answers)
+    await eventually(pod_responds)
     await client.update(slice_)
-    await eventually(proxy_answers)
+    await eventually(proxy_responds)
 
 
 async def test_policies_are_kept_while_the_proxy_is_restarted(ns, start_proxy, apiserver, client, eventually):
-    def is_table_there():
+    def table_exists():
         return "table inet knarr_policy_" in ns.run("nft", "list", "tables")
 
     policy = NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}})
     await client.create(policy)
     proxy = await start_proxy(flags=("--server", apiserver.address))
-    assert is_table_there()
+    assert table_exists()
     proxy.terminate()
     assert await proxy.wait() == 0
-    assert is_table_there()
+    assert table_exists()
 
     await client.delete(NetworkPolicy, "deny", namespace="default")
     await start_proxy(flags=("--server", apiserver.address))  # it finds what its predecessor left
-    assert not is_table_there()
+    assert not table_exists()
 
 
 async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy, apiserver, client, eventually):
@@ -214,27 +214,27 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
     proxy = await start_proxy(flags=("--server", apiserver.address))
     assert "network policies are not enforced" in proxy.output()
 
-    owner.communicate()  # the table goes with it
+    owner.communicate()  # the table is deleted when its owner exits
 
-    async def is_kept():
+    async def is_enforced():
         return "chain forward" in ns.run("nft", "list", "ruleset")
 
-    await eventually(is_kept)
+    await eventually(is_enforced)
 
 
 async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, apiserver, client, eventually):
-    """The node ``here`` has an address that the machine has lost."""
+    """The node ``here`` has an address that the host has lost."""
     await add_nodes(client, "here", "there")
     await client.create(NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}}))
     ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.77/24 dev eth0")
     await start_proxy(flags=("--server", apiserver.address, "--node-name=here", "--pods-masqueraded-beyond=10.0.0.0/8"))
-    look = "ip route show proto 76; ip route show table local proto 75; nft list tables; "
-    look += "sysctl net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables"
-    right = ("10.1.2.0/24 via 192.0.2.2", "local 10.96.0.0/16", "knarr_policy", "ip_forward = 1", "iptables = 1")
+    show_state = "ip route show proto 76; ip route show table local proto 75; nft list tables; "
+    show_state += "sysctl net.ipv4.ip_forward net.bridge.bridge-nf-call-iptables"
+    expected = ("10.1.2.0/24 via 192.0.2.2", "local 10.96.0.0/16", "knarr_policy", "ip_forward = 1", "iptables = 1")
 
-    async def is_right():
-        state = ns.run("sh", "-ec", look)
-        return all(each in state for each in right) and "10.1.1.0" not in state
+    async def is_repaired():
+        state = ns.run("sh", "-ec", show_state)
+        return all(fragment in state for fragment in expected) and "10.1.1.0" not in state
 
     for damage in (
         "true",
@@ -246,17 +246,17 @@ async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, a
     ):
         ns.run("sh", "-ec", damage)
         async with asyncio.timeout(10):
-            await eventually(is_right)
+            await eventually(is_repaired)
 
 
-async def test_ingresses_answer_on_the_link_and_on_free_ports_of_the_machine(
+async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(
     ns, pods, start_proxy, apiserver, client, eventually
 ):
     async def page(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nweb")
 
-    def answers(address, path, expected):
+    def responds(address, path, expected):
         async def check():
             with contextlib.suppress(OSError):
                 reader, writer = await ns.connect(address, 80)
@@ -287,15 +287,15 @@ async def test_ingresses_answer_on_the_link_and_on_free_ports_of_the_machine(
     with ns.listen("192.0.2.1", 80):  # another program was first
         flags = ("--node-name=here", "--lan-cidr=192.0.2.240/28", "--ingress-host-ports")
         await start_proxy(flags=("--server", apiserver.address, *flags))
-        await answers("192.0.2.241", "/alias", b"200 OK")
-        await answers("127.0.0.1", "/alias", b"200 OK")
-        await answers("127.0.0.1", "/inward", b"502 ")
-    await answers("192.0.2.1", "/alias", b"200 OK")
+        await responds("192.0.2.241", "/alias", b"200 OK")
+        await responds("127.0.0.1", "/alias", b"200 OK")
+        await responds("127.0.0.1", "/inward", b"502 ")
+    await responds("192.0.2.1", "/alias", b"200 OK")
     ns.run("ip", "address", "add", "198.51.100.1/24", "dev", "eth0")
-    await answers("198.51.100.1", "/alias", b"200 OK")
+    await responds("198.51.100.1", "/alias", b"200 OK")
 
 
-async def test_pods_of_a_silent_machine_are_no_backends(ns, start_proxy, apiserver, client, eventually):
+async def test_pods_of_an_unreachable_host_are_not_backends(ns, start_proxy, apiserver, client, eventually):
     await add_nodes(client, "here", "there")
     await client.create(web_service())
     pods = web_slice("10.1.1.2", "10.1.2.2")
@@ -310,7 +310,7 @@ async def test_pods_of_a_silent_machine_are_no_backends(ns, start_proxy, apiserv
             with ns.call(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM) as link:
                 message = heartbeats.encode(zlib.crc32(b"10.96.0.0/16"), "192.0.2.2", says)
                 ns.call(link.sendto, message, ("far", heartbeats.ETHERTYPE, 0, 0, arp.BROADCAST))
-        return [len(each.backends) for each in await proxy.listeners() if each.service == "web"] == [count]
+        return [len(listener.backends) for listener in await proxy.listeners() if listener.service == "web"] == [count]
 
-    await eventually(lambda: has_backends(1, says=[]))  # the other machine hears nobody
+    await eventually(lambda: has_backends(1, says=[]))  # the other host receives no heartbeats
     await eventually(lambda: has_backends(2, says=["192.0.2.1"]))

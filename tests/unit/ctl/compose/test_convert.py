@@ -36,8 +36,8 @@ FILES = {"site.conf": "a\nb\n", "src/a": "", "key.bin": b"\xff\0"}
 
 def test_each_part_of_a_project_becomes_a_valid_object(project):
     objects = {
-        (type(each).__name__, each.metadata.name): each
-        for each in from_yaml_documents(Conversion(project(SHOP, FILES)).text())
+        (type(obj).__name__, obj.metadata.name): obj
+        for obj in from_yaml_documents(Conversion(project(SHOP, FILES)).text())
     }
     assert sorted(objects) == [
         *(("ConfigMap", "web-site-conf"), ("Deployment", "my-db"), ("Deployment", "web"), ("Job", "set-up")),
@@ -47,23 +47,23 @@ def test_each_part_of_a_project_becomes_a_valid_object(project):
     pod = objects["Deployment", "web"].spec.template.spec
     container = pod.containers[0]
     assert [expand(word, {"A": "x"}) for word in container.args] == ["sh", "-c", "echo $(date) $$ $$(A)"]
-    assert [(each.name, each.value) for each in container.env] == [("A", "1e3"), ("B", "no")]
+    assert [(variable.name, variable.value) for variable in container.env] == [("A", "1e3"), ("B", "no")]
     assert (container.securityContext.runAsUser, container.readinessProbe.periodSeconds) == (10, 1)
     assert (len(pod.volumes), len(container.volumeMounts)) == (4, 5)
     assert objects["Secret", "key"].data["content"] == b"\xff\0"
     assert [port.port for port in objects["Service", "web-published"].spec.ports] == [8080]
 
 
-def test_what_is_left_out_or_renamed_has_a_note(project):
+def test_omitted_and_renamed_items_get_a_note(project):
     notes = "\n".join(Conversion(project(SHOP, FILES)).notes)
-    for words in (
+    for fragment in (
         "omitted: ulimits",
         "omitted: user postgres",
         "call it my-db",
         "port 9000",
         "src is mounted from the node",
     ):
-        assert words in notes
+        assert fragment in notes
 
 
 def test_two_services_with_one_name_in_the_cluster_are_refused(project):
@@ -80,7 +80,7 @@ def test_a_value_that_no_cluster_accepts_is_refused(project):
         Conversion(project("services: {a: {image: a, user: '4294967294'}}"))
 
 
-def some(*values):
+def subsets_of(*values):
     return st.lists(st.sampled_from(values), unique_by=repr, max_size=4)
 
 
@@ -100,16 +100,18 @@ SERVICES = st.fixed_dictionaries(
             {"resources": st.fixed_dictionaries({"limits": RESOURCES, "reservations": RESOURCES})}
         ),
         "user": st.sampled_from(["root", "1:2", "web:0", ":5"]),
-        "group_add": some("7", "audio"),
-        "cap_add": some("ALL", "cap_net_admin"),
-        "sysctls": some("net.core.somaxconn=1024", "net.ipv4.tcp_syncookies=0"),
-        "extra_hosts": some("A.test:10.0.0.1", "a_b:10.0.0.2", "c=[::1]", "d:host-gateway"),
-        "ports": some("80", "80:81", "80:80/udp", "0:82", "8000-8002:90", "127.0.0.1:70:70", "7000-7001:7000-7001"),
-        "volumes": some(
+        "group_add": subsets_of("7", "audio"),
+        "cap_add": subsets_of("ALL", "cap_net_admin"),
+        "sysctls": subsets_of("net.core.somaxconn=1024", "net.ipv4.tcp_syncookies=0"),
+        "extra_hosts": subsets_of("A.test:10.0.0.1", "a_b:10.0.0.2", "c=[::1]", "d:host-gateway"),
+        "ports": subsets_of(
+            "80", "80:81", "80:80/udp", "0:82", "8000-8002:90", "127.0.0.1:70:70", "7000-7001:7000-7001"
+        ),
+        "volumes": subsets_of(
             "data:/a", "data:/b:ro", "/_", "./site.conf:/c", "./src:/d", "/var/run:/e", "/dev/shm:/dev/shm"
         ),
-        "tmpfs": some("/a", "/run:size=1m", "/dev/shm"),
-        "secrets": some("key", {"source": "key", "target": "/c", "mode": 0o4440}),
+        "tmpfs": subsets_of("/a", "/run:size=1m", "/dev/shm"),
+        "secrets": subsets_of("key", {"source": "key", "target": "/c", "mode": 0o4440}),
         "stop_grace_period": st.sampled_from(["0s", "1ms", "1h"]),
         "healthcheck": st.fixed_dictionaries(
             {"test": st.sampled_from(["true", ["CMD"], ["CMD", "true"], ["NONE"]])},
@@ -123,7 +125,7 @@ SERVICES = st.fixed_dictionaries(
     max_examples=80, deadline=None, phases=[Phase.generate], derandomize=True, suppress_health_check=list(HealthCheck)
 )
 @given(name=NAMES, service=SERVICES, is_job=st.booleans())
-def test_the_cluster_accepts_whatever_is_written(project, name, service, is_job):
+def test_every_generated_manifest_is_valid(project, name, service, is_job):
     model = {"services": {name: service}, "volumes": {"data": {}}, "secrets": {"key": {"file": "key.bin"}}}
     if is_job:
         model["services"]["waits"] = {

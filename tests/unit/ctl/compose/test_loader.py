@@ -10,8 +10,8 @@ def app(fields):
     return f"services:\n  app: {{image: a, {fields}}}\n"
 
 
-def port(target, published=None, protocol="tcp", **more):
-    return {"mode": "ingress", "target": target, "protocol": protocol, **more} | (
+def port(target, published=None, protocol="tcp", **fields):
+    return {"mode": "ingress", "target": target, "protocol": protocol, **fields} | (
         {"published": published} if published else {}
     )
 
@@ -38,7 +38,7 @@ def port(target, published=None, protocol="tcp", **more):
         ("volumes", "[/anonymous/]", [{"type": "volume", "target": "/anonymous", "volume": {}}]),
     ],
 )
-def test_a_short_form_is_written_out(project, field, text, expected):
+def test_short_syntax_is_expanded(project, field, text, expected):
     loaded = project(f"services:\n  app:\n    image: a\n    {field}: {text}\n", environment={"HOME": "/home/me"})
     assert loaded.services["app"][field] == expected
 
@@ -74,18 +74,18 @@ def test_a_short_form_is_written_out(project, field, text, expected):
         ("- a\n", "must be a mapping"),
     ],
 )
-def test_a_mistake_is_named(project, text, error):
+def test_an_invalid_file_is_reported(project, text, error):
     with pytest.raises(CtlError, match=error):
         project(text)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_files_from_windows_are_read(project, encoding):
-    def saved(text):
+    def encode(text):
         return text.replace("\n", "\r\n").encode(encoding)
 
-    others = {".env": saved("TAG=1\n"), "a.env": saved("WORD=grüß\n")}
-    service = project(saved("services:\n  app:\n    image: a:$TAG\n    env_file: a.env\n"), others).services["app"]
+    others = {".env": encode("TAG=1\n"), "a.env": encode("WORD=grüß\n")}
+    service = project(encode("services:\n  app:\n    image: a:$TAG\n    env_file: a.env\n"), others).services["app"]
     assert (service["image"], service["environment"]) == ("a:1", {"WORD": "grüß"})
 
 
@@ -106,7 +106,7 @@ def test_the_name_comes_from_flag_variable_file_or_directory(project):
         project(text, project_name="My Shop")
 
 
-def test_the_files_are_found_from_a_directory_below(project, tmp_path):
+def test_the_files_are_found_from_a_subdirectory(project, tmp_path):
     project(app("user: $U"), {".env": "U=me", "compose.override.yml": "services: {app: {image: b}}", "src/a": ""})
     service = load(Options(), tmp_path / "shop/src", {}, pytest.fail).services["app"]
     assert (service["image"], service["user"]) == ("b", "me")
@@ -139,7 +139,7 @@ def test_a_name_that_is_also_a_field_is_merged_like_any_other(project):
     assert (service["logging"], service["environment"]) == ({"driver": "b"}, {"command": "1", "test": "2"})
 
 
-def test_paths_begin_at_the_extended_or_included_file(project, tmp_path):
+def test_paths_are_relative_to_the_extended_or_included_file(project, tmp_path):
     others = {
         "base/base.yaml": "services: {base: {build: ., env_file: a.env}}",
         "base/a.env": "A=1",
@@ -163,7 +163,10 @@ def test_paths_begin_at_the_extended_or_included_file(project, tmp_path):
 def test_services_that_share_an_anchor_do_not_share_changes(project):
     text = "x-a: &a {image: a, environment: {A: 1}}\nservices: {one: *a, two: {<<: *a, image: b}}"
     services = project(text, {"compose.override.yaml": "services: {one: {environment: {A: 2}}}"}).services
-    assert [(each["image"], each["environment"]["A"]) for each in services.values()] == [("a", "2"), ("b", "1")]
+    assert [(service["image"], service["environment"]["A"]) for service in services.values()] == [
+        ("a", "2"),
+        ("b", "1"),
+    ]
 
 
 def test_profiles_and_dependencies_choose_the_services(project):
