@@ -118,7 +118,7 @@ test-lessons: $(VENV)/tests
 # Chromium takes longer to install than make test may take more.
 test-browser: $(VENV)/tests
 	command -v chromium >/dev/null || { apt-get update -qq && apt-get install -y -qq --no-install-recommends chromium >/dev/null; }
-	KNARR_TEST_BROWSER=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_page.py
+	KNARR_TEST_BROWSER=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_web_ui.py
 
 # Each answer has to name the cause in its first line, and its first step is run. The steps wait for back-offs: minutes.
 test-why: $(VENV)/tests
@@ -168,7 +168,7 @@ soak: $(VENV)/tests
 # is anything lost, doubled, or larger than before?
 soak-machines: SECONDS = 3600
 soak-machines: $(VENV)/tests
-	KNARR_TEST_CHANGES=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_changes.py
+	KNARR_TEST_CHANGES=1 $(BIN)/python -m pytest -v tests/e2e/cluster/test_address_changes.py
 	$(BIN)/python -m tests.soak --seed $(SEED) --seconds $(SECONDS)
 
 lint: $(VENV)/tests

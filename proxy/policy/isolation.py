@@ -83,7 +83,7 @@ class Isolation:
 
     @cached_property
     def _denied_cache(self) -> dict[Any, Ranges]:
-        """Cache of ``shut_out``: many backends have the same result, which may be long."""
+        """Cache of ``denied_clients``: many backends have the same result, which may be long."""
         return {}
 
 

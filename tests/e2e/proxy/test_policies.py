@@ -85,7 +85,7 @@ def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_s
     node.call(packet_filter.keep, isolation_for(), [])
     client_sock.settimeout(10)
     server_sock.send(b"c")
-    assert client_sock.recv(1) in b"bc"  # the connection resumes, and TCP retransmits what was lost
+    assert client_sock.recv(1) in (b"b", b"c")  # the connection resumes, and TCP retransmits what was lost
 
 
 def test_an_isolated_pod_keeps_its_connection_to_its_node(network: dict[str, Any]) -> None:

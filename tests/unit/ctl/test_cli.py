@@ -438,7 +438,7 @@ def test_the_example_directory_has_a_dockerfile(ctl: Ctl) -> None:
 
 
 def test_every_package_has_a_py_typed_marker() -> None:
-    root = Path(cli.__file__).parents[2]
+    root = Path(cli.__file__).parents[3]
     packages = {path.parent.name for path in root.glob("*/__init__.py")} - {"tests"}
     assert {path.parent.name for path in root.glob("*/py.typed")} == packages
     assert '"*" = ["py.typed"]' in (root / "pyproject.toml").read_text()

@@ -34,7 +34,7 @@ BODIES = ("core.v1.Binding", "policy.v1.Eviction", "authentication.v1.TokenReque
 """What clients send to subresources."""
 NO_USE = re.compile(
     r"control/(api/(pods/|admission/)?(validation|checks|defaults|describers|printers(?!/custom)|groups|support"
-    r"|versions|selectable|references|podsecurity|schemas|openapi|warnings|podwarnings)|apiserver/explaining)\b"
+    r"|versions|selectable|references|podsecurity|schemas|openapi|warnings|podwarnings)|apiserver/diagnostics)\b"
 )
 """Code that reads fields without implementing them. It counts only for a table that names it."""
 

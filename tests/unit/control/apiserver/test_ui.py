@@ -120,7 +120,7 @@ async def test_a_browser_signs_in_once_and_has_its_users_permissions(client: Cli
 
         assert (await send("GET", "/"))[1].startswith("<!doctype html>")
         assert (await send("GET", "/ui/main.js"))[0] == 200
-        assert (await send("GET", "/ui/..%2Fserving.py"))[0] == 404
+        assert (await send("GET", "/ui/..%2Fserver.py"))[0] == 404
         assert (await send("GET", "/ui/", Host="attacker.test"))[0] == 403
         assert (await send("GET", PODS))[0] == 401
         assert (await send("GET", PODS, Authorization=f"Bearer {invited.secret}"))[0] == 401

@@ -110,7 +110,7 @@ def fields_of(shape):
 
 
 def test_every_field_of_every_body_is_read_by_the_engine():
-    paths = [path for path in ENGINE.rglob("*.py") if path.name not in ("takeover.py", "views.py")]
+    paths = [path for path in ENGINE.rglob("*.py") if path.name not in ("legacy_format.py", "views.py")]
     used = strings_in_functions(paths) | {"VolumeOptions", "TmpfsOptions"}  # mounts.py computes these two names
     assert {name for body in BODIES for name in fields_of(body)} - used == set()
 

@@ -26,7 +26,7 @@ from cri_runtime.shim import init, reaper
 spec, is_kept, report, change = json.load(sys.stdin)
 exec(change)
 null = os.open("/dev/null", os.O_RDWR)
-given = init.Given((null, os.dup(1), os.dup(1)), os.dup(report))
+given = init.InitDescriptors((null, os.dup(1), os.dup(1)), os.dup(report))
 given.container, given.keeper = os.pidfd_open(os.getpid()), reaper.executable(spec["process"]) if is_kept else -1
 if (pid := os.fork()) == 0:
     init.main(spec, given)

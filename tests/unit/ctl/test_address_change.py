@@ -42,7 +42,7 @@ def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: s
 def store_cluster(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch, **interfaces: str) -> Layout:
     """Store a cluster on a host with these interfaces, whose default route has the source address OTHER."""
     monkeypatch.setattr(
-        "ctl.local.state.settings.cards", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()}
+        "ctl.local.state.settings.interfaces", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()}
     )
     monkeypatch.setattr("ctl.local.state.settings.source_for", lambda host: OTHER)
     write_settings(layout := Layout(directory), settings)
