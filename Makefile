@@ -9,12 +9,13 @@ PROTOS := $(wildcard protos/*/*.proto)
 # Where this is set, every process that is started here would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo demo-page check test test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-image test-rootless test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
+.PHONY: help demo demo-page check test test-long test-versions judges test-guest test-machine test-kernels test-upgrade test-lessons test-browser test-why test-image test-rootless test-compose lint bench sim differential differential-cri chaos chaos-cri soak soak-machines protos clean
 
 help:
 	@echo 'make demo          install everything and run the demo'
 	@echo 'make check         lint and test the files that changed since main, or FILE=..., in about a minute'
-	@echo 'make test          run all tests (root)'
+	@echo 'make test          run the tests (root)'
+	@echo 'make test-long     repeat the tests of the store, the runtime and their clients with etcd and containerd (root)'
 	@echo 'make test-versions run the demo with Python 3.11 to 3.14 and that of conda-forge, and the oldest and newest dependencies (root)'
 	@echo 'make judges        install the programs that the tests compare with: etcd, containerd and others; needs apt (root)'
 	@echo 'make test-guest    test the node runtime in a virtual machine with pure cgroup v2 and AppArmor (root)'
@@ -49,7 +50,7 @@ demo-page: $(VENV)/knarr
 		printf '%s\n' "$$introduction" "$$output" '```' > docs/demo.md
 
 # kubectl, one of the judges, comes from PyPI into the environment.
-test bench: export PATH := $(PATH):$(CURDIR)/$(BIN)
+test test-long bench: export PATH := $(PATH):$(CURDIR)/$(BIN)
 # tests/judges.sh puts docker's plugins there, if it can.
 test test-compose: export KNARR_TEST_PLUGINS ?= $(CURDIR)/$(VENV)/docker/bin
 
@@ -61,11 +62,14 @@ check: $(VENV)/tests
 # Four at a time on two processors, since they wait much. Whole clusters come after the others, a file at a time each;
 # bugs are planted in the consensus core by make sim. Both phases always run, unless the first is interrupted (status 2).
 test: $(VENV)/tests judges
-	$(BIN)/python -m pytest -n 4 --dist loadgroup -m 'not serial' -k 'not planted_bug' tests; first=$$?; \
+	$(BIN)/python -m pytest -n 4 --dist loadgroup -m 'not serial and not long' -k 'not planted_bug' tests; first=$$?; \
 	[ $$first != 2 ] || exit 2; \
 	$(BIN)/python -m pytest -n 4 --dist loadfile -m serial tests/e2e; second=$$?; \
 	[ $$first = 0 ] || echo 'make test: the first phase failed; its summary is above that of the second' >&2; \
 	[ $$first = 0 ] && [ $$second = 0 ]
+
+test-long: $(VENV)/tests judges
+	$(BIN)/python -m pytest -n 4 --dist loadgroup -m long tests
 
 # A Python that this machine lacks comes from Debian's packages, where there is debootstrap; VERSIONS=3.12 runs one.
 VERSIONS ?=

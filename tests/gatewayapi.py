@@ -7,7 +7,11 @@ from routing import certificate
 
 from control.api import meta
 from control.api.codec import from_json
+from control.api.custom.definitions import kinds_of
+from control.api.custom.status import accept_names
+from control.api.defaults import set_defaults
 from control.api.gateway import names
+from control.api.kinds import Kinds
 from control.api.serialization.custom_objects import message_class, message_name, set_content
 
 VERSION = f"{names.GROUP}/v1"
@@ -100,6 +104,11 @@ class Objects:
     """A ``references.Cluster`` in memory, with the GatewayClass ``knarr``. Earlier manifests are older."""
 
     def __init__(self, *manifests: Any) -> None:
+        self.kinds = Kinds()
+        for definition in map(from_json, crds()):
+            set_defaults(definition)
+            accept_names(definition, ())
+            self.kinds.define(definition.metadata.name, kinds_of(definition))
         self.by_resource: dict[str, dict[str, Any]] = {}
         for age, body in enumerate((manifest("GatewayClass", "knarr", controllerName=names.CONTROLLER), *manifests)):
             kind = body["kind"]

@@ -15,6 +15,6 @@ def collection_path(kind: Kind, namespace: str = "") -> str:
 def object_path(kind: Kind, namespace: str, name: str, subresource: str = "") -> str:
     """The path of an object, or of a subresource. Raises BadRequest if its namespace is missing."""
     if kind.namespaced and not namespace:
-        raise BadRequest(f"{kind.resource} {name!r}: a namespace is required for this kind")
+        raise BadRequest(f"{kind.resource} {name!r}: specify the namespace, it is required for this kind")
     path = f"{collection_path(kind, namespace)}/{quote(name, safe=':')}"
     return f"{path}/{subresource}" if subresource else path

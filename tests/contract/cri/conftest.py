@@ -394,7 +394,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         return
     names: list[Any] = ["knarr"]
     if not _only_ours(metafunc.module.__name__, metafunc.function.__name__):
-        names.append(pytest.param("containerd", marks=pytest.mark.xdist_group("cri-containerd")))
+        names.append(pytest.param("containerd", marks=[pytest.mark.long, pytest.mark.xdist_group("cri-containerd")]))
     metafunc.parametrize("runtime_name", names, scope="session")
 
 

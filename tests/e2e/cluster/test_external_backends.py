@@ -296,7 +296,8 @@ def test_the_steps_of_the_demo_work_on_containerd(
     grown.ctl("image", "build", "-t", "web:v1", str(tmp_path))
     grown.ctl("run", "web", "--image=web:v1", "--port=8080", "--replicas=2")
     grown.ctl("expose", "rc", "web", "--type=LoadBalancer", "--name=web")
-    first, _ = eventually(lambda: (grown.get("pods")["items"] or [0]) * 2, "pods")[:2]
+    eventually(lambda: len(grown.get("pods")["items"]) == 2, "both pods")
+    first = grown.get("pods")["items"][0]
     grown.ctl("wait", "--for=condition=Ready", "pods", "--all", "--timeout=120s")
     address = grown.get("service", "web")["status"]["loadBalancer"]["ingress"][0]["ip"]
     assert eventually(lambda: fetch(f"http://{address}:8080/"), "the service has its pods") == b"hello"

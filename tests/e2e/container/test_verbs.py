@@ -56,8 +56,8 @@ def test_exit_codes(node: Any, words: tuple[str, ...], code: int, says: str) -> 
         (("container", "cp", "/etc/passwd", "one:/no/file"), 1, "response from daemon: no such file or directory: /no"),
         (("image", "rm", "busybox"), 1, "; 'ctl cri ps -a' shows its name"),
         (("image", "ls", "-f", "colour=red"), 1, "invalid filter 'colour=red'"),
-        (("image", "rm", "nosuch"), 1, 'no image "nosuch" here'),
-        (("image", "rm", "-f", "nosuch"), 0, 'no image "nosuch" here'),
+        (("image", "rm", "nosuch"), 1, 'no image "nosuch" on this node'),
+        (("image", "rm", "-f", "nosuch"), 0, 'no image "nosuch" on this node'),
     ],
 )
 def test_invalid_names_are_reported(node: Any, words: tuple[str, ...], code: int, says: str) -> None:

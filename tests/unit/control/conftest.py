@@ -129,7 +129,7 @@ class Server:
                 await self._task
 
 
-@pytest.fixture(params=["etcd", "raftstore"])
+@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.long), "raftstore"])
 def store_kind(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 

@@ -118,12 +118,12 @@ async def test_undo_preserves_concurrent_changes(client: Client) -> None:
     await client.patch(ConfigMap, "past", {"data": {"a": "2"}}, namespace="default")
     last = (await client.history(pb.HistoryRequest(object=REF, limit=1))).versions[0].resource_version
     plan = await undo._plan(client, REF, {last})
-    assert changes(plan.now, plan.wanted) == ["data.a: 2 → 1"]
+    assert changes(plan.current, plan.desired) == ["data.a: 2 → 1"]
     await client.patch(ConfigMap, "past", {"data": {"b": "3"}}, namespace="default")
     await undo._execute(client, REF, {last}, plan)
     assert dict((await client.get(ConfigMap, "past", "default")).data) == {"a": "1", "b": "3"}
     await client.patch(ConfigMap, "past", {"data": {"a": "4"}}, namespace="default")
-    with pytest.raises(CtlError, match=r"somebody has changed data.a since"):
+    with pytest.raises(CtlError, match=r"a later change to data.a would be lost"):
         await undo._plan(client, REF, {last})
 
 

@@ -220,7 +220,8 @@ async def test_fast_path_commands_import_only_these_modules(state: Path) -> None
     assert {name for name in loaded if name.partition(".")[0] not in ("ctl", "knarr", "protos")} == {
         *("__future__", "_json", "_socket", "_ssl", "_struct", "gc", "struct", "types")
     }
-    assert not [name for name in loaded if name.startswith(("ctl.verbs", "protos.k8s"))]
+    others = [name for name in loaded if not name.startswith("ctl.verbs.fastpath")]
+    assert not [name for name in others if name.startswith(("ctl.verbs.", "protos.k8s"))]
 
 
 async def test_server_side_and_client_side_watches_print_the_same(

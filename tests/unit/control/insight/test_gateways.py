@@ -6,14 +6,10 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from gatewayapi import Objects, backend, crds, gateway, listener, manifest, route, tls_secret
+from gatewayapi import Objects, backend, gateway, listener, manifest, route, tls_secret
 
 from control.api import meta
 from control.api.cluster.events import LISTEN_FAILED, LISTENING, new_event, reference_to
-from control.api.codec import from_json
-from control.api.custom.definitions import kinds_of
-from control.api.custom.status import accept_names
-from control.api.defaults import set_defaults
 from control.api.gateway import names, status
 from control.api.gateway.gateways import resolve_classes, resolve_gateways
 from control.api.gateway.routes import attach_routes
@@ -51,11 +47,6 @@ class Cluster(Objects):
 
     def __init__(self, *manifests: Any, address: str = "10.98.0.1") -> None:
         super().__init__(*application("web"), NODE, *manifests)
-        self.kinds = Kinds()
-        for definition in map(from_json, crds()):
-            set_defaults(definition)
-            accept_names(definition, ())
-            self.kinds.define(definition.metadata.name, kinds_of(definition))
         gateways = resolve_gateways(self)
         routes = attach_routes(self, gateways)
         for obj, rejected in resolve_classes(self):

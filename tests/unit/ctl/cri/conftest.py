@@ -39,7 +39,7 @@ def containerd_module() -> Any:
     return load_fixture()
 
 
-@pytest.fixture(scope="session", params=["containerd", "knarr"])
+@pytest.fixture(scope="session", params=[pytest.param("containerd", marks=pytest.mark.long), "knarr"])
 def runtime(request: pytest.FixtureRequest) -> str:
     """The name of the runtime. Commands must print the same output on both."""
     return str(request.param)

@@ -9,7 +9,7 @@ from control.client import Client
 from control.client.http.login import Login
 
 
-@pytest.fixture(params=["etcd", "raftstore", "HTTP"])
+@pytest.fixture(params=[pytest.param("etcd", marks=pytest.mark.long), "raftstore", "HTTP"])
 def way(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
