@@ -55,7 +55,7 @@ def test_every_component_responds_to_liveness_probes(cluster: Any, eventually: C
     for component in components(cluster.layout, read_settings(cluster.layout)):
         part = ComponentSpec(supervisor_client.part_of(component, cluster.layout, {}))
         probe = LivenessProbe(part, cluster.pid(component.name))
-        eventually(lambda asked=probe: asked.is_answered() or None, f"{component.name} answers")
+        eventually(lambda probe=probe: probe.has_response() or None, f"{component.name} responds")
 
 
 def test_the_components_have_the_metrics_that_the_dashboard_shows(cluster: Any, web: str) -> None:
