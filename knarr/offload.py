@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from types import FrameType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, NoReturn, ParamSpec, TypeVar
 from weakref import WeakKeyDictionary
 
 P = ParamSpec("P")
@@ -41,7 +41,7 @@ class TooLong(Exception):
 
 
 class _Interrupted(BaseException):
-    """Interrupts a function. It is not an ``Exception``, so the function does not catch it."""
+    """Interrupts a function. It is not an ``Exception``, so that ``except Exception`` does not catch it."""
 
 
 class _LoopState:
@@ -61,6 +61,8 @@ _loop_states: WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopState] = WeakKey
 _is_limited = contextvars.ContextVar("limited", default=False)
 _began_s: float | None = None
 """The CPU time of the main thread when the function that is running in the loop started."""
+_was_interrupted = False
+"""Whether ``_Interrupted`` was raised in that function."""
 
 
 async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
@@ -95,7 +97,7 @@ async def edit(message: Any, change: Callable[[Any], object]) -> None:
 
 
 async def _try_in_loop(function: Callable[[], R], run_in_thread: Callable[[Callable[[], R]], Awaitable[R]]) -> R:
-    global _began_s
+    global _began_s, _was_interrupted
     if not _is_main_thread():  # no other thread gets signals
         return await run_in_thread(function)
     state = _loop_state()
@@ -105,9 +107,9 @@ async def _try_in_loop(function: Callable[[], R], run_in_thread: Callable[[Calla
     gc.disable()  # a collection may take long, and the finalizers that it calls must not be interrupted
     try:
         try:
-            _began_s = began_s
+            _began_s, _was_interrupted = began_s, False
             signal.setitimer(signal.ITIMER_PROF, LOOP_CPU_S, LOOP_CPU_S / 2)
-            return function()
+            return _call_uninterrupted(function)
         finally:
             _began_s = None
     except _Interrupted:
@@ -118,6 +120,18 @@ async def _try_in_loop(function: Callable[[], R], run_in_thread: Callable[[Calla
             gc.enable()
         state.spend(time.thread_time() - began_s)
     return await run_in_thread(function)
+
+
+def _call_uninterrupted(function: Callable[[], R]) -> R:
+    """Return ``function()``. Raises ``_Interrupted`` if it was interrupted, even if it caught the exception.
+
+    Native code can turn any exception into a result: cryptography then reports a valid signature as invalid.
+    """
+    try:
+        return function()
+    finally:
+        if _was_interrupted:
+            raise _Interrupted
 
 
 def _loop_state() -> _LoopState:
@@ -132,7 +146,13 @@ def _loop_state() -> _LoopState:
 def leave_loop() -> None:
     """Within ``compute``, switch to the thread now. Call this before long-running C code, which is uninterruptible."""
     if _began_s is not None and _is_main_thread():
-        raise _Interrupted
+        _raise_interrupted()
+
+
+def _raise_interrupted() -> NoReturn:
+    global _was_interrupted
+    _was_interrupted = True
+    raise _Interrupted
 
 
 def _is_main_thread() -> bool:
@@ -142,7 +162,7 @@ def _is_main_thread() -> bool:
 def _interrupt(number: int, frame: FrameType | None) -> None:
     """Handle the timer's signal. The timer also counts the time of other threads, so the handler reads its own."""
     if _began_s is not None and time.thread_time() - _began_s >= LOOP_CPU_S and not _is_importing(frame):
-        raise _Interrupted
+        _raise_interrupted()
 
 
 def _is_importing(frame: FrameType | None) -> bool:

@@ -71,3 +71,21 @@ async def test_the_thread_stops_at_the_deadline_or_on_cancellation(
 async def test_the_servers_own_work_has_no_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(offload, "DEADLINE_S", 0.001)
     await offload.compute(spin, 0.05)
+
+
+@pytest.mark.parametrize("raises", [False, True])
+@pytest.mark.parametrize("work", [offload.leave_loop, lambda: spin(0.1)], ids=["leave_loop", "timer"])
+async def test_a_function_that_swallows_the_interruption_runs_again(work, raises: bool) -> None:
+    """For example, cryptography's ``is_signature_valid`` returns False after any exception."""
+
+    def verify() -> bool:
+        try:
+            work()
+        except BaseException:
+            if raises:
+                raise ValueError("invalid") from None
+            return False
+        return True
+
+    assert await offload.compute(verify) is True
+    assert await offload.compute(threading.current_thread) is threading.main_thread()
