@@ -60,6 +60,8 @@ RETRY_S, RETRY_MAX_S = 1.0, 10.0
 """The first and the longest delay after a failed action, seconds. A pod waits this long for a late ConfigMap."""
 RESIZE_RETRY_S = 30.0
 """Interval at which a pending resize is retried, seconds."""
+REPLACEMENT_S = 1.0
+"""How long the status waits for the successor of a container that was stopped because its spec changed, seconds."""
 FORCED_GRACE_S = 1
 MESSAGE_BYTES_MAX = 4096
 LOG_LINES_MAX, LOG_BYTES_MAX = 80, 2048
@@ -234,12 +236,22 @@ class PodWorker:
         for action in fresh:
             self._busy.add(action.key)
             tasks.create_task(self._perform(action), name=" ".join(action.key))
-        if pod is not None and not destroys:
+        replacements = self._replacement_deadlines(runtime, stale | self._busy, now)
+        if pod is not None and not destroys and not replacements:
             await self._report(pod, runtime, view, now)
-        retry_times = [self._tried[action][1] for action in idle if action not in fresh]
+        retry_times = [*replacements, *(self._tried[action][1] for action in idle if action not in fresh)]
         if refusal is not None:
             retry_times.append(now + RESIZE_RETRY_S)
         return self._earliest([*retry_times, *([] if plan.wake_at is None else [plan.wake_at])], now)
+
+    def _replacement_deadlines(self, runtime: PodRuntime, busy: set[tuple[str, ...]], now: float) -> list[float]:
+        """Until when the status waits for each container that is being replaced.
+
+        Kubernetes' kubelet stops such a container and starts its successor without reporting in between, so clients
+        expect the pod to stay ready. The wait is limited because the start may have to pull an image.
+        """
+        replaced = [c for c in runtime.containers if c.id in self._replaced and ("start", c.name) in busy]
+        return [deadline for c in replaced if (deadline := c.finished_s + REPLACEMENT_S) > now]
 
     def _view(self) -> View:
         dead = self.services.dead

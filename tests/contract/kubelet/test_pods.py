@@ -11,6 +11,7 @@ from kubeletpods import CALM, FOREVER, Manifest, log_is, log_of, pod_in_phase, r
 from control.api.codec import from_json
 from control.api.pods.staticpods import MIRROR
 from control.client import errors
+from control.kubelet import worker
 from control.kubelet.cri import cgroups
 from protos.k8s import core_v1_pb2 as core
 
@@ -240,6 +241,29 @@ async def test_a_missing_image_config_or_executable_is_reported(plane: Any, mani
     assert 'configmap "nope" not found' in pod.status.containerStatuses[0].state.waiting.message
     await plane.client.create(core.ConfigMap(metadata={"name": "nope", "namespace": "default"}))
     await plane.until(lambda: plane.running("noconf"))
+
+
+async def test_a_pod_stays_ready_during_an_image_change_unless_the_new_container_fails(
+    plane: Any, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(worker, "REPLACEMENT_S", 600)
+
+    async def set_image(image: str) -> core.Pod:
+        patch = {"spec": {"containers": [{"name": "main", "image": image}]}}
+        return await plane.client.patch(core.Pod, "changed", patch, namespace="default", patch_type="strategic")
+
+    await plane.client.create(manifest("changed", FOREVER, {"imagePullPolicy": "Never"}))
+    pod = await plane.until(lambda: plane.running("changed"))
+    pod = await set_image(pod.status.containerStatuses[0].imageID)
+    since = pod.metadata.resourceVersion
+    async for event in plane.client.watch(core.Pod, "default", resource_version=since, allow_bookmarks=False):
+        [status] = event.object.status.containerStatuses
+        assert status.ready, status
+        if status.restartCount == 1:
+            break
+    await set_image("localhost/absent:1")
+    pod = await plane.until(lambda: waiting_pod(plane, "changed", "ErrImageNeverPull"))
+    assert not pod.status.containerStatuses[0].ready
 
 
 async def test_a_pod_that_the_node_cannot_run_is_rejected_with_the_reason(plane: Any, manifest: Manifest) -> None:
