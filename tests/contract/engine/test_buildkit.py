@@ -198,7 +198,7 @@ def test_bake_builds_targets_on_targets_and_directories(
     (folder / "docker-bake.json").write_text(json.dumps({"target": targets}))
     assert " has a b c\n" in buildx("bake", "top")
     assert client.images.get("top")
-    eventually(lambda: not client.images.list("build-context"))
+    eventually(lambda: not client.api.images("build-context"))
 
 
 def test_pushes_and_pulls_use_the_clients_login(
