@@ -58,7 +58,7 @@ async def build(request: web.Request) -> web.StreamResponse:
 
 
 async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
-    engine, start, query = engine_of(request), _parse_build_request(request), request.query
+    engine, start, query = engine_of(request), _start_of(request), request.query
     body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
     if (version := query.get("version") or "1") not in ("1", "2"):
         raise BadRequest(f"invalid version {version}")
@@ -77,7 +77,7 @@ async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
     return await classic.build(engine, start, remote, body, warnings_of(request), bool_param(request, "q"), lines.send)
 
 
-def _parse_build_request(request: web.Request) -> pb.BuildStart:
+def _start_of(request: web.Request) -> pb.BuildStart:
     """Convert the query parameters to a request for the builder. Raises BadRequest, Unsupported."""
     query = request.query
     if bool_param(request, "squash"):
