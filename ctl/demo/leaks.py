@@ -21,6 +21,7 @@ from pyroute2 import IPRoute
 
 from ctl.local.host.processes import pids
 from ctl.local.state.layout import Layout
+from ctl.local.state.reservations import TABLE
 from ctl.local.state.settings import Settings
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -186,7 +187,8 @@ def _files(state_dir: Path) -> Iterator[str]:
             with suppress(OSError), os.scandir(pending.pop()) as entries:
                 for entry in entries:
                     if entry.path not in skipped:
-                        yield entry.path
+                        if entry.name != TABLE.name:  # shared by all clusters, and kept until the next reboot
+                            yield entry.path
                         if entry.is_dir(follow_symlinks=False):
                             pending.append(entry.path)
 

@@ -1,7 +1,9 @@
 """Records which cluster of this host uses which network. A stopped cluster keeps its network, because its services
 and certificates have addresses in it.
 
-Each bridge has a symbolic link to the settings of its cluster. A reboot removes the links.
+Each bridge has a symbolic link to the settings of its cluster. A reboot removes the links. Their directory stays when it
+is empty: another cluster may be about to add a link, and removing it would detach the private tables that the machines
+of a lab have mounted on it.
 """
 
 import json
@@ -43,5 +45,3 @@ def release(settings: Path) -> None:
         with suppress(FileNotFoundError):
             if link.readlink() == settings.absolute():
                 link.unlink()
-    with suppress(OSError):  # other clusters have reservations
-        TABLE.rmdir()
