@@ -1,1 +1,1 @@
-"""kubectl's commands, one module per command."""
+"""kubectl's commands, grouped by subject, with one module per command."""

@@ -1,9 +1,9 @@
 """Records which cluster of this host uses which network. A stopped cluster keeps its network, because its services
 and certificates have addresses in it.
 
-Each bridge has a symbolic link to the settings of its cluster. A reboot removes the links. Their directory stays when it
-is empty: another cluster may be about to add a link, and removing it would detach the private tables that the machines
-of a lab have mounted on it.
+Each bridge has a symbolic link to the settings of its cluster. A reboot removes the links. Their directory stays when
+it is empty: another cluster may be about to add a link, and removing it would detach the private tables that the
+machines of a lab have mounted on it.
 """
 
 import json

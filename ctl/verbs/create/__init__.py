@@ -37,7 +37,7 @@ def from_files(
     if not files:
         raise CtlError("must specify one of -f and -k, or a kind: see 'ctl create -h'")
     if raw:
-        from ctl.verbs.raw import send_raw
+        from ctl.verbs.common.raw import send_raw
 
         refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--selector": selector})
         warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})

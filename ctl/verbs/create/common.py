@@ -11,7 +11,7 @@ from ctl.client.objects.manifests import apply_namespace
 from ctl.client.objects.output import dry_run_note, echo_objects, parse_output
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import implied_validation
-from ctl.verbs.bulk_write import write_each
+from ctl.verbs.common.bulk_write import write_each
 from knarr.rpc.blocking_client import run_blocking
 
 

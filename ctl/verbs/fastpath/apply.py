@@ -1,4 +1,4 @@
-"""``ctl apply``: its flags, and the fast path in which the server applies manifests. See ``ctl.verbs.apply``."""
+"""``ctl apply``: its flags, and the fast path (the server does the merge). See ``ctl.verbs.manifests.apply``."""
 
 from __future__ import annotations
 
@@ -37,15 +37,15 @@ if TYPE_CHECKING:
 def from_files(context: Context, **values: Any) -> None:
     """Create or update objects from a file."""
     if not _try_fast_path(context, values):
-        fallback(context, "apply", values)
+        fallback(context, "ctl.verbs.manifests.apply", values)
 
 
 apply = cli.Group(
     str(from_files.text),
     {
-        "edit-last-applied": "ctl.verbs.last_applied:edit",
-        "set-last-applied": "ctl.verbs.last_applied:set_",
-        "view-last-applied": "ctl.verbs.last_applied:view",
+        "edit-last-applied": "ctl.verbs.manifests.last_applied:edit",
+        "set-last-applied": "ctl.verbs.manifests.last_applied:set_",
+        "view-last-applied": "ctl.verbs.manifests.last_applied:view",
     },
     alone=from_files,
 )

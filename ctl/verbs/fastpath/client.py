@@ -151,8 +151,9 @@ def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
 
 
 def fallback(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
-    """Run the full path of a command, which is the function ``module`` in the module ``ctl.verbs.<module>``."""
+    """Run the full path of a command, which is the function in ``module`` that has the module's name."""
     from ctl.client.command import cluster_command
 
-    function = getattr(__import__(f"ctl.verbs.{module}", fromlist=[module]), module)
+    name = module.rpartition(".")[2]
+    function = getattr(__import__(module, fromlist=[name]), name)
     cluster_command(**attributes)(function).run(context, **values)

@@ -1,4 +1,4 @@
-"""``ctl delete``: its flags, and the fast path in which the server deletes objects. See ``ctl.verbs.delete``."""
+"""``ctl delete``: its flags, and the fast path in which the server deletes objects. See ``ctl.verbs.modify.delete``."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
 def delete(context: Context, **values: Any) -> None:
     """Delete objects: 'ctl delete pod x y', 'ctl delete rc/x svc/y', 'ctl delete pods -l app=x'."""
     if not _try_fast_path(context, values):
-        fallback(context, "delete", values)
+        fallback(context, "ctl.verbs.modify.delete", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:

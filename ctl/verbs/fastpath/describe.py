@@ -1,4 +1,4 @@
-"""``ctl describe``: its flags, and the fast path in which the server renders the text. See ``ctl.verbs.describe``."""
+"""``ctl describe``: its flags, and the fast path (server-side rendering). See ``ctl.verbs.read.describe``."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
 def describe(context: Context, **values: Any) -> None:
     """Show details of objects: 'ctl describe pod x', 'ctl describe nodes', 'ctl describe rc/kubia svc/web'."""
     if not _try_fast_path(context, values):
-        fallback(context, "describe", values)
+        fallback(context, "ctl.verbs.read.describe", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:

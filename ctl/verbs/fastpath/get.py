@@ -1,4 +1,4 @@
-"""``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl.verbs.get``."""
+"""``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl.verbs.read.get``."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ TEMPLATES = ("jsonpath", "custom-columns", "go-template")
 def get(context: Context, **values: Any) -> None:
     """Display objects: 'ctl get pods', 'ctl get rc,svc -o wide', 'ctl get pod/x -o yaml', 'ctl get all -A'."""
     if not _try_fast_path(context, values):
-        fallback(context, "get", values)
+        fallback(context, "ctl.verbs.read.get", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:

@@ -1,4 +1,4 @@
-"""``ctl logs``: its flags, and the fast path for the log of one container. See ``ctl.verbs.logs``."""
+"""``ctl logs``: its flags, and the fast path for the log of one container. See ``ctl.verbs.containers.logs``."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 def logs(context: Context, **values: Any) -> None:
     """Print a container's log: 'ctl logs POD', 'ctl logs -f rc/kubia', 'ctl logs -l run=kubia --prefix'."""
     if not _try_fast_path(context, values):
-        fallback(context, "logs", values)
+        fallback(context, "ctl.verbs.containers.logs", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:

@@ -8,7 +8,7 @@ import pytest
 
 from control.client import errors
 from ctl.lib.errors import CtlError
-from ctl.verbs import attach_session
+from ctl.verbs.containers import attach_session
 
 
 class Server:

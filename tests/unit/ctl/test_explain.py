@@ -7,7 +7,7 @@ import pytest
 
 from ctl.lib.errors import CtlError
 from ctl.main import run
-from ctl.verbs.explain import _schema_lines
+from ctl.verbs.read.explain import _schema_lines
 
 
 @pytest.fixture

@@ -128,7 +128,9 @@ def use_reads_item(function, use, name):
         return reads_keyword(callee, name)
     if isinstance(parent, ast.Call) and function.resolve(parent.func) is fallback:
         module = parent.args[1].value
-        return name == "kustomization" or reads_keyword(pkgutil.resolve_name(f"ctl.verbs.{module}:{module}"), name)
+        return name == "kustomization" or reads_keyword(
+            pkgutil.resolve_name(f"{module}:{module.rpartition('.')[2]}"), name
+        )
     if receiver := function.receiver(use):
         is_returned = function.resolve(getattr(parent, "func", None)) is with_template
         return reads_item(*receiver, name) or (is_returned and use_reads_item(function, parent, name))

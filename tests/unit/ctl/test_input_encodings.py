@@ -12,7 +12,7 @@ from control.api.codec import DecodeError, from_yaml_documents, yaml_documents
 from control.client.config import read_target
 from ctl.client.objects.manifests import read_objects
 from ctl.lib.errors import CtlError
-from ctl.verbs.patch import parse_patch
+from ctl.verbs.modify.patch import parse_patch
 
 MANIFEST = """# Grüße 🚀
 apiVersion: v1

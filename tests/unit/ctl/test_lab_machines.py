@@ -22,7 +22,7 @@ from ctl.lab.timeline import Entry
 from ctl.lib.errors import CtlError
 from ctl.local.state.errors import LabError
 from ctl.main import run
-from ctl.verbs.history import merge_lab_events
+from ctl.verbs.insight.history import merge_lab_events
 from protos.knarr import insight_pb2 as pb
 
 PORT = 4000

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ctl.verbs import logs
+from ctl.verbs.containers import logs
 from protos.knarr import stream_pb2 as stream
 
 REQUEST = stream.LogRequest(target=stream.ContainerRef(pod="web", container="c"))

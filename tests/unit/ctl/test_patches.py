@@ -9,9 +9,9 @@ import pytest
 
 from control.api import errors
 from ctl.lib.errors import CtlError
-from ctl.verbs.edit import merge_patch, save_on_failure
-from ctl.verbs.label import check_overwrites, outcome, split_changes
-from ctl.verbs.run import apply_patch
+from ctl.verbs.modify.edit import merge_patch, save_on_failure
+from ctl.verbs.modify.label import check_overwrites, outcome, split_changes
+from ctl.verbs.workloads.run import apply_patch
 
 
 def test_edit_sends_only_what_the_user_changed() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from control.client import errors
 from ctl.lib.errors import CtlError
-from ctl.verbs.port_forward import Forward, _listen, find_port, parse_forward
+from ctl.verbs.containers.port_forward import Forward, _listen, find_port, parse_forward
 
 
 class Server:

@@ -10,7 +10,7 @@ from ctl.lib.parsing import cli
 from ctl.lib.printing import docker_format, formatting, tabwriter
 from ctl.lib.printing.table import render
 from ctl.lib.sanitize import cell, printable
-from ctl.verbs.events import _table
+from ctl.verbs.read.events import _table
 
 RED, TITLE, CLEAR = "\x1b[31m", "\x1b]0;mine\x07", "\x1b[2J\x9b2J"
 

@@ -10,8 +10,8 @@ from control.api.codec import DecodeError, from_json, from_yaml_documents
 from ctl.local.state.layout import Layout
 from ctl.local.state.mirror import write_registries
 from ctl.local.state.settings import Settings
-from ctl.verbs.config import without_secrets
-from ctl.verbs.diff import hide_values
+from ctl.verbs.access.config import without_secrets
+from ctl.verbs.manifests.diff import hide_values
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_o
 from control.client import Client
 from control.insight.changes import changes
 from ctl.lib.errors import CtlError
-from ctl.verbs import undo
+from ctl.verbs.insight import undo
 from protos.k8s.core_v1_pb2 import ConfigMap
 from protos.knarr import cluster_pb2 as cluster
 from protos.knarr import insight_pb2 as pb

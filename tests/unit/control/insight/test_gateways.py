@@ -19,7 +19,7 @@ from control.insight.cluster_view import ClusterView
 from control.insight.overview import overview
 from control.insight.tree import tree
 from control.insight.why import why
-from ctl.verbs.tree import render
+from ctl.verbs.insight.tree import render
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.networking_v1_pb2 import IngressClass
 

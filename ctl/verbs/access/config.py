@@ -1,0 +1,233 @@
+"""``ctl config``: selects the cluster, user and namespace of commands, like ``kubectl config``."""
+
+from base64 import b64encode
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from control.client.kubeconfig import entries
+from ctl.client.config import NoCluster
+from ctl.client.config_source import ExternalClusterError, Source, source_of
+from ctl.client.context import Context
+from ctl.client.objects.output import format_document, parse_output
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import output, warn_ignored
+from ctl.lib.printing.table import render
+
+FIELDS = ("cluster", "user", "namespace")
+"""The fields of a context."""
+
+HIDDEN = {
+    **dict.fromkeys(("token", "password", "id-token", "refresh-token", "client-secret", "access-token"), "REDACTED"),
+    **dict.fromkeys(("client-certificate-data", "client-key-data", "certificate-authority-data"), "DATA+OMITTED"),
+}
+
+
+def config_source(context: Context) -> Source:
+    """The config files that commands use."""
+    try:
+        return source_of(context)
+    except ExternalClusterError as err:
+        return err.source
+    except FileNotFoundError:
+        path = context.config or context.layout.config
+        raise NoCluster(f"the config file {path} does not exist: 'ctl up' writes it") from None
+
+
+def change_config(context: Context, change: Callable[[dict[str, Any]], None]) -> Path:
+    """Change the config with ``change``; returns the changed file. Raises CtlError."""
+    from ctl.client.kubeconfig import change_merged
+
+    return change_merged(config_source(context).files, change)
+
+
+def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
+    entry = entries(config, "contexts").get(name)
+    if entry is None:
+        raise CtlError(f'no context exists with the name: "{name}"')
+    return entry
+
+
+@cli.command()
+@cli.option("--raw", is_flag=True, help="Show tokens, passwords and keys.")
+@cli.option("--minify", is_flag=True, help="Show only the current context, its cluster and its user.")
+@cli.option("--flatten", is_flag=True, help="Embed the keys and certificates that the config refers to.")
+@cli.option("--merge", is_flag=True, default=True, hidden=True)
+@output("yaml|kyaml|json|jsonpath=...")
+def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, output_format: str) -> None:
+    """Print the config; keys and certificates stay in their files."""
+    warn_ignored("in ctl", {"--merge=false": not merge})
+    source = config_source(context)
+    config = minify_config(source.config, source.name) if minify else source.config
+    if flatten:
+        config = flatten_config(config, source.files[0].parent)
+    form = parse_output(output_format or "yaml")
+    cli.echo(format_document(form, config if raw else without_secrets(config)), nl=False, raw=bool(form.argument))
+
+
+def minify_config(config: dict[str, Any], name: str) -> dict[str, Any]:
+    """The config with only what the context ``name`` needs. Raises CtlError. Pure."""
+    if (current := entries(config, "contexts").get(name)) is None:
+        raise CtlError("current-context must exist in order to minify")
+    names = {"contexts": name, "clusters": current.get("cluster"), "users": current.get("user")}
+    parts = {
+        key: [entry for entry in config.get(key) or () if entry["name"] == entry_name]
+        for key, entry_name in names.items()
+    }
+    return {**config, **parts, "current-context": name}
+
+
+def flatten_config(config: Any, directory: Path) -> Any:
+    """The config with the content of the files that it names. Paths are relative to ``directory``."""
+    if isinstance(config, list):
+        return [flatten_config(item, directory) for item in config]
+    if not isinstance(config, dict):
+        return config
+    return dict(_embed_file(key, flatten_config(value, directory), directory) for key, value in config.items())
+
+
+def _embed_file(key: str, value: Any, directory: Path) -> tuple[str, Any]:
+    if f"{key}-data" not in HIDDEN or not value:
+        return key, value
+    return f"{key}-data", b64encode((directory / value).read_bytes()).decode()
+
+
+def without_secrets(config: Any) -> Any:
+    """A config without secrets, with kubectl's placeholders. Pure."""
+    if isinstance(config, list):
+        return [without_secrets(item) for item in config]
+    if not isinstance(config, dict):
+        return config
+    hidden = {key: HIDDEN[key] for key in config.keys() & HIDDEN.keys() if config[key]}
+    return {key: hidden.get(key, without_secrets(value)) for key, value in config.items()}
+
+
+@cli.command()
+def current_context(context: Context) -> None:
+    """Print the name of the current context."""
+    if not (name := config_source(context).config.get("current-context")):
+        raise CtlError("current-context is not set")
+    cli.echo(name)
+
+
+@cli.command()
+@cli.argument("name", default="")
+@cli.option("-o", "--output", "output_format", type=cli.choice("name"), help="Print only the names.")
+@cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
+def get_contexts(context: Context, name: str, output_format: str | None, no_headers: bool) -> None:
+    """List all contexts, or the named one."""
+    config = config_source(context).config
+    selected = {name: _require(config, name)} if name else dict(sorted(entries(config, "contexts").items()))
+    if output_format:
+        return cli.echo("\n".join(selected))
+    rows = [
+        ("*" if key == config.get("current-context") else "", key, *(entry.get(field, "") for field in FIELDS))
+        for key, entry in selected.items()
+    ]
+    columns = ("CURRENT", "NAME", "CLUSTER", "AUTHINFO", "NAMESPACE")
+    cli.echo(render(() if no_headers else columns, rows), nl=False)
+
+
+@cli.command()
+@cli.argument("name")
+def use_context(context: Context, name: str) -> None:
+    """Set the current context."""
+
+    def change(config: dict[str, Any]) -> None:
+        _require(config, name)
+        config["current-context"] = name
+
+    change_config(context, change)
+    cli.echo(f'Switched to context "{name}".')
+
+
+@cli.command()
+@cli.argument("name", default="")
+@cli.option("--current", is_flag=True, help="Modify the current context.")
+@cli.option("--cluster", default="", metavar="NAME", help="Cluster of the context.")
+@cli.option("--user", default="", metavar="NAME", help="User of the context.")
+@cli.option("-n", "--namespace", default="", metavar="NAME", help="Default namespace of the context.")
+def set_context(context: Context, name: str, current: bool, **fields: str) -> None:
+    """Create or modify a context: 'ctl config set-context --current --namespace=team'."""
+    if bool(name) == current:
+        raise CtlError("specify either a context name or --current")
+    word = "modified"
+
+    def change(config: dict[str, Any]) -> None:
+        nonlocal name, word
+        name = name or config["current-context"]
+        if name not in entries(config, "contexts"):
+            config["contexts"].append({"name": name, "context": {}})
+            word = "created"
+        _require(config, name).update({key: value for key, value in fields.items() if value})
+
+    change_config(context, change)
+    cli.echo(f'Context "{name}" {word}.')
+
+
+@cli.command()
+@cli.argument("name")
+def delete_context(context: Context, name: str) -> None:
+    """Remove a context."""
+
+    def change(config: dict[str, Any]) -> None:
+        _require(config, name)
+        config["contexts"] = [entry for entry in config["contexts"] if entry["name"] != name]
+
+    path = change_config(context, change)
+    cli.echo(f"deleted context {name} from {path}")
+
+
+@cli.command()
+@cli.argument("name")
+@cli.option("--group", default="", metavar="NAME", help="Group of the user.")
+def add_user(context: Context, name: str, group: str) -> None:
+    """Create a certificate and a context for a new user: 'ctl config add-user ann --group=staff'.
+
+    Grant permissions with roles: 'ctl create rolebinding ann --clusterrole=view --user=ann'. The context is also added
+    for kubectl: to the cluster's kubeconfig file, and to the files to which 'ctl up' has added the cluster.
+    """
+    from ctl.client import cluster_kubeconfig
+    from ctl.client.kubeconfig import change_merged, put
+    from ctl.local.state.pki import issue_user
+
+    layout = context.layout
+    tls = layout.tls(f"user-{name}")
+    issue_user(layout.pki, f"user-{name}", name, group)
+
+    def change(config: dict[str, Any]) -> None:
+        cluster = _require(config, config["current-context"])["cluster"]
+        put(config, "users", name, {"client-certificate": str(tls.cert), "client-key": str(tls.key)})
+        put(config, "contexts", name, {"cluster": cluster, "user": name, "namespace": "default"})
+
+    change_config(context, change)
+    cli.echo(f"user {name} created: use --context={name}, or 'ctl config use-context {name}'")
+    if layout.kubeconfig.exists():
+        change_merged([layout.kubeconfig], change)
+        cli.echo(f"kubectl --kubeconfig={layout.kubeconfig} --context={name} get pods")
+    for warning in cluster_kubeconfig.add_user(layout, name, tls):
+        cli.echo(f"warning: {warning}", err=True)
+
+
+config = cli.Group(
+    "Select the cluster, user and namespace that commands use.",
+    {
+        "view": view,
+        "current-context": current_context,
+        "get-contexts": get_contexts,
+        "use-context": use_context,
+        "set-context": set_context,
+        "rename-context": "ctl.verbs.access.config_entries:rename_context",
+        "get-clusters": "ctl.verbs.access.config_entries:get_clusters",
+        "get-users": "ctl.verbs.access.config_entries:get_users",
+        "set": "ctl.verbs.access.config_entries:set_",
+        "unset": "ctl.verbs.access.config_entries:unset",
+        "set-cluster": "ctl.verbs.access.config_entries:set_cluster",
+        "set-credentials": "ctl.verbs.access.config_entries:set_credentials",
+        "delete-cluster": "ctl.verbs.access.config_entries:delete_cluster",
+        "delete-user": "ctl.verbs.access.config_entries:delete_user",
+        "delete-context": delete_context,
+        "add-user": add_user,
+    },
+)

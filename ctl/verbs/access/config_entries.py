@@ -1,0 +1,258 @@
+"""``ctl config``: the commands that change clusters, users and single fields of the config."""
+
+from base64 import b64decode, b64encode
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from control.client.kubeconfig import entries
+from ctl.client.context import Context
+from ctl.client.kubeconfig import put
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.access.config import change_config, config_source
+
+EXEC_API_VERSION = "client.authentication.k8s.io/v1"
+"""The current API version of exec credentials. Its entries must set interactiveMode."""
+BOOLEANS = ("insecure-skip-tls-verify", "disable-compression")
+"""The boolean fields."""
+
+
+def _print_names(context: Context, section: str) -> None:
+    cli.echo("NAME")
+    for name in sorted(entries(config_source(context).config, section)):
+        cli.echo(name)
+
+
+@cli.command()
+def get_clusters(context: Context) -> None:
+    """List the clusters."""
+    _print_names(context, "clusters")
+
+
+@cli.command()
+def get_users(context: Context) -> None:
+    """List the users."""
+    _print_names(context, "users")
+
+
+def _delete(context: Context, section: str, name: str) -> None:
+    kind = section.removesuffix("s")
+    source = config_source(context)
+    if name not in entries(source.config, section):
+        raise CtlError(f"cannot delete {kind} {name}, not in {source.files[0]}")
+    path = change_config(context, lambda config: put(config, section, name, None))
+    cli.echo(f"deleted {kind} {name} from {path}")
+
+
+@cli.command()
+@cli.argument("name")
+def delete_cluster(context: Context, name: str) -> None:
+    """Remove a cluster."""
+    _delete(context, "clusters", name)
+
+
+@cli.command()
+@cli.argument("name")
+def delete_user(context: Context, name: str) -> None:
+    """Remove a user."""
+    _delete(context, "users", name)
+
+
+@cli.command()
+@cli.argument("old")
+@cli.argument("new")
+def rename_context(context: Context, old: str, new: str) -> None:
+    """Rename a context."""
+    source = config_source(context)
+    present = entries(source.config, "contexts")
+    if old not in present:
+        raise CtlError(f'cannot rename the context "{old}", it\'s not in {source.files[0]}')
+    if new in present:
+        raise CtlError(f'cannot rename the context "{old}", the context "{new}" already exists in {source.files[0]}')
+
+    def change(config: dict[str, Any]) -> None:
+        put(config, "contexts", new, entries(config, "contexts")[old])
+        put(config, "contexts", old, None)
+        if config.get("current-context") == old:
+            config["current-context"] = new
+
+    change_config(context, change)
+    cli.echo(f'Context "{old}" renamed to "{new}".')
+
+
+# --- single fields ---------------------------------------------------------------------------------------------------
+
+
+def _parse_property(config: dict[str, Any], text: str) -> tuple[str, str, str]:
+    """Section, entry and field of ``users.ann.token``. The name of an entry that exists may have dots. Raises
+    CtlError."""
+    section, _, rest = text.partition(".")
+    if section not in ("clusters", "users", "contexts") or not rest:
+        raise CtlError(f'"{text}" is not a property: use current-context, or SECTION.NAME.FIELD as in users.ann.token')
+    known = [name for name in entries(config, section) if rest == name or rest.startswith(f"{name}.")]
+    name = max(known, key=len, default=rest.partition(".")[0])
+    return section, name, rest[len(name) + 1 :]
+
+
+@cli.command("set")
+@cli.argument("path", metavar="PROPERTY")
+@cli.argument("value")
+@cli.option("--set-raw-bytes", "is_raw", is_flag=True, help="Base64-encode the value of a -data field.")
+def set_(context: Context, path: str, value: str, is_raw: bool) -> None:
+    """Set a field: 'ctl config set contexts.dev.namespace team'."""
+
+    def change(config: dict[str, Any]) -> None:
+        if path == "current-context":
+            config[path] = value
+            return
+        section, name, field = _parse_property(config, path)
+        if not field:
+            raise CtlError(f'"{path}" has fields: specify one of them')
+        entry = dict(entries(config, section).get(name, {}))
+        entry[field] = _convert_value(field, value, is_raw)
+        put(config, section, name, entry)
+
+    change_config(context, change)
+    cli.echo(f'Property "{path}" set.')
+
+
+def _convert_value(field: str, text: str, is_raw: bool) -> Any:
+    """The value of a field. Raises CtlError."""
+    if field in BOOLEANS:
+        if text not in ("true", "false"):
+            raise CtlError(f"{field} must be true or false, not {text!r}")
+        return text == "true"
+    if not field.endswith("-data"):
+        return text
+    if is_raw:
+        return b64encode(text.encode()).decode()
+    try:
+        b64decode(text, validate=True)
+    except ValueError as err:
+        raise CtlError(f"error decoding the string from base64: {err}") from err
+    return text
+
+
+@cli.command()
+@cli.argument("path", metavar="PROPERTY")
+def unset(context: Context, path: str) -> None:
+    """Remove a field, or a whole entry: 'ctl config unset users.ann'."""
+
+    def change(config: dict[str, Any]) -> None:
+        if path == "current-context":
+            config[path] = ""
+            return
+        section, name, field = _parse_property(config, path)
+        entry = entries(config, section).get(name)
+        if entry is not None:
+            put(config, section, name, {key: value for key, value in entry.items() if key != field} if field else None)
+
+    change_config(context, change)
+    cli.echo(f'Property "{path}" unset.')
+
+
+# --- clusters and users ----------------------------------------------------------------------------------------------
+
+
+def _file(field: str, path: str, embeds: bool) -> Iterator[tuple[str, Any]]:
+    """The fields for a file with a certificate or key. The other one of the two is removed."""
+    if not path:
+        return
+    file = Path(path).expanduser().absolute()
+    yield field, None if embeds else str(file)
+    yield f"{field}-data", b64encode(file.read_bytes()).decode() if embeds else None
+
+
+def _put(context: Context, section: str, name: str, fields: dict[str, Any]) -> None:
+    """Set fields of an entry, and remove those that are None."""
+
+    def change(config: dict[str, Any]) -> None:
+        entry = {**entries(config, section).get(name, {}), **fields}
+        put(config, section, name, {key: value for key, value in entry.items() if value is not None})
+
+    change_config(context, change)
+
+
+EMBED = cli.option("--embed-certs", "embeds", is_flag=True, help="Embed the content of the files in the config.")
+
+
+@cli.command()
+@cli.argument("name")
+@cli.option("--server", default="", metavar="URL", help="Address of the cluster's HTTP API.")
+@cli.option("--certificate-authority", "ca", default="", metavar="FILE", help="Certificate of the cluster's CA.")
+@EMBED
+@cli.option("--insecure-skip-tls-verify", "insecure", type=bool, flag_value="true", help="Trust any server.")
+@cli.option("--tls-server-name", "server_name", default="", metavar="NAME", help="Name in the server's certificate.")
+@cli.option("--proxy-url", "proxy", default="", metavar="URL", help="Proxy for requests to the cluster.")
+def set_cluster(
+    context: Context,
+    name: str,
+    server: str,
+    ca: str,
+    embeds: bool,
+    insecure: bool | None,
+    server_name: str,
+    proxy: str,
+) -> None:
+    """Add or modify a cluster: 'ctl config set-cluster dev --server=https://10.0.0.1:6443'."""
+    texts = {"server": server, "tls-server-name": server_name, "proxy-url": proxy}
+    fields: dict[str, Any] = {key: value for key, value in texts.items() if value}
+    fields |= _file("certificate-authority", ca, embeds)
+    if insecure is not None:
+        fields["insecure-skip-tls-verify"] = insecure or None
+    _put(context, "clusters", name, fields)
+    cli.echo(f'Cluster "{name}" set.')
+
+
+@cli.command()
+@cli.argument("name")
+@cli.option("--client-certificate", "cert", default="", metavar="FILE", help="The user's certificate.")
+@cli.option("--client-key", "key", default="", metavar="FILE", help="The key of the certificate.")
+@EMBED
+@cli.option("--token", default="", metavar="TOKEN", help="The user's bearer token.")
+@cli.option("--username", default="", metavar="NAME", help="User name for basic authentication.")
+@cli.option("--password", default="", metavar="TEXT", help="Password for basic authentication.")
+@cli.option("--exec-command", "program", default="", metavar="PROGRAM", help="Command of the credential plugin.")
+@cli.option("--exec-api-version", "version", default="", metavar="VERSION", help="API version of the plugin.")
+@cli.option("--exec-arg", "arguments", multiple=True, metavar="TEXT", help="Argument for the plugin; repeatable.")
+@cli.option("--exec-env", "variables", multiple=True, metavar="KEY=VALUE", help="Variable for the plugin; repeatable.")
+def set_credentials(
+    context: Context,
+    name: str,
+    cert: str,
+    key: str,
+    embeds: bool,
+    token: str,
+    username: str,
+    password: str,
+    program: str,
+    version: str,
+    arguments: tuple[str, ...],
+    variables: tuple[str, ...],
+) -> None:
+    """Add or modify a user: 'ctl config set-credentials ann --token=...'."""
+    from ctl.client.objects.generators import parse_pairs
+
+    if token and (username or password):
+        raise CtlError("you cannot specify more than one authentication method at the same time: --token, --username")
+    fields: dict[str, Any] = {
+        **dict(_file("client-certificate", cert, embeds)),
+        **dict(_file("client-key", key, embeds)),
+    }
+    if token:
+        fields |= {"token": token, "username": None, "password": None}
+    if username or password:
+        fields |= {"token": None, **{k: v for k, v in (("username", username), ("password", password)) if v}}
+    if program:
+        pairs = parse_pairs(variables, "--exec-env").items()
+        fields["exec"] = {
+            "apiVersion": version or EXEC_API_VERSION,
+            "args": [*arguments] or None,
+            "command": program,
+            "env": [{"name": variable, "value": value} for variable, value in pairs] or None,
+            **({"interactiveMode": "IfAvailable"} if version in ("", EXEC_API_VERSION) else {}),
+            "provideClusterInfo": False,
+        }
+    _put(context, "users", name, fields)
+    cli.echo(f'User "{name}" set.')

@@ -1,0 +1,25 @@
+"""``ctl attach``: connects to the streams of a container's main process."""
+
+from control.client import Client
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.console.streams import attach_to
+from ctl.lib.errors import Failure
+from ctl.lib.parsing import cli
+from ctl.verbs.common.pods import container_of, resolve_pod
+
+
+@cluster_command(in_loop=True)
+@cli.argument("pod_name", metavar="POD|TYPE/NAME")
+@cli.option("-i", "--stdin", is_flag=True, help="Pass stdin to the command.")
+@cli.option("-t", "--tty", is_flag=True, help="Allocate a TTY.")
+@cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
+async def attach(
+    context: Context, client: Client, pod_name: str, stdin: bool, tty: bool, container: str, quiet: bool
+) -> None:
+    """Attach to the output of a running container, and with -i to its input."""
+    pod = await resolve_pod(client, pod_name, context.current_namespace(), quiet=quiet)
+    code = await attach_to(client, pod, container_of(pod, container), stdin, tty)
+    if code:
+        raise Failure(code)

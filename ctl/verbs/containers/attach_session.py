@@ -1,0 +1,63 @@
+"""Attaches to a new container, or prints its log if it has already exited."""
+
+import asyncio
+
+from control.api.kinds import by_message
+from control.client import Client, errors
+from ctl.lib.console.streams import RUNNING_DEADLINE_S, attach_to
+from ctl.lib.errors import CtlError
+from ctl.verbs.containers.logs import print_whole
+from ctl.verbs.read.wait import until
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import stream_pb2 as stream
+
+EXIT_STATUS_TIMEOUT_S = 5.0
+"""How long a pod's status may still report a container as running after it has exited."""
+
+
+async def attach_or_print_log(client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool) -> int:
+    """Attach to the container's process, or print its log if it has exited; returns its exit code.
+
+    Raises ApiError and CtlError, as ``attach_to``.
+    """
+    meta = pod.metadata
+    try:
+        return await attach_to(client, pod, container, stdin, tty)
+    except (errors.ApiError, CtlError):  # the error depends on which component noticed the exit
+        try:
+            async with asyncio.timeout(EXIT_STATUS_TIMEOUT_S):
+                await until(
+                    client, by_message(pod), meta.name, meta.namespace, lambda pod: bool(_exit_codes(pod, container))
+                )
+        except TimeoutError:
+            pass  # the container is still running, so the error has another cause
+        else:
+            target = stream.ContainerRef(namespace=meta.namespace, pod=meta.name, container=container)
+            await print_whole(client, stream.LogRequest(target=target), prefix=False)
+            return _exit_codes(await client.get(core.Pod, meta.name, namespace=meta.namespace), container)[0]
+        raise
+
+
+async def wait_until_started(client: Client, pod: core.Pod, container: str) -> None:
+    """Return when the container runs or has run. Raises CtlError after the deadline."""
+    name, namespace = pod.metadata.name, pod.metadata.namespace
+
+    def has_started(pod: core.Pod | None) -> bool:
+        return any(state.HasField("running") or state.HasField("terminated") for state in _states(pod, container))
+
+    try:
+        async with asyncio.timeout(RUNNING_DEADLINE_S):
+            await until(client, by_message(pod), name, namespace, has_started)
+    except TimeoutError:
+        raise CtlError(f"timed out waiting for container {container} to run: see 'ctl describe pod {name}'") from None
+
+
+def _states(pod: core.Pod | None, container: str) -> list[core.ContainerState]:
+    """The container's current and previous state."""
+    statuses = () if pod is None else (*pod.status.containerStatuses, *pod.status.ephemeralContainerStatuses)
+    return [state for status in statuses if status.name == container for state in (status.state, status.lastState)]
+
+
+def _exit_codes(pod: core.Pod | None, container: str) -> list[int]:
+    """The exit codes of the container's runs, the last one first."""
+    return [state.terminated.exitCode for state in _states(pod, container) if state.HasField("terminated")]

@@ -1,0 +1,137 @@
+"""``ctl cp``: copies files to and from a container. As with kubectl, its image needs tar."""
+
+import io
+import os
+import shutil
+import tarfile
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path, PurePosixPath
+from typing import BinaryIO, NamedTuple
+
+from control.client import Client, errors
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.console.streams import exec_with_files
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.common.pods import container_of, resolve_pod
+from knarr.linux.archives import BadArchive, unpack
+from protos.k8s import core_v1_pb2 as core
+
+NOT_FOUND = (126, 127)
+"""The exit codes for a command that is not found in the container."""
+
+
+class FileSpec(NamedTuple):
+    """A path in a pod, or a local one if ``pod`` is empty."""
+
+    namespace: str
+    pod: str
+    path: str
+
+
+def parse_file_spec(text: str) -> FileSpec:
+    """Parse ``[[NAMESPACE/]POD:]PATH``. Raises CtlError."""
+    pod, colon, path = text.partition(":")
+    if not colon or text.startswith(("/", ".")):
+        return FileSpec("", "", text)
+    namespace, _, name = pod.rpartition("/")
+    if not name or not path or "/" in namespace:
+        raise CtlError(f'"{text}" is not of the form [[NAMESPACE/]POD:]PATH')
+    return FileSpec(namespace, name, path)
+
+
+@cluster_command(in_loop=True)
+@cli.argument("source")
+@cli.argument("target")
+@cli.option(
+    "-c",
+    "--container",
+    "name",
+    default="",
+    metavar="NAME",
+    help="Container name; default the pod's default or first container.",
+)
+@cli.option("--no-preserve", "forgets", is_flag=True, help="Do not preserve ownership and modes in the container.")
+@cli.option("--retries", type=int, default=0, metavar="N", help="Number of times to retry a failed download.")
+async def cp(
+    context: Context, client: Client, source: str, target: str, name: str, forgets: bool, retries: int
+) -> None:
+    """Copy files and directories: 'ctl cp app.conf web:/etc/', 'ctl cp team/web:/var/log logs'."""
+    specs = parse_file_spec(source), parse_file_spec(target)
+    if bool(specs[0].pod) == bool(specs[1].pod):
+        raise CtlError("one of source and target must be a remote file specification: POD:PATH")
+    remote = next(spec for spec in specs if spec.pod)
+    pod = await resolve_pod(client, remote.pod, remote.namespace or context.current_namespace())
+    files = _Container(client, pod, container_of(pod, name))
+    if remote is specs[0]:
+        for retries_left in range(max(retries, 0), -1, -1):
+            try:
+                return await _download(files, remote.path, Path(target))
+            except (errors.ApiError, CtlError):
+                if not retries_left:
+                    raise
+    else:
+        await _upload(files, Path(source), remote.path, ("--no-same-permissions", "--no-same-owner") if forgets else ())
+
+
+class _Container(NamedTuple):
+    """The container in which commands run."""
+
+    client: Client
+    pod: core.Pod
+    name: str
+
+    async def run(self, *command: str, source: BinaryIO | None = None, sink: BinaryIO | None = None) -> tuple[int, str]:
+        """Run a command; returns its exit code and stderr."""
+        return await exec_with_files(self.client, self.pod, self.name, [*command], source, sink or io.BytesIO())
+
+    async def tar(self, *flags: str, source: BinaryIO | None = None, sink: BinaryIO | None = None) -> None:
+        """Run tar. Raises CtlError with its error message."""
+        code, stderr = await self.run("tar", *flags, source=source, sink=sink)
+        if code in NOT_FOUND:
+            raise CtlError(f'container {self.name} has no "tar", which copying needs: {stderr.strip()}')
+        if code:
+            raise CtlError(stderr.strip() or f"tar exited with code {code}")
+
+
+async def _download(files: _Container, path: str, target: Path) -> None:
+    """Copy from the container. The files of a directory go into ``target``. A single file goes into ``target`` if that
+    is a directory, else it gets that name."""
+    remote = PurePosixPath(path)
+    with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
+        await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
+        _unpack(archive, directory)
+        downloaded = Path(directory, remote.name)
+        try:
+            if downloaded.is_dir() and not downloaded.is_symlink():
+                shutil.copytree(downloaded, target, symlinks=True, dirs_exist_ok=True)
+            else:
+                shutil.copy2(downloaded, target, follow_symlinks=False)
+        except (OSError, shutil.Error) as err:
+            raise CtlError(f"cannot write {target}: {err}") from err
+
+
+def _unpack(archive: BinaryIO, directory: str) -> None:
+    """Unpack an archive from a container. It is untrusted, so nothing in it may write outside ``directory``."""
+    root = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        unpack(root, "/", archive)
+    except (BadArchive, OSError) as err:
+        raise CtlError(str(err)) from err
+    finally:
+        os.close(root)
+
+
+async def _upload(files: _Container, source: Path, path: str, flags: Sequence[str]) -> None:
+    """Copy to the container: into ``path`` if that is a directory, else under that name."""
+    if not source.exists():
+        raise CtlError(f"{source} doesn't exist in local filesystem")
+    is_directory = (await files.run("sh", "-c", 'test -d "$0"', path))[0] == 0
+    remote = PurePosixPath(path) / source.resolve().name if is_directory else PurePosixPath(path)
+    with tempfile.TemporaryFile() as archive:
+        with tarfile.open(fileobj=archive, mode="w") as packed:
+            packed.add(source, remote.name)
+        archive.seek(0)
+        await files.tar("xmf", "-", *flags, "-C", str(remote.parent), source=archive)

@@ -1,0 +1,104 @@
+"""``ctl debug``: starts a debugging container in a pod or on a node."""
+
+import random
+from collections.abc import Sequence
+
+from control.client import Client
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.debug_containers import PROFILES, copy_of, ephemeral_container_patch, node_debug_pod
+from ctl.client.objects.generators import parse_pairs
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.common.pods import container_of
+from ctl.verbs.containers.attach_session import attach_or_print_log, wait_until_started
+from protos.k8s import core_v1_pb2 as core
+
+LETTERS = "bcdfghjklmnpqrstvwxz2456789"
+"""The characters of generated names. They form no words."""
+
+
+@cluster_command(in_loop=True)
+@cli.argument("name", metavar="POD|node/NODE")
+@cli.argument("arguments", nargs=-1, metavar="[-- COMMAND...]")
+@cli.option("--image", default="", metavar="IMAGE", help="Image of the debugging container.")
+@cli.option("-c", "--container", "container_name", default="", metavar="NAME", help="Name of the debugging container.")
+@cli.option("--target", default="", metavar="CONTAINER", help="Container whose processes to share.")
+@cli.option("--copy-to", default="", metavar="NAME", help="Debug a copy of the pod with this name.")
+@cli.option(
+    "--share-processes/--no-share-processes", default=True, help="With --copy-to: share processes between containers."
+)
+@cli.option("--env", multiple=True, metavar="KEY=VALUE", help="Environment variable, as NAME=VALUE; repeatable.")
+@cli.option("--image-pull-policy", "pull_policy", type=cli.choice("Always", "IfNotPresent", "Never"))
+@cli.option("--profile", type=cli.choice(*PROFILES), default="general", help="sysadmin: the container is privileged.")
+@cli.option("-i", "--stdin", is_flag=True, help="Keep stdin open, and attach to the container.")
+@cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the container.")
+@cli.option("--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i).")
+async def debug(
+    context: Context,
+    client: Client,
+    name: str,
+    arguments: Sequence[str],
+    image: str,
+    container_name: str,
+    target: str,
+    copy_to: str,
+    share_processes: bool,
+    env: Sequence[str],
+    pull_policy: str | None,
+    profile: str,
+    stdin: bool,
+    tty: bool,
+    attach: bool | None,
+) -> None:
+    """Add a debugging container to a running pod: 'ctl debug POD -it --image=busybox'. With --copy-to, add it to a copy
+    of the pod. To debug a node: 'ctl debug node/NODE -it --image=busybox'."""
+    kind, name = one_object([name], default="pods")
+    if kind.native not in ("Pod", "Node"):
+        raise CtlError(f'"{kind.api_version}, Kind={kind.kind}" not supported by debug')
+    if not (image or (copy_to and arguments)):
+        raise CtlError(
+            "you must specify --image" + (" or command arguments" if copy_to else " when not using --copy-to")
+        )
+    debugger = core.Container(
+        name=container_name,
+        image=image or None,
+        command=arguments,
+        env=[core.EnvVar(name=key, value=value) for key, value in parse_pairs(env, "--env").items()],
+        imagePullPolicy=pull_policy,
+    )
+    if stdin:
+        debugger.stdin = True
+    if tty:
+        debugger.tty = True
+    if kind.native == "Node":
+        pod = await _on_node(client, name, debugger, context.current_namespace(), profile)
+    else:
+        pod = await client.get(core.Pod, name, namespace=context.current_namespace())
+        if target:
+            cli.echo(f'Targeting container "{target}".')
+        if not debugger.name and image:
+            debugger.name = f"debugger-{''.join(random.choices(LETTERS, k=5))}"
+            cli.echo(f"Defaulting debug container name to {debugger.name}.")
+        if copy_to:
+            debugger.name = debugger.name or container_of(pod, "")
+            pod = await client.create(copy_of(pod, copy_to, debugger, share_processes, profile))
+        else:
+            patch = ephemeral_container_patch(pod, debugger, target, profile)
+            pod = await client.patch(
+                core.Pod, name, patch, pod.metadata.namespace, patch_type="strategic", subresource="ephemeralcontainers"
+            )
+    if stdin if attach is None else attach:
+        await wait_until_started(client, pod, debugger.name)
+        if tty:
+            cli.echo("If you don't see a command prompt, try pressing enter.", err=True)
+        await attach_or_print_log(client, pod, debugger.name, stdin, tty)
+
+
+async def _on_node(client: Client, node: str, debugger: core.Container, namespace: str, profile: str) -> core.Pod:
+    await client.get(core.Node, node)
+    debugger.name = debugger.name or "debugger"
+    pod = await client.create(node_debug_pod(node, debugger, profile), namespace=namespace)
+    cli.echo(f"Creating debugging pod {pod.metadata.name} with container {debugger.name} on node {node}.")
+    return pod

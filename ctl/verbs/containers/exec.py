@@ -1,0 +1,40 @@
+"""``ctl exec``: run a command in a container."""
+
+from collections.abc import Sequence
+
+from control.client import Client
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.console.streams import exec_in
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.verbs.common.pods import container_of, resolve_pod
+
+
+@cluster_command("exec", in_loop=True)
+@cli.option("-i", "--stdin", is_flag=True, help="Pass stdin to the command.")
+@cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the command.")
+@cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the command's output.")
+@cli.argument("pod_name", metavar="POD|TYPE/NAME")
+@cli.argument("words", nargs=-1, metavar="-- COMMAND [ARG...]")
+async def exec_(
+    context: Context,
+    client: Client,
+    pod_name: str,
+    words: Sequence[str],
+    stdin: bool,
+    tty: bool,
+    container: str,
+    quiet: bool,
+) -> None:
+    """Run a command in a container: 'ctl exec POD -- ls /', 'ctl exec -it POD -- sh'. Exit code: the command's."""
+    if not words:
+        raise CtlError("you must specify at least one command for the container")
+    pod = await resolve_pod(client, pod_name, context.current_namespace(), quiet=quiet)
+    if pod.status.phase in ("Succeeded", "Failed"):
+        raise CtlError(f"cannot exec into a container in a completed pod; current phase is {pod.status.phase}")
+    code = await exec_in(client, pod, container_of(pod, container), list(words), stdin, tty)
+    if code:
+        cli.echo(f"command terminated with exit code {code}", err=True)
+        raise Failure(code)

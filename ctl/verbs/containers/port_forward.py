@@ -1,0 +1,152 @@
+"""``ctl port-forward``: forwards local ports to a pod."""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import grpc
+
+from control.client import Client, errors
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.generators import check_port
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.common.pods import resolve_pod
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import stream_pb2 as stream
+
+CHUNK_BYTES = 32 << 10
+
+
+@dataclass(frozen=True)
+class Forward:
+    """A local port (0: any free one; None: the same number) and the port of the pod or service, by number or name."""
+
+    local: int | None
+    remote: int | str
+
+
+def parse_forward(text: str) -> Forward:
+    """Parse ``8080``, ``80:8080``, ``80:web`` or ``:8080``. Raises CtlError."""
+    match = re.fullmatch(r"(?:(\d*):)?([a-z0-9-]+)", text)
+    if not match:
+        raise CtlError(f'"{text}" is not a port: write REMOTE, LOCAL:REMOTE or :REMOTE')
+    remote = check_port(int(match[2]), "the port") if match[2].isdecimal() else match[2]
+    if match[1] is None:
+        return Forward(None, remote)
+    return Forward(check_port(int(match[1]), "the local port") if match[1] else 0, remote)
+
+
+@cluster_command(in_loop=True)
+@cli.argument("name", metavar="POD|TYPE/NAME")
+@cli.argument("ports", nargs=-1, required=True, metavar="[LOCAL:]REMOTE...")
+@cli.option("--address", default="127.0.0.1", show_default=True, help="Local address to listen on.")
+async def port_forward(context: Context, client: Client, name: str, ports: Sequence[str], address: str) -> None:
+    """Forward local ports to a pod: 'ctl port-forward POD 8080', 'ctl port-forward svc/web 8000:80'.
+
+    Each connection is a separate stream, so a pod that terminates closes its connections but does not stop the command.
+    The next connection goes to the pod that TYPE/NAME selects at that time.
+    """
+    namespace = context.current_namespace()
+    forwards = [parse_forward(text) for text in ports]
+    # Report invalid names and ports now, not at the first connection.
+    pod, service = await resolve_pod(client, name, namespace), await _service(client, name, namespace)
+    async with asyncio.TaskGroup() as tasks:
+        for forward in forwards:
+            port, target = find_port(forward.remote, pod, service)
+            local = port if forward.local is None else forward.local
+            tasks.create_task(_listen(client, name, namespace, address, local, port, target))
+
+
+async def _listen(client: Client, name: str, namespace: str, address: str, local: int, port: int, target: int) -> None:
+    try:
+        server = await asyncio.start_server(partial(_serve, client, name, namespace, port), address, local)
+    except OSError as err:
+        raise CtlError(f"unable to listen on port {local}: {err.strerror}") from err
+    async with server:
+        for socket in server.sockets:
+            cli.echo(f"Forwarding from {address}:{socket.getsockname()[1]} -> {target}")
+        await server.serve_forever()
+
+
+async def _serve(
+    client: Client,
+    name: str,
+    namespace: str,
+    port: int,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Forward one connection. An error is printed, and closes only this connection."""
+    cli.echo(f"Handling connection for {writer.get_extra_info('sockname')[1]}")
+    try:
+        pod = await resolve_pod(client, name, namespace)
+        _, target = find_port(port, pod, await _service(client, name, namespace))
+        await _splice(client.port_forward(), pod, target, reader, writer)
+    except grpc.aio.AioRpcError as err:
+        cli.echo(f"error forwarding port {port}: {err.details()}", err=True)
+    except (OSError, CtlError, errors.ApiError, asyncio.InvalidStateError) as err:
+        cli.echo(f"error forwarding port {port}: {err}", err=True)
+    except asyncio.CancelledError:  # by Ctrl-C; Python 3.11 would print a traceback
+        pass
+    finally:
+        writer.close()
+
+
+async def _service(client: Client, name: str, namespace: str) -> core.Service | None:
+    """The service ``name``; None if it names another kind."""
+    kind, object_name = one_object([name], default="pods")
+    return await client.get(core.Service, object_name, namespace=namespace) if kind.native == "Service" else None
+
+
+def find_port(requested: int | str, pod: core.Pod, service: core.Service | None) -> tuple[int, int]:
+    """The number of the port ``requested``, and the pod's port behind it, which may differ for a service.
+
+    Raises CtlError if there is none.
+    """
+    if service is None:
+        port = requested if isinstance(requested, int) else _find_named_port(pod, requested)
+        if port is None:
+            raise CtlError(f"Pod '{pod.metadata.name}' does not have a named port '{requested}'")
+        return port, port
+    for entry in service.spec.ports:
+        if requested in (entry.port, entry.name):
+            by_name = (
+                _find_named_port(pod, entry.targetPort.strVal)
+                if entry.targetPort.type == 1
+                else entry.targetPort.intVal
+            )
+            return entry.port, by_name or entry.port
+    raise CtlError(f"Service {service.metadata.name} does not have a service port {requested}")
+
+
+def _find_named_port(pod: core.Pod, name: str) -> int | None:
+    ports = (port for container in pod.spec.containers for port in container.ports)
+    return next((port.containerPort for port in ports if port.name == name), None)
+
+
+async def _splice(
+    call: Any, pod: core.Pod, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    start = stream.PortForwardStart(namespace=pod.metadata.namespace, pod=pod.metadata.name, port=port)
+    await call.write(stream.PortForwardRequest(start=start))
+    upload = asyncio.create_task(_upload(call, reader))
+    try:
+        async for message in call:
+            writer.write(message.data)
+            await writer.drain()
+    finally:
+        upload.cancel()
+        await asyncio.gather(upload, return_exceptions=True)
+        call.cancel()
+
+
+async def _upload(call: Any, reader: asyncio.StreamReader) -> None:
+    while data := await reader.read(CHUNK_BYTES):
+        await call.write(stream.PortForwardRequest(data=data))
+    await call.write(stream.PortForwardRequest(closed=True))

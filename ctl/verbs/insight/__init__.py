@@ -1,0 +1,1 @@
+"""Commands that explain the state and the history of objects. kubectl does not have them."""

@@ -1,0 +1,85 @@
+"""``ctl trace``: a timeline of what all components did for a pod, from the command to its first request."""
+
+import json
+import os
+from collections.abc import Iterator, Sequence
+
+from control.client import Client
+from control.commands.output import json_text
+from control.insight.otlp import PATH, request_of
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.printing.table import render
+from ctl.verbs.insight.history import reference
+from protos.knarr import insight_pb2 as pb
+
+ENDPOINT = "OTEL_EXPORTER_OTLP_ENDPOINT"
+"""OpenTelemetry's variable: the URL of a collector, which then also gets the trace."""
+WIDTH = 32
+POST_S = 5.0
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
+@cli.option("-o", "--output", "output_format", type=cli.choice("json", "otlp"), default="", help="One of: json|otlp.")
+async def trace(context: Context, client: Client, words: Sequence[str], output_format: str) -> None:
+    """Show the timeline of a pod, even if it was deleted: 'ctl trace pod/web-1'.
+
+    For a workload, the newest pod is shown. With $OTEL_EXPORTER_OTLP_ENDPOINT, the trace is also sent to a collector.
+    """
+    response = await client.trace(pb.TraceRequest(object=reference(context, words)))
+    if output_format == "json":
+        from google.protobuf.json_format import MessageToDict
+
+        cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
+    elif output_format == "otlp":
+        cli.echo(json_text(request_of(response), indent=4), raw=True)
+    else:
+        cli.echo(render(("START", "TOOK", "", "SERVICE", "WHAT"), list(rows(response.spans))), nl=False)
+        for text in response.missing:
+            cli.echo(f"not queried: {text}", err=True)
+    if endpoint := os.environ.get(ENDPOINT):
+        _send(endpoint, response)
+
+
+def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
+    """The rows of the table. The bars show start and duration, scaled to the end of the last span."""
+    total = max((span.offset_seconds + span.seconds for span in spans), default=0.0) or 1.0
+    for span in spans:
+        begin = min(int(span.offset_seconds / total * WIDTH), WIDTH - 1)
+        length = max(round(span.seconds / total * WIDTH), 1)
+        bar = " " * begin + ("█" if span.seconds else "·") * min(length, WIDTH - begin)
+        detail = f" ({span.detail})" if span.detail else ""
+        label = f"{span.name}{detail}{' FAILED' if span.is_error else ''}"
+        yield (
+            format_duration(span.offset_seconds),
+            format_duration(span.seconds) if span.seconds else "",
+            bar.ljust(WIDTH),
+            span.service,
+            label,
+        )
+
+
+def format_duration(seconds: float) -> str:
+    """``12ms``, ``3.4s``."""
+    return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.1f}s" if seconds < 120 else f"{seconds / 60:.0f}m"
+
+
+def _send(endpoint: str, response: pb.TraceResponse) -> None:
+    """Post the trace to a collector. Raises CtlError."""
+    from urllib.error import URLError
+    from urllib.request import Request
+
+    from knarr.http_proxy import open_url
+
+    if not endpoint.startswith(("http://", "https://")):
+        raise CtlError(f"${ENDPOINT} is {endpoint!r}, which is not a URL such as http://localhost:4318")
+    url = f"{endpoint.rstrip('/')}{PATH}"
+    body = json.dumps(request_of(response)).encode()
+    try:
+        with open_url(Request(url, body, {"Content-Type": "application/json"}), POST_S):
+            cli.echo(f"sent to {url} as trace {response.trace_id}", err=True)
+    except (URLError, OSError) as err:
+        raise CtlError(f"cannot send the trace to the collector of ${ENDPOINT}: {getattr(err, 'reason', err)}") from err

@@ -1,0 +1,43 @@
+"""``ctl tree``: prints what an object owns, or the path of a request from a Gateway, Ingress or Service to pods."""
+
+from collections.abc import Iterator, Sequence
+
+from control.client import Client
+from control.commands.output import json_text
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.lib.parsing import cli
+from ctl.verbs.insight.history import reference
+from protos.knarr import insight_pb2 as pb
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
+@cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
+async def tree(context: Context, client: Client, words: Sequence[str], output_format: str) -> None:
+    """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
+    ref = reference(context, words)
+    if client.is_http:
+        from ctl.client.objects import client_insight
+
+        response = await client_insight.tree(client, ref)
+    else:
+        response = await client.tree(pb.TreeRequest(object=ref))
+    if output_format:
+        from google.protobuf.json_format import MessageToDict
+
+        return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
+    for line in render(response.root):
+        cli.echo(line)
+
+
+def render(branch: pb.Branch, prefix: str = "", child_prefix: str = "") -> Iterator[str]:
+    """The lines of a branch. ``prefix`` is drawn before its name, ``child_prefix`` before its children."""
+    relation = f"{branch.relation} " if branch.relation not in ("", "owns") else ""
+    state = f"  {'✗ ' if branch.is_problem else ''}{branch.state}" if branch.state else ""
+    yield f"{prefix}{relation}{branch.object.kind} {branch.object.name}{state}"
+    for number, child in enumerate(branch.children, 1):
+        is_last = number == len(branch.children)
+        yield from render(
+            child, child_prefix + ("└─ " if is_last else "├─ "), child_prefix + ("   " if is_last else "│  ")
+        )

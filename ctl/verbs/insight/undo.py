@@ -1,0 +1,198 @@
+"""``ctl undo``: reverts the last change to an object, or everything that the last command changed."""
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from control.api.codec import from_json, to_json
+from control.api.kinds import by_message, message_type
+from control.client import Client, errors
+from control.insight.changes import changes
+from ctl.client.command import cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.resources import format_name
+from ctl.client.objects.revert import RevertConflict, body, for_recreation, revert_change
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.verbs.insight.history import author_of, is_component, reference
+from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
+from protos.knarr import insight_pb2 as pb
+
+VERSIONS = 200
+"""How many versions of an object are searched for its last change by a user."""
+
+RESPONSE_TIMEOUT_S = 3.0
+"""The timeout for listing the writes of one of several API servers, in seconds."""
+
+AUTHOR_SYNC_S = 3.0
+"""The time after which all API servers know the author of a write, in seconds."""
+
+POLL_S = 0.3
+
+ATTEMPTS = 5
+"""The number of attempts if a write conflicts."""
+
+
+@dataclass(frozen=True)
+class UndoPlan:
+    """The write that undoes a change: it replaces ``current`` with ``desired``, one of which may be None."""
+
+    title: str
+    current: Any | None
+    desired: Any
+
+    def print_changes(self) -> None:
+        """Print what the write changes."""
+        if self.desired is None:
+            return cli.echo(f"{self.title}: delete it, since the change created it")
+        if self.current is None:
+            cli.echo(f"{self.title}: create it again, as it was when it was deleted")
+            if self.desired.DESCRIPTOR.name == "Namespace":
+                cli.echo("  It will be empty: 'ctl get all -n NAME --at TIME -o yaml' prints what was in it.")
+            return None
+        for text in changes(self.current, self.desired):
+            cli.echo(f"{self.title}: {text}")
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
+@cli.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
+async def undo(context: Context, client: Client, words: Sequence[str], yes: bool) -> None:
+    """Revert the last change to an object or, without a name, all changes of your last command.
+
+    Later changes by others are kept. Undoing twice restores the change.
+    """
+    if words:
+        targets: list[tuple[pb.ObjectRef, set[str]]] = [(reference(context, words), set())]
+    else:
+        targets = await _last_command(context, client)
+    if context.servers():
+        await _wait_for_authors(client, [ref for ref, _ in targets])
+    plans = [await _plan(client, *target) for target in targets]
+    for plan in plans:
+        plan.print_changes()
+    if not yes and not _confirm():
+        raise Failure(1)
+    for (ref, versions), plan in zip(targets, plans, strict=True):
+        await _execute(client, ref, versions, plan)
+        outcome = "deleted" if plan.desired is None else "created" if plan.current is None else "reverted"
+        cli.echo(f"{plan.title} {outcome}")
+
+
+def _confirm() -> bool:
+    cli.echo("Undo this? [y/N] ", nl=False)
+    try:
+        return input().strip().lower() in ("y", "yes")
+    except EOFError:
+        cli.echo("\nnothing changed: cannot ask for confirmation; use --yes to skip it", err=True)
+        return False
+
+
+async def _last_command(context: Context, client: Client) -> list[tuple[pb.ObjectRef, set[str]]]:
+    """The objects that the user's last command changed, the last one first, each with the versions it wrote."""
+    user = (await client.create(SelfSubjectReview())).status.userInfo.username
+    last = await _writes(context, client, pb.ChangesRequest(user=user, limit=VERSIONS, with_components=True))
+    trace = next((version.trace_id for version in last if version.trace_id), "")
+    if not trace:
+        raise CtlError(f"no changes by a command of {user} found in the retained history")
+    by_object: dict[str, tuple[pb.ObjectRef, set[str]]] = {}
+    for version in last:
+        if version.trace_id == trace:
+            _, versions = by_object.setdefault(str(version.object), (version.object, set()))
+            versions.add(version.resource_version)
+    return list(by_object.values())
+
+
+async def _writes(context: Context, client: Client, request: pb.ChangesRequest) -> Sequence[pb.Version]:
+    """The latest writes, newest first. Each API server knows its own immediately, and those of the others later."""
+    versions = [*(await client.changes(request)).versions]
+    for server in context.servers():
+        with suppress(errors.ApiError):  # the records of an unreachable server are unavailable
+            async with context.client(True, server, RESPONSE_TIMEOUT_S) as other:
+                versions += (await other.changes(request)).versions
+    unique = {(str(version.object), version.resource_version): version for version in versions}
+    return sorted(unique.values(), key=lambda version: int(version.resource_version), reverse=True)
+
+
+async def _wait_for_authors(client: Client, refs: Sequence[pb.ObjectRef]) -> None:
+    """Wait until the author of each object's last change is known. Otherwise a change by a cluster component would be
+    attributed to a user."""
+    deadline = time.monotonic() + AUTHOR_SYNC_S
+    for ref in refs:
+        while time.monotonic() < deadline:
+            if all(version.user for version in (await client.history(pb.HistoryRequest(object=ref, limit=1))).versions):
+                break
+            time.sleep(POLL_S)  # noqa: ASYNC251 - there is no event loop
+
+
+async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> UndoPlan:
+    """Plan how to revert the writes ``versions`` of an object, or its last change if empty. Raises CtlError."""
+    kind = by_message(message_type(ref.api_version, ref.kind))  # also asks for custom kinds
+    title = format_name(kind, ref.name)
+    past = (await client.history(pb.HistoryRequest(object=ref, limit=VERSIONS, with_objects=True))).versions[::-1]
+    states = [None if v.verb == "delete" else kind.message.FromString(v.content.value) for v in past]
+    if versions:
+        indexes = [at for at, version in enumerate(past) if version.resource_version in versions]
+    else:
+        indexes = [at for at in range(len(past)) if _is_change(past, states, at)][-1:]
+    if not indexes or (indexes[0] == 0 and past[0].verb != "create"):
+        raise CtlError(f"{title}: there is no change to undo in the retained history")
+    before, after, now = states[indexes[0] - 1] if indexes[0] else None, states[indexes[-1]], states[-1]
+    if now is None:
+        last = next(state for state in reversed(states) if state is not None)
+        return UndoPlan(title, None, _recreate(title, last))
+    if after is None:
+        raise CtlError(f"{title} was deleted, but there is a new one of this name: delete that first")
+    if now.metadata.HasField("deletionTimestamp"):
+        raise CtlError(f"{title} is being deleted, which cannot be stopped: undo it when it is gone")
+    if before is None:
+        later = [version for version in past[indexes[-1] + 1 :] if not is_component(version)]
+        if later:
+            raise CtlError(
+                f"{title} was changed by {author_of(later[-1])} after it was created: 'ctl delete' deletes it"
+            )
+        return UndoPlan(title, now, None)
+    try:
+        data = revert_change(to_json(before), to_json(after), to_json(now))
+    except RevertConflict as err:
+        raise CtlError(f"{title}: a later change to {err} would be lost: use 'ctl edit' instead") from err
+    return UndoPlan(title, now, from_json(data, kind.message))
+
+
+def _is_change(past: Sequence[pb.Version], states: Sequence[Any], at: int) -> bool:
+    """Whether a version is a change by a user, and not a change by a component or a status update."""
+    before, after = states[at - 1] if at else None, states[at]
+    if past[at].verb == "delete":
+        return True
+    if is_component(past[at]) or (at == 0 and past[0].verb != "create"):
+        return False
+    return before is None or after is None or body(to_json(before)) != body(to_json(after))
+
+
+def _recreate(title: str, last: Any) -> Any:
+    owner = next((owner for owner in last.metadata.ownerReferences if owner.controller), None)
+    if owner is not None:
+        raise CtlError(
+            f"{title} belonged to {owner.kind} {owner.name}, which replaces it automatically: undo a change to that"
+        )
+    return from_json(for_recreation(to_json(last)), type(last))
+
+
+async def _execute(client: Client, ref: pb.ObjectRef, versions: set[str], plan: UndoPlan) -> None:
+    """Write, with the resource version that the plan is based on. Plans again after a conflict."""
+    for _ in range(ATTEMPTS):
+        try:
+            if plan.current is None:
+                await client.create(plan.desired)
+            elif plan.desired is None:
+                meta = plan.current.metadata
+                preconditions = {"uid": meta.uid, "resource_version": meta.resourceVersion}
+                await client.delete(type(plan.current), meta.name, namespace=meta.namespace, **preconditions)
+            else:
+                await client.update(plan.desired)
+            return
+        except errors.Conflict:
+            plan = await _plan(client, ref, versions)
+    raise CtlError(f"{plan.title} keeps changing: try again")

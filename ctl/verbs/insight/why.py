@@ -1,0 +1,136 @@
+"""``ctl why``: explains the state of an object, or why a request is denied."""
+
+import textwrap
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from shutil import get_terminal_size
+
+from control.api.groups.addons import missing_crd_hint
+from control.api.kinds import KNOWN, UnknownKind
+from control.client import Client, errors
+from control.commands.output import json_text
+from ctl.client.command import all_namespaces, cluster_command
+from ctl.client.context import Context
+from ctl.client.objects.discovery import discover_gateway_api
+from ctl.client.objects.resources import full_name, parse_requests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.common.pods import WORKLOADS, resolve_object
+from ctl.verbs.insight.history import reference
+from protos.knarr import insight_pb2 as pb
+
+LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
+"""The kinds in which a bare name is looked up, after pods."""
+WIDTH_MAX = 100
+"""Longer lines are hard to read."""
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="[NAME|TYPE|TYPE/NAME]")
+@all_namespaces
+@cli.option("--verb", default="", metavar="VERB", help="Explain whether you, or the user of --as, may do this.")
+@cli.option("--subresource", default="", metavar="NAME", help="With --verb: the subresource, such as log or scale.")
+@cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
+async def why(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    all_namespaces: bool,
+    verb: str,
+    subresource: str,
+    output_format: str,
+) -> None:
+    """Explain an object's state, even if it was deleted, and what to try next: 'ctl why pod/web-1', 'ctl why web'.
+
+    'ctl why' alone lists everything in the namespace that needs attention, most severe first; 'ctl why pods' does so
+    for one kind. 'ctl why --as ann --verb delete pod/web-1' explains which role a user lacks.
+    """
+    if subresource and not verb:
+        raise CtlError("--subresource needs --verb, which specifies the action")
+    if verb and not words:
+        raise CtlError(f"specify a kind or an object, as in 'ctl why --verb {verb} pods'")
+    ref = await _resolve_target(context, client, words, verb)
+    if all_namespaces and ref.name:
+        raise CtlError("--all-namespaces is for lists: specify the object's namespace with -n")
+    if all_namespaces:
+        ref.namespace = ""
+    if client.is_http and not verb:
+        from ctl.client.objects import client_insight
+
+        response = await client_insight.why(client, ref)
+    else:
+        response = await client.why(pb.WhyRequest(object=ref, verb=verb, subresource=subresource))
+    if output_format:
+        from google.protobuf.json_format import MessageToDict
+
+        return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
+    for line in render(response, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces):
+        cli.echo(line)
+
+
+async def _resolve_target(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:
+    """The object that the words name; without a name in it, all objects of a kind or of the namespace."""
+    if len(words) > 1 or (words and "/" in words[0]):
+        return reference(context, words)
+    namespace = context.current_namespace()
+    if not words:
+        return pb.ObjectRef(namespace=namespace)
+    try:
+        if not verb:  # 'db' or 'job' may be the name of both an object and a kind
+            return reference(context, [full_name(await resolve_object(client, words[0], namespace, LOOKUP_KINDS))])
+    except (errors.NotFound, errors.Forbidden):
+        pass
+    try:
+        kind = parse_requests(words)[0].kind
+    except (CtlError, UnknownKind):
+        if verb or missing_crd_hint(words[0]):
+            raise
+        route = await _find_gateway_object(client, words[0], namespace)
+        return reference(context, [route] if route else ["pod", words[0]])  # the pod may have been deleted
+    return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace if kind.namespaced else "")
+
+
+async def _find_gateway_object(client: Client, name: str, namespace: str) -> str:
+    """``TYPE/NAME`` of the route or the Gateway with this name; "" if there is none."""
+    from control.api.gateway import names
+
+    await discover_gateway_api(client)
+    installed = [resource for resource in (*names.ROUTES.values(), names.GATEWAYS) if resource in KNOWN.defined()]
+    with suppress(errors.NotFound, errors.Forbidden):
+        return full_name(await resolve_object(client, name, namespace, installed)) if installed else ""
+    return ""
+
+
+def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
+    """The lines of an explanation. The summary is not wrapped, so that the first line contains the cause."""
+    yield response.summary
+    names = [
+        f"{problem.object.kind.lower()}/{problem.object.name}"
+        + (f" -n {problem.object.namespace}" if with_namespaces and problem.object.namespace else "")
+        for problem in response.problems
+    ]
+    for name, problem in zip(names, response.problems, strict=True):
+        text = problem.summary.removeprefix(f"{problem.object.kind} {problem.object.name} ")
+        log = f" Last log line: {problem.last_line}" if problem.last_line not in text else ""
+        yield f"{name:{max(map(len, names))}}   {text}{log}"
+    if response.last_line not in response.summary:
+        yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)
+    for reason in response.reasons:
+        yield from _lines(reason, 0, width)
+    if names:
+        yield from ("", f"For reasons and next steps: ctl why {names[0]}")
+    if response.next:
+        yield ""
+        yield "Try next:"
+        for step in response.next:
+            yield f"  {step.command}"
+            yield from textwrap.wrap(step.purpose, width, initial_indent="      ", subsequent_indent="      ")
+
+
+def _lines(reason: pb.Reason, depth: int, width: int) -> Iterator[str]:
+    indent = "  " * depth
+    yield from textwrap.wrap(
+        reason.text, width, initial_indent=f"{indent}- ", subsequent_indent=f"{indent}  ", break_on_hyphens=False
+    )
+    for cause in reason.because:
+        yield from _lines(cause, depth + 1, width)

@@ -1,0 +1,1 @@
+"""Commands that manage objects declaratively, from files."""

@@ -1,0 +1,131 @@
+"""``ctl apply``: creates or updates objects from a file, and keeps fields that the file does not mention."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from control.api.serialization.documents import Manifest
+from control.client import Client, errors
+from control.commands.apply import apply_one, configuration_of, set_last_applied
+from ctl.client.context import Context
+from ctl.client.field_managers import SERVER_SIDE_MANAGER
+from ctl.client.objects.apply_migration import migrate
+from ctl.client.objects.manifests import apply_namespace, read_manifests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
+from ctl.verbs.common.bulk_write import write_each
+from ctl.verbs.common.prune import Deletion, prune_objects
+
+CONFLICT_HINT = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their
+owners, remove them from the file. To share ownership, set them to their current values."""
+
+
+async def apply(
+    context: Context,
+    client: Client,
+    files: Sequence[str],
+    recursive: bool,
+    dry_run: str,
+    output_format: str,
+    validate: str,
+    server_side: bool,
+    force_conflicts: bool,
+    subresource: str,
+    selector: str,
+    prune: bool,
+    everything: bool,
+    allowed: Sequence[str],
+    force: bool,
+    overwrite: bool,
+    **deletion: Any,
+) -> None:
+    """The full path of ``ctl.verbs.fastpath.apply``."""
+    if not files:
+        raise CtlError("must specify one of -f and -k")
+    if prune and bool(selector) == everything:
+        raise CtlError(
+            "cannot set --all and --selector at the same time"
+            if everything
+            else "all resources selected for prune without explicitly passing --all. To prune all resources, pass the "
+            "--all flag. If you did not mean to prune all resources, specify a label selector"
+        )
+    if subresource and not server_side:
+        raise CtlError("--subresource can only be specified for --server-side")
+    if force and (server_side or dry_run == "server"):
+        raise CtlError(f"--force cannot be used with {'--server-side' if server_side else '--dry-run=server'}")
+    if force_conflicts and not server_side:
+        raise CtlError("--force-conflicts only works with --server-side")
+    if everything:
+        refuse_with("--all", {"--selector": selector})
+    rules = Deletion(**deletion)
+    if prune:
+        refuse_with("--prune", {"--force": force})
+    else:
+        warn_ignored("without --prune", {"--all": everything, "--prune-allowlist": allowed})
+        warn_ignored("without --prune or --force", {} if force else rules.given_flags())
+    warn_ignored("with --server-side", {"--overwrite": server_side and not overwrite})
+    namespace, explicit = context.current_namespace(), context.namespace is not None
+    manifests = read_manifests(files, recursive, validate, selector)
+    if not manifests:
+        raise CtlError("no objects passed to apply")
+    applied: list[Any] = []
+
+    async def apply_manifest(manifest: Manifest) -> tuple[Any, str]:
+        apply_namespace(manifest.obj, namespace, explicit)
+        if server_side:
+            result = await apply_on_server(
+                client, manifest, dry_run, force_conflicts, context.field_manager, subresource
+            )
+        else:
+            try:
+                result = await apply_one(client, manifest, dry_run, overwrite=overwrite)
+            except (errors.Conflict, errors.Invalid):
+                if not force:
+                    raise
+                result = await _recreate(client, manifest, rules), "configured"
+        applied.append(result[0])
+        return result
+
+    await write_each(manifests, apply_manifest, output_format, dry_run)
+    if prune:
+        await prune_objects(client, applied, selector, allowed, explicit, dry_run, output_format, rules)
+
+
+async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
+    """Delete an object, create it again, and return the new one."""
+    obj = manifest.obj
+    await rules.delete(client, obj, waits=True)
+    obj.metadata.resourceVersion = ""
+    set_last_applied(obj, manifest.document)
+    return await client.create(obj)
+
+
+async def apply_on_server(
+    client: Client, manifest: Manifest, mode: str, force: bool, manager: str | None, subresource: str
+) -> tuple[Any, str]:
+    """Apply one object with server-side apply; returns the result and what was done. Raises CtlError if other managers
+    own any of its fields, unless ``force`` takes them over."""
+    if mode == "client":
+        raise CtlError("--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)")
+    obj = manifest.obj
+    configuration = configuration_of(obj, manifest.known_fields())
+    if not configuration["metadata"]["annotations"]:
+        del configuration["metadata"]["annotations"]
+    manager, dry_run = manager or SERVER_SIDE_MANAGER, mode == "server"
+
+    async def send() -> Any:
+        name, namespace = obj.metadata.name, obj.metadata.namespace
+        return await client.patch(
+            type(obj), name, configuration, namespace, "apply", subresource, manager, force, dry_run
+        )
+
+    try:
+        stored = await send()
+    except errors.Conflict as err:
+        raise CtlError(f"{err.message}\n{CONFLICT_HINT}") from err
+    try:
+        if not dry_run and not subresource and await migrate(client, stored, manager):
+            stored = await send()
+    except errors.ApiError as err:
+        cli.echo(f"Warning: the object was applied, but its migration from client-side apply failed: {err}", err=True)
+    return stored, "serverside-applied"

@@ -1,0 +1,155 @@
+"""``ctl diff``: shows what ``ctl apply`` would change, or what has changed between two points in time."""
+
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from difflib import unified_diff
+from typing import Any
+
+from control.api.kinds import by_message
+from control.api.serialization.documents import Manifest
+from control.api.serialization.encode import to_json, without_managed_fields
+from control.client import Client, errors
+from control.commands.apply import LAST_APPLIED, apply_one
+from ctl.client.command import cluster_command, filenames
+from ctl.client.context import Context
+from ctl.client.objects.manifests import apply_namespace, read_manifests
+from ctl.client.objects.output import to_yaml
+from ctl.client.objects.resources import format_name, one_object
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
+from ctl.verbs.manifests.apply import apply_on_server
+
+FAILED = 2
+"""The exit code for errors. Like diff, 1 means that there are differences."""
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
+@filenames
+@cli.option("--from", "start", default="", metavar="TIME", help="With TYPE/NAME: the earlier time, as for 'get --at'.")
+@cli.option("--to", "end", default="", metavar="TIME", help="With TYPE/NAME: the later time; default now.")
+@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
+@cli.option("--server-side", is_flag=True, help="Compare with the result of server-side apply.")
+@cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that other managers own.")
+@cli.option("--show-managed-fields", is_flag=True, help="Include managedFields in the diff.")
+async def diff(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    files: Sequence[str],
+    recursive: bool,
+    start: str,
+    end: str,
+    selector: str,
+    server_side: bool,
+    force_conflicts: bool,
+    show_managed_fields: bool,
+) -> None:
+    """Show what 'ctl apply' would change, or what has changed: 'ctl diff deployment/web --from 10m'.
+
+    Without --from, an object is compared with its version before the last change.
+    Exit code: 0 for no differences, 1 for differences, greater than 1 for an error.
+    """
+    if bool(words) == bool(files):
+        raise CtlError("must specify -f, or TYPE/NAME to see what has changed")
+    if files and (start or end):
+        raise CtlError("--from and --to compare versions of an object: specify it as TYPE/NAME")
+    if words:
+        refuse_with("TYPE/NAME", {"--selector": selector, "--server-side": server_side})
+    if force_conflicts and not server_side:
+        cli.echo("error: --force-conflicts only works with --server-side", err=True)
+        raise Failure(FAILED)
+    namespace, explicit = context.current_namespace(), context.namespace is not None
+    differs = False
+
+    async def dry_apply(manifest: Manifest) -> Any:
+        if server_side:
+            return (await apply_on_server(client, manifest, "server", force_conflicts, context.field_manager, ""))[0]
+        return (await apply_one(client, manifest, "server"))[0]
+
+    try:
+        for manifest in read_manifests(files, recursive, selector=selector) if files else ():
+            apply_namespace(manifest.obj, namespace, explicit)
+            for line in await _difference(client, manifest, dry_apply, show_managed_fields):
+                differs = True
+                cli.echo(line)
+        for line in await _diff_history(context, client, words, start, end, show_managed_fields) if words else ():
+            differs = True
+            cli.echo(line)
+    except (errors.ApiError, CtlError) as err:
+        cli.echo(str(err), err=True)
+        raise Failure(FAILED) from err
+    if differs:
+        raise Failure(1)
+
+
+async def _difference(
+    client: Client, manifest: Manifest, dry_apply: Callable[[Manifest], Awaitable[Any]], with_managers: bool
+) -> Iterator[str]:
+    obj = manifest.obj
+    kind, name = by_message(obj), obj.metadata.name
+    try:
+        before = _data(await client.get(type(obj), name, namespace=obj.metadata.namespace), with_managers)
+    except errors.NotFound:
+        before = {}
+    after = _data(await dry_apply(manifest), with_managers)
+    if kind.native == "Secret":
+        hide_values(before, after)
+    title = ".".join(filter(None, (kind.api_version.replace("/", "."), kind.kind, obj.metadata.namespace, name)))
+    return unified_diff(_lines(before), _lines(after), f"LIVE/{title}", f"MERGED/{title}", lineterm="")
+
+
+async def _diff_history(
+    context: Context, client: Client, words: Sequence[str], start: str, end: str, with_managers: bool
+) -> Iterator[str]:
+    """The changes to an object between two points in time."""
+    from datetime import datetime
+
+    from ctl.lib.parsing.timestamps import format_local, parse_moment
+    from ctl.verbs.insight.history import reference
+    from ctl.verbs.read.get import get_one
+    from protos.knarr import insight_pb2 as pb
+
+    kind, name = one_object(words)
+    ref, now = reference(context, words), datetime.now().astimezone()
+
+    async def state(text: str) -> tuple[dict[str, Any], str]:
+        moment = await client.moment(parse_moment(text, now))
+        try:
+            data = _data(await get_one(client, kind, ref.namespace, name, moment.resource_version), with_managers)
+        except errors.NotFound:
+            data = {}
+        return data, f"{format_name(kind, name)}\t{format_local(moment.time, now)} (version {moment.resource_version})"
+
+    if not start:
+        last = (await client.history(pb.HistoryRequest(object=ref, limit=1))).versions[0]
+        start = str(int(last.resource_version) - 1)
+    (before, old), (after, new) = await state(start), await state(end)
+    if kind.native == "Secret":
+        hide_values(before, after)
+    return unified_diff(_lines(before), _lines(after), old, new, lineterm="")
+
+
+def hide_values(before: dict[str, Any], after: dict[str, Any]) -> None:
+    """Mask the values of two states of a Secret, and mark only those that differ, like kubectl."""
+    old, new = before.get("data") or {}, after.get("data") or {}
+    for key in old.keys() | new.keys():
+        changes = key in old and key in new and old[key] != new[key]
+        for values, when in ((old, "before"), (new, "after")):
+            if key in values:
+                values[key] = f"*** ({when})" if changes else "***"
+
+
+def _data(obj: Any, with_managers: bool) -> dict[str, Any]:
+    """The object without the fields that every write changes."""
+    data = to_json(obj) if with_managers else without_managed_fields(obj)
+    data["metadata"].pop("resourceVersion", None)
+    annotations = data["metadata"].get("annotations", {})
+    annotations.pop(LAST_APPLIED, None)
+    if not annotations:
+        data["metadata"].pop("annotations", None)
+    return data
+
+
+def _lines(data: dict[str, Any]) -> list[str]:
+    return to_yaml(data).splitlines() if data else []

@@ -1,0 +1,87 @@
+"""``ctl replace``: replaces objects with those in a file."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from control.api.serialization.documents import Manifest
+from control.client import Client
+from control.commands.apply import LAST_APPLIED, set_last_applied
+from ctl.client.command import cluster_command, dry_run, filenames, output, save_config, validation
+from ctl.client.context import Context
+from ctl.client.objects.manifests import apply_namespace, read_manifests
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import deletion, refuse_with, warn_ignored
+from ctl.verbs.common.bulk_write import write_each
+from ctl.verbs.common.prune import Deletion
+from ctl.verbs.common.raw import send_raw
+from protos.k8s.autoscaling_v1_pb2 import Scale
+
+
+@cluster_command()
+@filenames
+@dry_run
+@output()
+@validation
+@save_config
+@cli.option("--force", is_flag=True, help="Delete and recreate the object, for fields that are immutable.")
+@cli.option("--subresource", type=cli.choice("status", "scale"), help="Replace only this subresource.")
+@cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
+@deletion
+async def replace(
+    context: Context,
+    client: Client,
+    files: Sequence[str],
+    recursive: bool,
+    dry_run: str,
+    output_format: str,
+    validate: str,
+    saves: bool,
+    force: bool,
+    subresource: str | None,
+    raw: str,
+    **deletion: Any,
+) -> None:
+    """Replace objects with those in a file. Fields that the file omits are removed or reset to their defaults."""
+    if not files:
+        raise CtlError("must specify one of -f and -k")
+    rules = Deletion(**deletion)
+    if force:
+        refuse_with("--force", {"--subresource": subresource, "--raw": raw})
+    elif rules.grace_period >= 0 or rules.timeout != Deletion.timeout:
+        raise CtlError("--grace-period and --timeout must have --force specified")
+    else:
+        warn_ignored("without --force", rules.given_flags())
+    if raw:
+        refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--subresource": subresource})
+        warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})
+        return send_raw(context, "PUT", raw, files)
+    if force and dry_run != "none":
+        raise CtlError("--dry-run can not be used when --force is set")
+    namespace, explicit = context.current_namespace(), context.namespace is not None
+
+    async def replace_one(manifest: Manifest) -> tuple[Any, str]:
+        obj = apply_namespace(manifest.obj, namespace, explicit)
+        if saves or LAST_APPLIED in obj.metadata.annotations:
+            set_last_applied(obj, manifest.document)
+        if force:
+            await rules.delete(client, obj, waits=True)
+            obj.metadata.resourceVersion = ""
+            return await client.create(obj), "replaced"
+        if dry_run == "client":
+            return obj, "replaced"
+        is_dry = dry_run == "server"
+        if subresource == "scale":
+            await client.update_scale(type(obj), _scale_of(obj), is_dry)
+            return obj, "replaced"
+        return await (client.update_status if subresource else client.update)(obj, is_dry), "replaced"
+
+    await write_each(read_manifests(files, recursive, validate), replace_one, output_format, dry_run)
+
+
+def _scale_of(obj: Any) -> Scale:
+    """A Scale with the desired replicas of a workload's manifest."""
+    scale = Scale()
+    scale.metadata.name, scale.metadata.namespace = obj.metadata.name, obj.metadata.namespace
+    scale.spec.replicas = obj.spec.replicas
+    return scale

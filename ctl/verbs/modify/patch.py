@@ -1,0 +1,79 @@
+"""``ctl patch``: changes fields of an object."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from control.client import Client
+from ctl.client.command import cluster_command, dry_run, filenames, output
+from ctl.client.context import Context
+from ctl.client.objects.targets import Target, find_targets
+from ctl.lib.console.text_files import read_text
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import local, refuse_with
+from ctl.verbs.common.bulk_write import write_each, write_local
+from ctl.verbs.common.local_patch import apply_patch, parse_patch
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME...")
+@filenames
+@cli.option("-p", "--patch", "text", metavar="JSON|YAML", help="The patch, in JSON or YAML.")
+@cli.option("--patch-file", type=cli.PATH, metavar="FILE", help="File with the patch.")
+@cli.option(
+    "--type",
+    "patch_type",
+    type=cli.choice("strategic", "merge", "json"),
+    help="Default strategic; merge for custom kinds, whose lists have no keys.",
+)
+@cli.option("--subresource", type=cli.choice("status", "scale", "resize"), help="Subresource to patch, such as status.")
+@dry_run
+@output()
+@local
+async def patch(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    text: str | None,
+    patch_file: Path | None,
+    patch_type: str | None,
+    subresource: str | None,
+    dry_run: str,
+    output_format: str,
+    local: bool,
+    **which: Any,
+) -> None:
+    """Change fields of an object: ctl patch rc kubia -p '{"spec":{"replicas":2}}'."""
+    if (text is None) == (patch_file is None):
+        raise CtlError("must specify one of -p and --patch-file")
+    patch_text = read_text(patch_file) if patch_file else str(text)
+    if local:
+        refuse_with("--local", {"TYPE or NAME": words, "--subresource": subresource})
+        return await write_local(
+            lambda obj: obj.CopyFrom(apply_patch(obj, patch_text, patch_type or "strategic")),
+            "patched",
+            output_format,
+            **which,
+        )
+
+    async def patch_target(target: Target) -> tuple[Any, str]:
+        form = patch_type or ("merge" if target.kind.custom else "strategic")
+        content = parse_patch(patch_text, form)
+        before = await client.get(target.kind.message, target.name, namespace=target.namespace)
+        if dry_run == "client":
+            return apply_patch(before, patch_text, form), "patched"
+        stored = await client.patch(
+            target.kind.message,
+            target.name,
+            content,
+            namespace=target.namespace,
+            patch_type=form,
+            subresource=subresource or "",
+            dry_run=dry_run == "server",
+        )
+        if subresource == "scale":  # the response is then a Scale
+            return before, "patched"
+        return stored, "patched (no change)" if stored == before else "patched"
+
+    await write_each(await find_targets(context, client, words, **which), patch_target, output_format, dry_run)

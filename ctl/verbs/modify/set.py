@@ -1,0 +1,315 @@
+"""``ctl set``: changes images, variables, resources and service accounts of workloads, and selectors of services."""
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from control.client import Client
+from ctl.client.command import cluster_command, dry_run, output
+from ctl.client.context import Context
+from ctl.client.objects.generators import parse_pairs
+from ctl.client.objects.resources import one_object
+from ctl.client.objects.targets import Target, find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import local, refuse_with, warn_ignored
+from ctl.verbs.common.bulk_write import write_each, write_local
+from ctl.verbs.common.update_retry import update
+from ctl.verbs.create.rbac import SUBJECTS, subjects_of
+from ctl.verbs.modify.label import split_changes
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.resource_pb2 import Quantity
+
+Containers = list[core.Container]
+
+
+def pod_spec_of(obj: Any) -> core.PodSpec:
+    """The pod spec of a pod, or in the template of a workload or CronJob. Raises CtlError."""
+    spec: Any = getattr(obj, "spec", None)
+    if hasattr(spec, "jobTemplate"):
+        spec = spec.jobTemplate.spec
+    if hasattr(spec, "template") and hasattr(spec.template, "spec"):
+        spec = spec.template.spec
+    if not hasattr(spec, "initContainers"):
+        raise CtlError(f"{obj.metadata.name} has no containers: specify a pod or a workload")
+    return spec
+
+
+def containers_of(obj: Any) -> Containers:
+    """The containers of ``pod_spec_of``, the ordinary ones first. Raises CtlError."""
+    spec = pod_spec_of(obj)
+    return [*spec.containers, *spec.initContainers]
+
+
+def select_containers(containers: Containers, name: str) -> Containers:
+    """The containers named ``name``; ``*`` means all. Raises CtlError."""
+    matches = [container for container in containers if name in ("*", container.name)]
+    if not matches:
+        raise CtlError(f'unable to find container named "{name}"; there are: {", ".join(c.name for c in containers)}')
+    return matches
+
+
+def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that select objects and the output format."""
+    return selection(dry_run(output()(local(function))))
+
+
+async def _update_each(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    edit: Callable[[Any], None],
+    done: str,
+    dry_run: str,
+    output_format: str,
+    local: bool,
+    **which: Any,
+) -> None:
+    """Call ``edit`` for each object that ``words`` and options select, and print ``done`` for those that changed."""
+    if local:
+        refuse_with("--local", {"TYPE or NAME": words})
+        return await write_local(edit, done, output_format, **which)
+
+    async def update_one(target: Target) -> tuple[Any, str]:
+        obj, changed = await update(client, target.kind, target.name, target.namespace, edit, dry_run)
+        return obj, done if changed else ""
+
+    await write_each(await find_targets(context, client, words, **which), update_one, output_format, dry_run)
+
+
+@cluster_command("image")
+@cli.argument("words", nargs=-1, metavar="TYPE/NAME... CONTAINER=IMAGE...")
+@target_options
+async def image(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
+    """Update container images: 'ctl set image deployment/web web=web:v2'; '*=web:v2' updates all containers."""
+    objects, changes = split_changes(words, has_files=bool(how["files"]))
+    if unset := [name for name, value in changes.items() if not value]:
+        raise CtlError(f'"{unset[0]}" needs an image: CONTAINER=IMAGE')
+
+    def edit(obj: Any) -> None:
+        for name, value in changes.items():
+            for container in select_containers(containers_of(obj), name):
+                container.image = str(value)
+
+    await _update_each(context, client, objects, edit, "image updated", **how)
+
+
+@cluster_command("env")
+@cli.argument("words", nargs=-1, metavar="TYPE/NAME... KEY=VALUE... KEY-...")
+@cli.option("-c", "--containers", "name", default="*", metavar="NAME", help="Container name; default all.")
+@cli.option("--from", "source", default="", metavar="TYPE/NAME", help="ConfigMap or secret to take variables from.")
+@cli.option("--keys", default="", metavar="KEY,...", help="With --from: keys to take, comma-separated; default all.")
+@cli.option("--prefix", default="", metavar="TEXT", help="Prefix for the names of the variables that are set.")
+@cli.option("--list", "shows", is_flag=True, help="List the variables.")
+@cli.option("--resolve", is_flag=True, help="With --list: resolve references to config maps and secrets.")
+@cli.option("-e", "--env", "more", multiple=True, metavar="KEY=VALUE", help="Variable to set; repeatable.")
+@cli.option("--overwrite/--no-overwrite", default=True, help="Overwrite existing variables (default).")
+@target_options
+async def env(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    name: str,
+    source: str,
+    keys: str,
+    prefix: str,
+    shows: bool,
+    resolve: bool,
+    more: Sequence[str],
+    overwrite: bool,
+    **how: Any,
+) -> None:
+    """Set variables (KEY=VALUE) or remove them (KEY-): 'ctl set env deployment/web LEVEL=debug OLD-'."""
+    warn_ignored("without --list", {"--resolve": resolve and not shows})
+    warn_ignored("without --from", {"--keys": keys and not source})
+    if shows:
+        refuse_with("--list", {"--from": source, "--env": more, "--output": how["output_format"]})
+        warn_ignored("with --list", {"--local": how["local"], "--prefix": prefix})
+        which = {key: value for key, value in how.items() if key not in ("dry_run", "output_format", "local")}
+        return await _list_env(client, await find_targets(context, client, words, **which), name, resolve)
+    objects, changes = split_changes(words, has_files=bool(how["files"]), may_be_none=bool(source or more))
+    changes |= parse_pairs(more, "--env")
+    added = [core.EnvVar(name=prefix + key, value=value) for key, value in changes.items() if value is not None]
+    added += await _variables_from(context, client, source, keys, prefix) if source else []
+    removed = {key for key, value in changes.items() if value is None}
+
+    def edit(obj: Any) -> None:
+        for container in select_containers(containers_of(obj), name):
+            present = {variable.name for variable in container.env}
+            if not overwrite and (duplicates := [variable.name for variable in added if variable.name in present]):
+                raise CtlError(f"'{duplicates[0]}' already has a value, and --overwrite is false")
+            variables = {variable.name: variable for variable in (*container.env, *added)}
+            container.ClearField("env")
+            container.env.extend(variable for key, variable in variables.items() if key not in removed)
+
+    await _update_each(context, client, objects, edit, "env updated", **how)
+
+
+async def _variables_from(context: Context, client: Client, source: str, keys: str, prefix: str) -> list[core.EnvVar]:
+    """Variables for the keys of a configmap or secret. Raises CtlError, ApiError."""
+    kind, name = one_object([source])
+    field = {"ConfigMap": "configMapKeyRef", "Secret": "secretKeyRef"}.get(kind.native)
+    if field is None:
+        raise CtlError("unsupported resource specified in --from")
+    obj = await client.get(kind.message, name, namespace=context.current_namespace())
+    selected, variables = keys.split(",") if keys else sorted(obj.data), []
+    for key in selected:
+        env_name = re.sub(r"\W", "_", key, flags=re.ASCII).upper()
+        if env_name != key:
+            cli.echo(f"Warning: key {key} transferred to {env_name}", err=True)
+        variable = core.EnvVar(name=prefix + env_name)
+        reference = getattr(variable.valueFrom, field)
+        reference.key, reference.localObjectReference.name = key, name
+        variables.append(variable)
+    return variables
+
+
+async def _list_env(client: Client, targets: Sequence[Target], name: str, resolve: bool) -> None:
+    for target in targets:
+        obj = await client.get(target.kind.message, target.name, namespace=target.namespace)
+        for container in select_containers(containers_of(obj), name):
+            cli.echo(f"# {target.kind.kind} {target.name}, container {container.name}")
+            for variable in container.env:
+                value = await _resolve_value(client, variable, target.namespace) if resolve else None
+                cli.echo(_describe_variable(variable) if value is None else f"{variable.name}={value}")
+
+
+async def _resolve_value(client: Client, variable: core.EnvVar, namespace: str) -> str | None:
+    """The value that a variable has from a config map or secret; None if it is from neither."""
+    origin = variable.valueFrom
+    if origin.configMapKeyRef.key:
+        settings = await client.get(core.ConfigMap, origin.configMapKeyRef.localObjectReference.name, namespace)
+        return settings.data.get(origin.configMapKeyRef.key)
+    if origin.secretKeyRef.key:
+        secret = await client.get(core.Secret, origin.secretKeyRef.localObjectReference.name, namespace)
+        return secret.data[origin.secretKeyRef.key].decode(errors="replace")
+    return None
+
+
+def _describe_variable(variable: core.EnvVar) -> str:
+    """A variable in shell syntax, or a comment about the source of its value."""
+    origin = variable.valueFrom
+    for source, reference in (("configmap", origin.configMapKeyRef), ("secret", origin.secretKeyRef)):
+        if reference.key:
+            return f"# {variable.name} from {source} {reference.localObjectReference.name}, key {reference.key}"
+    if origin.fieldRef.fieldPath:
+        return f"# {variable.name} from field path {origin.fieldRef.fieldPath}"
+    if variable.HasField("valueFrom"):
+        return f"# {variable.name} from elsewhere"
+    return f"{variable.name}={variable.value}"
+
+
+@cluster_command("resources")
+@cli.argument("words", nargs=-1, metavar="TYPE/NAME...")
+@cli.option("-c", "--containers", "name", default="*", metavar="NAME", help="Container name; default all.")
+@cli.option(
+    "--limits",
+    default="",
+    metavar="cpu=200m,memory=512Mi",
+    help="Resource limits, such as cpu=1,memory=1Gi; 0 removes a limit.",
+)
+@cli.option(
+    "--requests",
+    default="",
+    metavar="cpu=200m,memory=512Mi",
+    help="Resource requests, such as cpu=100m; 0 removes a request.",
+)
+@target_options
+async def resources(
+    context: Context, client: Client, words: Sequence[str], name: str, limits: str, requests: str, **how: Any
+) -> None:
+    """Change limits and requests: 'ctl set resources deployment/web --limits=memory=512Mi'."""
+    if not (limits or requests):
+        raise CtlError("you must specify an update to requests or limits (in the form of --requests/--limits)")
+    updates = {"limits": parse_pairs([limits], "--limits"), "requests": parse_pairs([requests], "--requests")}
+
+    def edit(obj: Any) -> None:
+        for container in select_containers(containers_of(obj), name):
+            for field, amounts in updates.items():
+                present = getattr(container.resources, field)
+                for resource, amount in amounts.items():
+                    if amount == "0":
+                        present.pop(resource, None)
+                    else:
+                        present[resource].CopyFrom(Quantity(string=amount))
+
+    await _update_each(context, client, words, edit, "resource requirements updated", **how)
+
+
+@cluster_command("serviceaccount")
+@cli.argument("words", nargs=-1, metavar="TYPE/NAME... ACCOUNT")
+@target_options
+async def service_account(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
+    """Update the service account of pods: 'ctl set serviceaccount deployment/web robot'."""
+    objects, account = _last(words, "a service account")
+
+    def edit(obj: Any) -> None:
+        spec = pod_spec_of(obj)
+        spec.serviceAccountName = spec.serviceAccount = account
+
+    await _update_each(context, client, objects, edit, "serviceaccount updated", **how)
+
+
+@cluster_command("selector")
+@cli.argument("words", nargs=-1, metavar="service/NAME... KEY=VALUE,...")
+@target_options
+async def selector(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
+    """Update the selector of a service: 'ctl set selector service/web app=web,tier=front'."""
+    objects, text = _last(words, "a selector")
+    labels = parse_pairs(text.split(","), "selector")
+
+    def edit(obj: Any) -> None:
+        if not isinstance(obj, core.Service):
+            raise CtlError("setting a selector is only supported for Services")
+        obj.spec.selector.clear()
+        obj.spec.selector.update(labels)
+
+    await _update_each(context, client, objects, edit, "selector updated", **how)
+
+
+@cluster_command("subject")
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@SUBJECTS[0]
+@SUBJECTS[1]
+@SUBJECTS[2]
+@target_options
+async def subject(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    users: Sequence[str],
+    groups: Sequence[str],
+    accounts: Sequence[str],
+    **how: Any,
+) -> None:
+    """Add subjects to a role binding: 'ctl set subject rolebinding/read --user=ann --group=staff'."""
+    added = subjects_of(users, groups, accounts)
+    if not added:
+        raise CtlError("you must specify at least one value of user, group or serviceaccount")
+
+    def edit(obj: Any) -> None:
+        if not hasattr(obj, "subjects"):
+            raise CtlError("setting subject is only supported for RoleBinding/ClusterRoleBinding")
+        obj.subjects.extend(item for item in added if item not in obj.subjects)
+
+    await _update_each(context, client, words, edit, "subjects updated", **how)
+
+
+def _last(words: Sequence[str], what: str) -> tuple[Sequence[str], str]:
+    if not words:
+        raise CtlError(f"{what} is required")
+    return words[:-1], words[-1]
+
+
+set_ = cli.Group(
+    "Update the image, environment, resources or service account of a workload, or the selector of a service.",
+    {
+        "image": image,
+        "env": env,
+        "resources": resources,
+        "selector": selector,
+        "serviceaccount": service_account,
+        "subject": subject,
+    },
+    aliases={"sa": "serviceaccount"},
+)

@@ -1,0 +1,81 @@
+"""``ctl drain``: removes the pods of a node for maintenance, and respects their disruption budgets."""
+
+import asyncio
+from collections.abc import Sequence
+
+from control.client import Client
+from ctl.client.command import cluster_command, dry_run
+from ctl.client.context import Context
+from ctl.client.objects.nodes import (
+    Removal,
+    Rules,
+    drain_node,
+    set_unschedulable,
+)
+from ctl.client.objects.output import dry_run_note
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.verbs.nodes.cordon import SELECTOR, select_nodes
+
+
+@cluster_command(in_loop=True)
+@cli.argument("nodes", nargs=-1, metavar="NODE...")
+@SELECTOR
+@cli.option("--force", is_flag=True, help="Also evict pods without a controller.")
+@cli.option("--ignore-daemonsets", is_flag=True, help="Ignore the pods of DaemonSets.")
+@cli.option("--delete-emptydir-data", is_flag=True, help="Also evict pods with emptyDir volumes, whose data is lost.")
+@cli.option(
+    "--grace-period",
+    type=int,
+    default=-1,
+    metavar="S",
+    help="Seconds that pods get to terminate; default each pod's own.",
+)
+@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
+@cli.option("--pod-selector", default="", metavar="LABELS", help="Label selector of the pods to evict.")
+@cli.option("--disable-eviction", is_flag=True, help="Delete pods, ignoring disruption budgets.")
+@cli.option(
+    "--skip-wait-for-delete-timeout",
+    "patience_s",
+    type=int,
+    default=0,
+    metavar="S",
+    help="Do not wait for pods that have been terminating for longer than this; 0: wait for all.",
+)
+@dry_run
+async def drain(
+    context: Context,
+    client: Client,
+    nodes: Sequence[str],
+    selector: str,
+    force: bool,
+    ignore_daemonsets: bool,
+    delete_emptydir_data: bool,
+    grace_period: int,
+    timeout: str,
+    pod_selector: str,
+    disable_eviction: bool,
+    patience_s: int,
+    dry_run: str,
+) -> None:
+    """Drain nodes for maintenance: cordon them and evict their pods. 'ctl uncordon' makes them schedulable again."""
+    names = await select_nodes(client, nodes, selector)
+    await set_unschedulable(client, names, True, dry_run)
+    rules = Rules(force, ignore_daemonsets, delete_emptydir_data)
+    removal = Removal(client, None if grace_period < 0 else grace_period, disable_eviction, patience_s, dry_run)
+    failed = []
+    for name in names:
+        try:
+            async with asyncio.timeout(parse_duration(timeout) or None):
+                await drain_node(client, name, pod_selector, rules, removal)
+        except TimeoutError:
+            failed.append(name)
+            cli.echo(f'error: unable to drain node "{name}": pods still remain after {timeout}', err=True)
+        except CtlError as err:
+            failed.append(name)
+            cli.echo(f'error: unable to drain node "{name}": {err}', err=True)
+        else:
+            cli.echo(f"node/{name} drained{dry_run_note(dry_run)}")
+    if failed:
+        raise Failure(1)

@@ -1,0 +1,1 @@
+"""Commands that display objects and their schemas."""

@@ -1,0 +1,1 @@
+"""Commands that run, expose, scale and roll out workloads."""

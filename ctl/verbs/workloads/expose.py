@@ -1,0 +1,101 @@
+"""``ctl expose``: creates a service for the pods of a controller, pod or service."""
+
+from collections.abc import Sequence
+
+from control.client import Client
+from control.commands.apply import set_last_applied
+from ctl.client.command import cluster_command, dry_run, filenames, output, save_config
+from ctl.client.context import Context
+from ctl.client.objects.generators import SERVICE_TYPES, parse_pairs, service
+from ctl.client.objects.manifests import apply_namespace, read_objects
+from ctl.client.objects.output import dry_run_note, echo_objects, parse_output
+from ctl.client.objects.resources import one_object
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.verbs.workloads.run import apply_patch, override_options
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@cli.option("--name", default="", help="Name of the service; default the object's.")
+@cli.option("--type", "type_", type=cli.choice(*SERVICE_TYPES), help="Type of the service; default ClusterIP.")
+@cli.option("--port", "ports", type=int, multiple=True, metavar="N", help="Port of the service; default the object's.")
+@cli.option(
+    "--target-port", default="", metavar="PORT", help="Port of the pods, by number or name; default the same port."
+)
+@cli.option("--protocol", type=cli.choice("TCP", "UDP", "SCTP"), help="Protocol; default TCP.")
+@cli.option(
+    "--selector",
+    "selector",
+    default="",
+    metavar="KEY=VALUE,...",
+    help="Label selector of the pods; default the object's.",
+)
+@cli.option("-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the service; default the object's.")
+@cli.option("--cluster-ip", default="", metavar="IP", help="Cluster IP; None for a headless service.")
+@cli.option("--external-ip", default="", metavar="IP", help="Additional service address that is routed to a node.")
+@cli.option("--load-balancer-ip", default="", metavar="IP", help="Address of the load balancer.")
+@cli.option("--session-affinity", type=cli.choice("None", "ClientIP"), help="ClientIP sends a client to the same pod.")
+@override_options
+@filenames
+@save_config
+@dry_run
+@output()
+async def expose(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    name: str,
+    type_: str | None,
+    ports: Sequence[int],
+    target_port: str,
+    protocol: str | None,
+    selector: str,
+    labels: Sequence[str],
+    dry_run: str,
+    output_format: str,
+    cluster_ip: str,
+    external_ip: str,
+    load_balancer_ip: str,
+    session_affinity: str | None,
+    overrides: str,
+    override_type: str,
+    files: Sequence[str],
+    recursive: bool,
+    saves: bool,
+) -> None:
+    """Expose an object as a new service: 'ctl expose rc kubia --type=LoadBalancer --name=kubia-http'."""
+    namespace = context.current_namespace()
+    if files:
+        obj, *others = read_objects(files, recursive)
+        if others or words:
+            raise CtlError("specify exactly one object, as TYPE NAME, TYPE/NAME or a file with one object")
+        namespace = apply_namespace(obj, namespace, context.namespace is not None).metadata.namespace or namespace
+        object_name = obj.metadata.name
+    else:
+        kind, object_name = one_object(words)
+        obj = await client.get(kind.message, object_name, namespace=namespace if kind.namespaced else "")
+    new_service = service(
+        obj,
+        name or object_name,
+        type_ or "",
+        ports,
+        target_port,
+        protocol or "",
+        parse_pairs([selector], "--selector") if selector else None,
+        parse_pairs(labels, "--labels") or None,
+    )
+    fields = {"clusterIP": cluster_ip, "loadBalancerIP": load_balancer_ip, "sessionAffinity": session_affinity}
+    for field, value in fields.items():
+        if value:
+            setattr(new_service.spec, field, value)
+    if external_ip:
+        new_service.spec.externalIPs.append(external_ip)
+    if overrides:
+        new_service = apply_patch(new_service, overrides, override_type)
+    if saves:
+        set_last_applied(new_service)
+    if dry_run != "client" or context.namespace is not None:
+        apply_namespace(new_service, namespace, context.namespace is not None)
+    stored = new_service if dry_run == "client" else await client.create(new_service, dry_run=dry_run == "server")
+    cli.echo(echo_objects(parse_output(output_format), [stored], "exposed", dry_run_note(dry_run)), nl=False)

@@ -1,0 +1,334 @@
+"""``ctl rollout``: shows, restarts, pauses and undoes rollouts of a workload."""
+
+from collections.abc import Callable, Sequence
+from contextlib import aclosing
+from datetime import UTC, datetime
+from typing import Any
+
+from control.api.codec import from_json, to_json
+from control.api.describers.workload import template
+from control.api.kind import label_of
+from control.api.kinds import Kind, by_name
+from control.client import Client, errors
+from control.commands.listing import list_all
+from ctl.client.command import cluster_command, dry_run, output, resolve_files
+from ctl.client.context import Context
+from ctl.client.objects.output import format_objects, parse_output
+from ctl.client.objects.resources import format_name
+from ctl.client.objects.targets import find_targets, selection
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.durations import parse_duration
+from ctl.lib.printing import tabwriter
+from ctl.verbs.common.bulk_write import write_each
+from ctl.verbs.common.pods import selector_text
+from ctl.verbs.workloads.rollout_status import progress
+from protos.k8s import core_v1_pb2 as core
+
+REVISION = "deployment.kubernetes.io/revision"
+CHANGE_CAUSE = "kubernetes.io/change-cause"
+RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
+PRESERVED_ANNOTATIONS = (
+    REVISION,
+    "deployment.kubernetes.io/desired-replicas",
+    "kubectl.kubernetes.io/last-applied-configuration",
+)
+"""Annotations of the controller and of apply, which an undo does not change."""
+POD_TEMPLATE_HASH = "pod-template-hash"
+TEMPLATED = ("Deployment", "DaemonSet", "StatefulSet")
+
+
+def _check(kind: Kind, kinds: Sequence[str]) -> None:
+    if kind.native not in kinds:
+        raise CtlError(f"{label_of(kind)} does not support this rollout command: specify a {', '.join(kinds).lower()}")
+
+
+async def _objects(
+    context: Context, client: Client, words: Sequence[str], kinds: Sequence[str], **which: Any
+) -> list[tuple[Kind, Any]]:
+    """The objects that words and options select; a TYPE without names means all in the namespace. Raises CtlError for
+    an object of none of ``kinds``."""
+    has_more = which["files"] or which["selector"] or which["field_selector"]
+    if words and not has_more and "/" not in words[0] and not words[1:]:
+        which["everything"] = True
+    targets = await find_targets(context, client, words, **which)
+    for target in targets:
+        _check(target.kind, kinds)
+    return [(target.kind, await client.get(target.kind.message, target.name, target.namespace)) for target in targets]
+
+
+def _write_options(function: Any) -> Any:
+    """Add the options of the commands that change workloads."""
+    return selection(dry_run(output()(function)))
+
+
+async def _patch_each(
+    client: Client,
+    targets: Sequence[tuple[Kind, Any]],
+    patch_of: Callable[[Any], dict[str, Any]],
+    done: str,
+    dry_run: str,
+    output_format: str,
+) -> None:
+    """Send each object the patch that ``patch_of`` returns for it. ``patch_of`` may raise CtlError instead."""
+
+    async def patch_one(pair: tuple[Kind, Any]) -> tuple[Any, str]:
+        kind, obj = pair
+        patch = patch_of(obj)
+        if dry_run == "client":
+            return obj, done
+        name, namespace = obj.metadata.name, obj.metadata.namespace
+        return await client.patch(kind.message, name, patch, namespace, dry_run=dry_run == "server"), done
+
+    await write_each(targets, patch_one, output_format, dry_run)
+
+
+# --- status --------------------------------------------------------------------------------------------------------
+
+
+@cli.command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@selection
+@cli.option("-w", "--watch/--no-watch", default=True, help="Wait until the rollout is complete (default).")
+@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
+@cli.option("--revision", type=int, default=0, metavar="N", help="Fail if the workload has another revision.")
+def status(
+    context: Context,
+    words: Sequence[str],
+    watch: bool,
+    timeout: str,
+    revision: int,
+    files: Sequence[str],
+    kustomization: str,
+    **which: Any,
+) -> None:
+    """Show the status of a rollout, and wait until it completes."""
+    import asyncio
+
+    seconds = parse_duration(timeout)
+
+    async def follow() -> None:
+        async with context.client() as client:
+            sources = resolve_files(files, kustomization)
+            targets = await _objects(context, client, words, TEMPLATED, files=sources, **which)
+            try:
+                async with asyncio.timeout(seconds or None):
+                    for _, obj in targets:
+                        if revision and revision_of(obj) != revision:
+                            now = f"the running revision ({revision_of(obj)})"
+                            raise CtlError(f"desired revision ({revision}) is different from {now}")
+                        await _follow(client, obj, watch)
+            except TimeoutError:
+                raise CtlError("timed out waiting for the condition") from None
+
+    asyncio.run(follow())
+
+
+async def _follow(client: Client, obj: Any, watch: bool) -> None:
+    text, is_complete = progress(obj)
+    cli.echo(text)
+    version, fields = obj.metadata.resourceVersion, f"metadata.name={obj.metadata.name}"
+    while watch and not is_complete:
+        events = client.watch(type(obj), obj.metadata.namespace, field_selector=fields, resource_version=version)
+        try:
+            async with aclosing(events) as changes:
+                async for change in changes:
+                    version = change.resource_version or version
+                    if change.type == "DELETED":
+                        raise CtlError("object has been deleted")
+                    if change.type == "BOOKMARK":
+                        continue
+                    before, (text, is_complete) = text, progress(change.object)
+                    if text != before:
+                        cli.echo(text)
+                    if is_complete:
+                        return
+        except errors.Expired:
+            version = ""
+
+
+# --- changing ------------------------------------------------------------------------------------------------------
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE [NAME...]")
+@_write_options
+async def restart(
+    context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
+) -> None:
+    """Restart the pods of workloads with a rolling update. A TYPE without names selects all in the namespace."""
+    now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+    def patch_of(obj: Any) -> dict[str, Any]:
+        if getattr(obj.spec, "paused", False):
+            raise CtlError(
+                f'deployments.apps "{obj.metadata.name}" can\'t restart paused deployment (run rollout resume first)'
+            )
+        return {"spec": {"template": {"metadata": {"annotations": {RESTARTED_AT: now}}}}}
+
+    targets = await _objects(context, client, words, TEMPLATED, **which)
+    await _patch_each(client, targets, patch_of, "restarted", dry_run, output_format)
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@_write_options
+async def pause(
+    context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
+) -> None:
+    """Pause a rollout. Changes to the pod template take effect after 'ctl rollout resume'."""
+
+    def patch_of(obj: Any) -> dict[str, Any]:
+        if obj.spec.paused:
+            raise CtlError(f'deployments.apps "{obj.metadata.name}" is already paused')
+        return {"spec": {"paused": True}}
+
+    targets = await _objects(context, client, words, ["Deployment"], **which)
+    await _patch_each(client, targets, patch_of, "paused", dry_run, output_format)
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@_write_options
+async def resume(
+    context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
+) -> None:
+    """Resume a paused rollout."""
+
+    def patch_of(obj: Any) -> dict[str, Any]:
+        if not obj.spec.paused:
+            raise CtlError(f'deployments.apps "{obj.metadata.name}" is not paused')
+        return {"spec": {"paused": None}}
+
+    targets = await _objects(context, client, words, ["Deployment"], **which)
+    await _patch_each(client, targets, patch_of, "resumed", dry_run, output_format)
+
+
+# --- history -------------------------------------------------------------------------------------------------------
+
+
+def revision_of(obj: Any) -> int:
+    """The revision number of a ReplicaSet or ControllerRevision; 0 if it has none."""
+    if obj.DESCRIPTOR.name == "ControllerRevision":
+        return int(obj.revision)
+    text = obj.metadata.annotations.get(REVISION, "")
+    return int(text) if text.isdigit() else 0
+
+
+def template_in(revision: Any) -> Any:
+    """The pod template in a ReplicaSet or ControllerRevision, as it was in the workload."""
+    data = to_json(revision)
+    template = data.get("data", data)["spec"]["template"]
+    template.pop("$patch", None)
+    template["metadata"].get("labels", {}).pop(POD_TEMPLATE_HASH, None)
+    return template
+
+
+def annotations_with(revision: Any, deployment: Any) -> dict[str, str]:
+    """The deployment's annotations after an undo: those of the old ReplicaSet, including the change cause."""
+    then, now = revision.metadata.annotations, deployment.metadata.annotations
+    preserved = {key: now[key] for key in PRESERVED_ANNOTATIONS if key in now}
+    return preserved | {key: value for key, value in then.items() if key not in PRESERVED_ANNOTATIONS}
+
+
+async def _revisions(client: Client, obj: Any) -> dict[int, Any]:
+    """The objects that store the workload's templates, by revision: ReplicaSets for a Deployment, else
+    ControllerRevisions."""
+    revision_kind = by_name("replicasets" if obj.DESCRIPTOR.name == "Deployment" else "controllerrevisions")
+    candidates = await list_all(client, revision_kind, obj.metadata.namespace, selector_text(obj))
+    owned = [
+        revision for revision in candidates if any(o.uid == obj.metadata.uid for o in revision.metadata.ownerReferences)
+    ]
+    return {revision_of(revision): revision for revision in owned if revision_of(revision)}
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@selection
+@cli.option("--revision", type=int, default=0, metavar="N", help="Show the pod template of this revision.")
+@output()
+async def history(
+    context: Context, client: Client, words: Sequence[str], revision: int, output_format: str, **which: Any
+) -> None:
+    """List a workload's revisions."""
+    form = parse_output(output_format)
+    for kind, obj in await _objects(context, client, words, TEMPLATED, **which):
+        revisions = await _revisions(client, obj)
+        if revision and revision not in revisions:
+            raise CtlError("unable to find the specified revision")
+        if form.form:
+            for number in [revision] if revision else sorted(revisions):
+                cli.echo(format_objects(form, [revisions[number]], as_list=False), nl=False, raw=True)
+        elif revision:
+            cli.echo(f"{format_name(kind, obj.metadata.name)} with revision #{revision}")
+            cli.echo(
+                tabwriter.layout(template(from_json(template_in(revisions[revision]), core.PodTemplateSpec))), nl=False
+            )
+        else:
+            _list(format_name(kind, obj.metadata.name), revisions)
+
+
+def _list(name: str, revisions: dict[int, Any]) -> None:
+    causes = {
+        number: revisions[number].metadata.annotations.get(CHANGE_CAUSE, "<none>") for number in sorted(revisions)
+    }
+    cli.echo(f"{name} ")
+    if not causes:
+        return cli.echo("No rollout history found.")
+    cli.echo(tabwriter.layout(["REVISION\tCHANGE-CAUSE", *(f"{number}\t{cause}" for number, cause in causes.items())]))
+
+
+@cluster_command()
+@cli.argument("words", nargs=-1, metavar="TYPE NAME")
+@_write_options
+@cli.option("--to-revision", type=int, default=0, metavar="N", help="Revision to return to; default the previous one.")
+async def undo(
+    context: Context,
+    client: Client,
+    words: Sequence[str],
+    to_revision: int,
+    dry_run: str,
+    output_format: str,
+    **which: Any,
+) -> None:
+    """Roll back to an earlier revision."""
+
+    async def undo_one(pair: tuple[Kind, Any]) -> tuple[Any, str]:
+        return await _undo(client, *pair, to_revision, dry_run)
+
+    await write_each(await _objects(context, client, words, TEMPLATED, **which), undo_one, output_format, dry_run)
+
+
+async def _undo(client: Client, kind: Kind, obj: Any, to_revision: int, dry_run: str) -> tuple[Any, str]:
+    """Returns the workload, and what was done."""
+    if getattr(obj.spec, "paused", False):
+        raise CtlError(
+            "you cannot rollback a paused deployment; resume it first with 'ctl rollout resume' and try again"
+        )
+    target = _target(kind, await _revisions(client, obj), to_revision)
+    template = template_in(target)
+    if template == to_json(obj)["spec"]["template"]:
+        return obj, f"skipped rollback (current template already matches revision {revision_of(target)})"
+    if dry_run == "client":
+        return obj, "rolled back"
+    patch = [{"op": "replace", "path": "/spec/template", "value": template}]
+    if kind.native == "Deployment":
+        patch.append({"op": "add", "path": "/metadata/annotations", "value": annotations_with(target, obj)})
+    name, namespace, is_dry = obj.metadata.name, obj.metadata.namespace, dry_run == "server"
+    return await client.patch(kind.message, name, patch, namespace, "json", dry_run=is_dry), "rolled back"
+
+
+def _target(kind: Kind, revisions: dict[int, Any], number: int) -> Any:
+    if number:
+        if number not in revisions:
+            raise CtlError(f"unable to find specified revision {number} in history")
+        return revisions[number]
+    if len(revisions) < 2:
+        raise CtlError(f"no rollout history found for {kind.singular}")
+    return revisions[sorted(revisions)[-2]]
+
+
+rollout = cli.Group(
+    "Watch, restart, pause and undo rollouts.",
+    {command.name: command for command in (status, restart, pause, resume, history, undo)},
+)

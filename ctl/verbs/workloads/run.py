@@ -1,0 +1,135 @@
+"""``ctl run``: runs an image with a ReplicationController, or as one pod."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from control.client import Client
+from ctl.client.command import dry_run, output, run_in_loop, save_config
+from ctl.client.context import Context
+from ctl.client.objects.generators import check_name, container, parse_pairs, pod, replication_controller, service
+from ctl.client.objects.manifests import apply_namespace
+from ctl.lib.errors import CtlError, Failure
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import warn_ignored
+from ctl.verbs.common.local_patch import apply_patch
+from ctl.verbs.create.common import create_objects
+
+
+def override_options(function: Any) -> Any:
+    """Add ``--overrides`` and ``--override-type``."""
+    kind = cli.option(
+        "--override-type", type=cli.choice("merge", "strategic", "json"), default="merge", show_default=True
+    )
+    return cli.option("--overrides", default="", metavar="JSON", help="Patch for the generated object.")(kind(function))
+
+
+@cli.command()
+@cli.argument("name")
+@cli.argument("arguments", nargs=-1, metavar="[-- ARGUMENT...]")
+@cli.option("--image", required=True, metavar="IMAGE", help="Image to run.")
+@cli.option("--port", type=int, metavar="N", help="Port that the container exposes.")
+@cli.option("--replicas", type=int, default=1, show_default=True, metavar="N", help="Number of replicas.")
+@cli.option("--restart", type=cli.choice("Always", "OnFailure", "Never"), default="Always", show_default=True)
+@cli.option("--env", multiple=True, metavar="KEY=VALUE", help="Environment variable, as NAME=VALUE; repeatable.")
+@cli.option("-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the pods; default run=NAME.")
+@cli.option(
+    "--command",
+    "as_command",
+    is_flag=True,
+    help="Use the arguments as the command, instead of the image's entrypoint.",
+)
+@cli.option("--image-pull-policy", "pull_policy", type=cli.choice("Always", "IfNotPresent", "Never"))
+@cli.option("-i", "--stdin", "interactive", is_flag=True, help="Keep stdin open, and attach to the container.")
+@cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the container.")
+@override_options
+@cli.option("--rm", "remove", is_flag=True, help="With -i: delete the pod afterwards, and exit with its code.")
+@cli.option("--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i).")
+@cli.option("--annotations", multiple=True, metavar="KEY=VALUE", help="Annotation of the object; repeatable.")
+@cli.option("--privileged", is_flag=True, help="Run the container in privileged mode.")
+@cli.option("--expose", "exposes", is_flag=True, help="Also create a service for --port.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
+@save_config
+@dry_run
+@output()
+def run(
+    context: Context,
+    name: str,
+    arguments: Sequence[str],
+    image: str,
+    port: int | None,
+    replicas: int,
+    restart: str,
+    env: Sequence[str],
+    labels: Sequence[str],
+    as_command: bool,
+    pull_policy: str | None,
+    interactive: bool,
+    tty: bool,
+    overrides: str,
+    override_type: str,
+    remove: bool,
+    dry_run: str,
+    output_format: str,
+    attach: bool | None,
+    annotations: Sequence[str],
+    privileged: bool,
+    exposes: bool,
+    quiet: bool,
+    saves: bool,
+) -> None:
+    """Run IMAGE as a ReplicationController with --replicas pods, or as a single pod with --restart=Never, OnFailure or
+    -i. Arguments after -- are passed to the container."""
+    attaches = interactive if attach is None else attach
+    single = restart != "Always" or interactive or tty or attaches
+    check_name(name, "pod" if single else "replicationcontroller")
+    main_container = container(
+        name, image, port, parse_pairs(env, "--env"), arguments, as_command, pull_policy or "", interactive, tty
+    )
+    if privileged:
+        main_container.securityContext.privileged = True
+    if exposes and port is None:
+        raise CtlError("--port must be set when exposing a service")
+    if remove and not attaches:
+        raise CtlError("--rm should only be used for attached containers")
+    pod_labels = parse_pairs(labels, "--labels")
+    if single and replicas != 1:
+        raise CtlError("--replicas needs --restart=Always and no terminal: otherwise a single pod is created")
+    obj: Any = (
+        pod(name, main_container, restart, pod_labels)
+        if single
+        else replication_controller(name, main_container, replicas, pod_labels)
+    )
+    obj.metadata.annotations.update(parse_pairs(annotations, "--annotations"))
+    if overrides:
+        obj = apply_patch(obj, overrides, override_type)
+    if exposes:
+        exposed = service(obj, name, labels=pod_labels)
+        if not pod_labels:
+            exposed.metadata.labels.clear()
+        create_objects(context, [exposed], dry_run, output_format, saves)
+    if attaches and dry_run == "none":
+        warn_ignored("for attached containers", {"--output": output_format, "--save-config": saves})
+        apply_namespace(obj, context.current_namespace(), context.namespace is not None)
+        run_in_loop(context, lambda client: _create_and_attach(client, obj, interactive, tty, remove, quiet))
+    else:
+        create_objects(context, [obj], dry_run, output_format, saves)
+
+
+async def _create_and_attach(client: Client, obj: Any, stdin: bool, tty: bool, remove: bool, quiet: bool) -> None:
+    import asyncio
+
+    from ctl.lib.console.streams import wait_until_running
+    from ctl.verbs.containers.attach_session import attach_or_print_log
+
+    creation = asyncio.ensure_future(client.create(obj))
+    try:
+        running = await wait_until_running(client, await asyncio.shield(creation))
+        code = await attach_or_print_log(client, running, running.spec.containers[0].name, stdin=stdin, tty=tty)
+    finally:
+        if remove:
+            stored = await creation  # an interrupt may have come before the response
+            await client.delete(type(stored), stored.metadata.name, namespace=stored.metadata.namespace)
+            if not quiet:
+                cli.echo(f'pod "{stored.metadata.name}" deleted')
+    if code:
+        raise Failure(code)
