@@ -21,10 +21,11 @@ from ctl.local.host.clients import api_servers, client_of, kubelet_of, other_nod
 from ctl.local.host.converge import Reporter, missing
 from ctl.local.membership.members import IF_MOVED
 from ctl.local.state import addresses
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings, resolve_settings
+from ctl.local.state.settings import read_settings, resolve_settings
 from knarr.files import replace_file
 
 TIMEOUT_S = 10.0
@@ -33,31 +34,33 @@ GRACE_S = 2.0
 """How long a component may take to exit. Its connections from the old address would never drain."""
 
 
-def stop_outdated_components(layout: Layout, settings: Settings, report: Reporter) -> None:
+def stop_outdated_components(cluster: LocalCluster, report: Reporter) -> None:
     """Stop the components that run with another address or range than ``settings`` have.
 
     Raises LabError before it stops any, if the host has no address or other settings also differ.
     """
+    layout, settings = cluster.layout, cluster.settings
     if not addresses.is_local(settings.node_ip):
         raise LabError(
             f"this host has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "
             "interface, or choose the address of another with 'ctl up --node-ip ADDRESS'"
         )
     stored = read_settings(layout) if layout.settings.exists() else settings
+    previous = LocalCluster(layout, stored)
     followed = replace(stored, node_ip=settings.node_ip, members=settings.members, lan=settings.lan)
-    before = components(layout, stored)
-    changed = {old.name for old, new in zip(before, components(layout, followed), strict=True) if old != new}
+    before = components(previous)
+    changed = {
+        old.name for old, new in zip(before, components(LocalCluster(layout, followed)), strict=True) if old != new
+    }
     if not changed:
         return
-    missing(layout, [component for component in components(layout, settings) if component.name not in changed])
+    missing(layout, [component for component in components(cluster) if component.name not in changed])
     if stored.node_ip != settings.node_ip:
         report(f"this host's address changed from {stored.node_ip} to {settings.node_ip}")
     running = [(component, process) for component in before if (process := processes.find(component, layout))]
     if supervisor_client.running(layout):  # otherwise it would restart them with the old settings
-        supervisor_client.supervise(
-            layout, stored, [component for component, _ in running if component.name not in changed]
-        )
-        supervisor_client.expect(layout, stored, is_due=True)  # it starts them again if this command does not
+        supervisor_client.supervise(previous, [component for component, _ in running if component.name not in changed])
+        supervisor_client.expect(previous, is_due=True)  # it starts them again if this command does not
     asyncio.run(_stop([process for component, process in running if component.name in changed]))
 
 
@@ -65,22 +68,24 @@ async def _stop(running: Iterable[processes.Process]) -> None:
     await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
 
 
-def check_own_node(layout: Layout, settings: Settings, report: Reporter) -> None:
+def check_own_node(cluster: LocalCluster, report: Reporter) -> None:
     """Before a joined host starts, check the state of its node. Raises LabError if another host has taken it over."""
     from protos.k8s.core_v1_pb2 import Node
 
+    settings = cluster.settings
+
     async def own_node() -> Node:
-        async with client_of(layout, settings, timeout_s=TIMEOUT_S) as client:
+        async with client_of(cluster, timeout_s=TIMEOUT_S) as client:
             return await client.get(Node, settings.node_name)
 
-    if not addresses.reachable(servers := api_servers(layout, settings)):
+    if not addresses.reachable(servers := api_servers(cluster)):
         report(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
         return
     try:
         node = asyncio.run(own_node())
     except NotFound:  # it gets a new range of pod addresses; without a bridge, no pod has one of the recorded range
         if not Path("/sys/class/net", settings.bridge).exists():
-            (layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
+            (cluster.layout.state_dir / "cri" / "pod-cidr").unlink(missing_ok=True)
         return
     except ApiError:
         return
@@ -96,12 +101,12 @@ def add_control_plane(layout: Layout, host: str) -> None:
     settings = read_settings(layout)
     if settings.is_guest or not (settings.joined or settings.members):
         raise LabError("--control-plane-ip is for a host of a knarr cluster with a control plane on another host")
-    known = api_servers(layout, settings)
+    known = api_servers(LocalCluster(layout, settings))
     servers = dict.fromkeys([*(f"{host}:{server.rpartition(':')[2]}" for server in known), *known])
     replace_file(layout.servers, "".join(f"{server}\n" for server in servers), shared=True)
 
 
-async def notify_nodes(layout: Layout, settings: Settings) -> list[str]:
+async def notify_nodes(cluster: LocalCluster) -> list[str]:
     """Notify the kubelets of all other hosts that this control plane has moved, since they may know no other.
 
     Returns the nodes that did not respond. Raises ApiError.
@@ -112,6 +117,7 @@ async def notify_nodes(layout: Layout, settings: Settings) -> list[str]:
     from protos.knarr.node_pb2 import MovedRequest
     from protos.knarr.node_pb2_grpc import NodeStub
 
+    settings = cluster.settings
     request = MovedRequest(
         before=[settings.at(host, "apiserver") for host in settings.moved_from.split(",")],
         now=settings.at(settings.node_ip, "apiserver"),
@@ -119,37 +125,38 @@ async def notify_nodes(layout: Layout, settings: Settings) -> list[str]:
 
     async def notify(node: Any) -> bool:
         try:
-            async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
+            async with open_channel(kubelet_of(node), cluster.layout.admin_tls()) as channel:
                 await NodeStub(channel).Moved(request, timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError:
             return False
         return True
 
-    others = await other_nodes(layout, settings)
+    others = await other_nodes(cluster)
     results = await asyncio.gather(*map(notify, others))
     return [node.metadata.name for node, has_responded in zip(others, results, strict=True) if not has_responded]
 
 
-def lan_range_error(layout: Layout, settings: Settings) -> str:
+def lan_range_error(cluster: LocalCluster) -> str:
     """Why services of type LoadBalancer cannot have the addresses of ``settings.lan``; empty if they can."""
+    settings = cluster.settings
     if settings.joined:
-        is_shared = settings.lan == resolve_settings(layout).lan
+        is_shared = settings.lan == resolve_settings(cluster.layout).lan
         return "" if is_shared else "--load-balancer-range is for the whole cluster: set it on a control plane"
     if not settings.lan:
         return ""
     taken = {route.gateway: "a router" for route in addresses.routes() if route.gateway}
-    for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
+    for host in {server.rpartition(":")[0] for server in api_servers(cluster)} - {settings.node_ip}:
         with suppress(ValueError):  # an IPv6 address
             taken[IPv4Address(host)] = "a control plane"
     reason = addresses.range_error(IPv4Network(settings.lan), addresses.interfaces(), taken)
     return reason and f"--load-balancer-range {settings.lan} {reason}"
 
 
-async def publish_lan_range(layout: Layout, settings: Settings) -> None:
+async def publish_lan_range(cluster: LocalCluster) -> None:
     """Publish the range for load balancers, which the cluster's other hosts then apply. Raises ApiError."""
     from protos.k8s.core_v1_pb2 import ConfigMap
 
-    async with client_of(layout, settings) as client:
+    async with client_of(cluster) as client:
         with suppress(NotFound):  # the cluster has no other hosts
-            patch = {"data": {apiservers.LAN: settings.lan}}
+            patch = {"data": {apiservers.LAN: cluster.settings.lan}}
             await client.patch(ConfigMap, apiservers.NAME, patch, apiservers.NAMESPACE)

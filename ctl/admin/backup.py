@@ -25,8 +25,8 @@ from ctl.lib.parsing import cli
 from ctl.local.external_etcd import flags as etcd
 from ctl.local.host.rootless.namespaces import as_root
 from ctl.local.membership.join_bundle import CA_FILES, read_files
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError, NotWritable
-from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.options import BACKUPS
 from ctl.local.state.owned_files import SCRATCH_PREFIX
@@ -66,27 +66,28 @@ def create(context: Context, file: Path | None) -> None:
 
 def _write(context: Context, settings: Settings, file: Path) -> None:
     layout = context.layout
+    cluster = LocalCluster(layout, settings)
     with partial_file(file) as partial, tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
         snapshot = Path(scratch, STORE)
         if settings.store:
-            _save_objects(layout, settings, snapshot, Path(scratch))
+            _save_objects(cluster, snapshot, Path(scratch))
         else:
             asyncio.run(save_to(context, snapshot))
-        _pack(partial, layout, settings, snapshot)
+        _pack(partial, cluster, snapshot)
     cli.echo(f"saved the cluster to {file} ({file.stat().st_size >> 10} KiB), without images and volumes")
 
 
-def _save_objects(layout: Layout, settings: Settings, file: Path, scratch: Path) -> None:
+def _save_objects(cluster: LocalCluster, file: Path, scratch: Path) -> None:
     """Write the cluster's objects in etcd to a snapshot of the built-in store's format. Raises LabError, OSError."""
     from ctl.local.external_etcd.transfer import read_objects
     from raftstore.snapshot import write
 
     (scratch / "database").mkdir()
-    write(file, scratch / "database", asyncio.run(read_objects(layout, settings)))
+    write(file, scratch / "database", asyncio.run(read_objects(cluster)))
 
 
-def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> None:
-    saved = settings_for(BACKUPS, asdict(settings))
+def _pack(file: Path, cluster: LocalCluster, snapshot: Path) -> None:
+    saved = settings_for(BACKUPS, asdict(cluster.settings))
     metadata = {
         "format": FORMAT,
         "version": version("knarr"),
@@ -94,7 +95,7 @@ def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> Non
         "settings": saved,
     }
     parts = {METADATA: json.dumps(metadata, indent=2).encode()}
-    parts |= {KEYS + name: content for name, content in read_files(layout, CA_FILES).items()}
+    parts |= {KEYS + name: content for name, content in read_files(cluster.layout, CA_FILES).items()}
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as target:
         with tarfile.open(fileobj=target, mode="w") as archive:
             for name, content in parts.items():
@@ -133,7 +134,7 @@ def restore(
             settings = settings_of(metadata, node_ip or node_address(), port_offset)
             settings = check(replace(settings, store=store or "", store_prefix=requested["store_prefix"] or ""))
             try:
-                _populate_state_dir(layout, settings, Path(scratch), files)
+                _populate_state_dir(LocalCluster(layout, settings), Path(scratch), files)
             except BaseException:
                 for path in (layout.pki, layout.state_dir / "store"):
                     shutil.rmtree(path, ignore_errors=True)
@@ -178,17 +179,18 @@ def settings_of(metadata: Mapping[str, Any], node_ip: str, port_offset: int) -> 
         raise LabError(f"the backup's settings cannot be read ({err})") from err
 
 
-def _populate_state_dir(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:
+def _populate_state_dir(cluster: LocalCluster, scratch: Path, files: etcd.Files) -> None:
     """Populate the state directory. Settings come last, as they mark that a cluster exists. Raises LabError."""
     from raftstore.errors import StorageError
 
+    layout, settings = cluster.layout, cluster.settings
     try:
         layout.pki.mkdir(mode=0o700)
         for path in (scratch / KEYS).iterdir():
             write_private(layout.pki / path.name, path.read_bytes())
         ensure_pki(layout.pki, settings)
         if settings.store:
-            _fill_etcd(layout, settings, scratch, files)
+            _fill_etcd(cluster, scratch, files)
         else:
             initialize_store(scratch / STORE, layout.state_dir / "store", settings)
         write_settings(layout, settings)
@@ -213,17 +215,17 @@ def initialize_store(snapshot: Path, data_dir: Path, settings: Settings) -> None
     begin(snapshot, member)
 
 
-def _fill_etcd(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:
+def _fill_etcd(cluster: LocalCluster, scratch: Path, files: etcd.Files) -> None:
     """Write the backup's objects to an etcd that has none. Raises LabError, StorageError."""
     from ctl.local.external_etcd.ownership import check as check_etcd
     from ctl.local.external_etcd.transfer import is_copied, write_objects
     from raftstore.snapshot import pairs
 
-    etcd.install_tls_files(layout.pki, settings, files)
-    check_etcd(layout, settings, is_new=True)
+    etcd.install_tls_files(cluster.layout.pki, cluster.settings, files)
+    check_etcd(cluster, is_new=True)
     (scratch / "database").mkdir()
     objects = [(pair.key, pair.value) for pair in pairs(scratch / STORE, scratch / "database") if is_copied(pair)]
-    asyncio.run(write_objects(layout, settings, objects))
+    asyncio.run(write_objects(cluster, objects))
 
 
 backup = cli.Group(

@@ -12,48 +12,52 @@ from ctl.client import cluster_kubeconfig
 from ctl.local.host.clients import client_of
 from ctl.local.membership.worker_certificates import renew_worker
 from ctl.local.state import pki
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
+from ctl.local.state.settings import read_settings
 
 
 def renew_certificates(layout: Layout) -> None:
     """Renew what is due. The caller holds the lock of the state directory. Raises LabError."""
     settings = read_settings(layout)
+    cluster = LocalCluster(layout, settings)
     try:
         if settings.docker_tcp:
             pki.ensure_docker_pki(layout.docker_pki, settings)
         if settings.is_guest or not layout.config.exists():  # without a config, only the runtime has ever run
             return
         if settings.joined:
-            renew_worker(layout, settings)
+            renew_worker(cluster)
             return
         pki.check_authorities(layout.pki, settings)
         pki.ensure_pki(layout.pki, settings)
     except OSError as err:
         raise LabError(str(err)) from err
-    if problems := renew_logins(layout, settings):
+    if problems := renew_logins(cluster):
         raise LabError("; ".join(problems))
 
 
-def renew_logins(layout: Layout, settings: Settings) -> list[str]:
+def renew_logins(cluster: LocalCluster) -> list[str]:
     """Renew the users' certificates, and update the copies in kubeconfigs. Returns what failed."""
     from control.client import errors
 
-    revoked = cache(lambda: asyncio.run(_read_revocations(layout, settings)))
+    revoked = cache(lambda: asyncio.run(_read_revocations(cluster)))
     problems = []
     try:
-        pki.renew_users(layout.pki, lambda user, valid_from_s: revocations.is_revoked(revoked(), user, valid_from_s))
+        pki.renew_users(
+            cluster.layout.pki, lambda user, valid_from_s: revocations.is_revoked(revoked(), user, valid_from_s)
+        )
     except (OSError, errors.ApiError) as err:
         problems.append(f"the certificates of users are not renewed: {err}")
-    return [*problems, *cluster_kubeconfig.update_certificates(layout)]
+    return [*problems, *cluster_kubeconfig.update_certificates(cluster.layout)]
 
 
-async def _read_revocations(layout: Layout, settings: Settings) -> Mapping[str, int]:
+async def _read_revocations(cluster: LocalCluster) -> Mapping[str, int]:
     from control.client import errors
     from protos.k8s.core_v1_pb2 import ConfigMap
 
-    async with client_of(layout, settings) as client:
+    async with client_of(cluster) as client:
         try:
             config_map = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)
         except errors.NotFound:

@@ -7,8 +7,7 @@ from ctl.lib.errors import Failure
 from ctl.lib.parsing import cli
 
 if TYPE_CHECKING:
-    from ctl.local.state.layout import Layout
-    from ctl.local.state.settings import Settings
+    from ctl.local.state.cluster import LocalCluster
 
 
 @cli.command()
@@ -30,11 +29,11 @@ def doctor(context: Context, output_format: str) -> None:
         raise Failure(1)
 
 
-def warn(layout: "Layout", settings: "Settings") -> None:
+def warn(cluster: "LocalCluster") -> None:
     """Print warnings about what will not work in the cluster that is about to start. Runs only the quick checks."""
     from ctl.local.doctor import report
     from ctl.local.doctor.checks import QUICK
     from ctl.local.doctor.facts import Facts
     from ctl.local.doctor.finding import run_checks
 
-    cli.echo(report.warnings(run_checks(QUICK, Facts(layout, settings))), nl=False, err=True)
+    cli.echo(report.warnings(run_checks(QUICK, Facts(cluster.layout, cluster.settings))), nl=False, err=True)

@@ -17,13 +17,14 @@ from ctl.local.host.converge import STOP_GRACE_S, Reporter, converge
 from ctl.local.host.ports import TEARDOWN_DEADLINE_S, check_network
 from ctl.local.host.rootless.namespaces import as_root
 from ctl.local.state import owned_files
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components, runtime
 from ctl.local.state.errors import LabError, Leftovers
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import release
-from ctl.local.state.settings import Settings, read_settings
+from ctl.local.state.settings import read_settings
 
 STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store", "registry")
 """The kubelets stop before these, so that they do not restart pods; the runtimes stop last, because they remove the
@@ -78,7 +79,7 @@ def _check_purge(layout: Layout) -> None:
         return
     from ctl.local.membership import controlplane  # imported late: a single-host cluster does not need it
 
-    if names := controlplane.others(layout, settings):
+    if names := controlplane.others(LocalCluster(layout, settings)):
         raise LabError(
             f"the cluster is still running on {' and '.join(names)}: 'ctl leave' removes this host from it, and "
             f"deletes the same files"
@@ -114,52 +115,54 @@ def bring_down(layout: Layout, report: Reporter, keep: bool = True) -> bool:
     """Stop the cluster of ``layout``. ``keep``: stop the containers of ``ctl container``, but do not remove them as
     pods are. Returns whether there was anything to stop. Raises Leftovers, NetworkTaken, LabError."""
     settings = read_settings(layout)
+    cluster = LocalCluster(layout, settings)
     supervisor_client.stop(layout)  # first, because it restarts components that stop
     running = [
         _Running(component, process)
-        for component in components(layout, settings)
+        for component in components(cluster)
         if (process := processes.find(component, layout))
     ]
-    if not running and not layout.run.exists() and not any(cleanup.leftovers(layout, settings)):
+    if not running and not layout.run.exists() and not any(cleanup.leftovers(cluster)):
         return False
     if not running:  # otherwise another cluster's network could be mistaken for this one's
-        check_network(runtime(layout, settings, nodes(settings)[0]))
-    asyncio.run(_stop_all(layout, settings, running, report, keep))
-    _sweep(layout, settings)
+        check_network(runtime(cluster, nodes(settings)[0]))
+    asyncio.run(_stop_all(cluster, running, report, keep))
+    _sweep(cluster)
     return True
 
 
-def _sweep(layout: Layout, settings: Settings) -> None:
+def _sweep(cluster: LocalCluster) -> None:
     """Remove what no running process owns any more, and check that nothing is left. Raises Leftovers."""
-    docker_socket.unlink(layout)
-    cleanup.remove_routes(settings)
-    firewall.remove(settings)
-    node_layouts = [node.files(layout) for node in nodes(settings)]
+    docker_socket.unlink(cluster.layout)
+    cleanup.remove_routes(cluster.settings)
+    firewall.remove(cluster.settings)
+    node_layouts = [node.files(cluster.layout) for node in nodes(cluster.settings)]
     for files in node_layouts:
         cleanup.remove_pod_cgroups(files)
         cleanup.unmount_volumes(files)
     for files in node_layouts:
-        if files.run.exists() and not cleanup.mounts_below(layout):
+        if files.run.exists() and not cleanup.mounts_below(cluster.layout):
             shutil.rmtree(files.run)
-    if left := list(cleanup.leftovers(layout, settings)):
+    if left := list(cleanup.leftovers(cluster)):
         raise Leftovers(left)
 
 
-async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], report: Reporter, keep: bool) -> None:
+async def _stop_all(cluster: LocalCluster, running: list[_Running], report: Reporter, keep: bool) -> None:
+    layout, settings = cluster.layout, cluster.settings
     by_name = {entry.component.name: entry for entry in running}
     all_nodes = nodes(settings)
     for name in (*(node.kubelet for node in all_nodes), *STOP_ORDER):
         if name in by_name:
             await _stop(by_name[name], report)
         if name == "hollow" and settings.hollow and "apiserver" in by_name:
-            await delete_hollow_nodes(layout, settings)
+            await delete_hollow_nodes(cluster)
     if settings.runtime and layout.foreign_socket.is_symlink():
         from ctl.local.host.external_runtime import remove_pods
 
-        if count := await remove_pods(layout, settings):
+        if count := await remove_pods(cluster):
             report(f"removed {count} pod{'s' if count > 1 else ''} from {settings.runtime}")
     for node in reversed(all_nodes):
-        node_runtime = runtime(layout, settings, node)
+        node_runtime = runtime(cluster, node)
         await _remove_pods(layout, node.files(layout), node_runtime, report, keep)
         if (process := processes.find(node_runtime, layout)) is not None:
             await _stop(_Running(node_runtime, process), report)
@@ -263,7 +266,7 @@ def purge_state(layout: Layout) -> list[str]:
     return others
 
 
-async def delete_hollow_nodes(layout: Layout, settings: Settings) -> None:
+async def delete_hollow_nodes(cluster: LocalCluster) -> None:
     """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
     from control.api.cluster.nodes import HOLLOW
     from control.client import Client as ClusterClient
@@ -272,7 +275,7 @@ async def delete_hollow_nodes(layout: Layout, settings: Settings) -> None:
 
     try:
         async with ClusterClient(
-            settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=DELETE_HOLLOW_TIMEOUT_S
+            cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), timeout_s=DELETE_HOLLOW_TIMEOUT_S
         ) as client:
             await client.delete_collection(core.Node, label_selector=HOLLOW)
     except (errors.ApiError, OSError):

@@ -7,6 +7,7 @@ import protos
 from ctl.client.context import Context
 from ctl.lib.parsing import cli
 from ctl.local.host.clients import store_access
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.settings import read_settings
 
 
@@ -16,7 +17,7 @@ def env(context: Context) -> None:
     layout = context.layout
     context.note_other_state_dir()
     settings, tls = read_settings(layout), layout.admin_tls()
-    store, access = store_access(layout, settings)
+    store, access = store_access(LocalCluster(layout, settings))
     variables = {
         "KNARR_STATE_DIR": str(layout.state_dir),
         "ETCDCTL_API": "3",

@@ -24,6 +24,7 @@ from ctl.local.membership import controlplane, discovery, kubeadm
 from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, read_shared
 from ctl.local.membership.discovery import DiscoveredCluster, Refused
 from ctl.local.state.addresses import interface_of, reachable, source_for
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, components
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
@@ -111,22 +112,23 @@ def join(
         _check_network(settings, needs_store=bundle is not None and not bundle.settings.get("store"))
     if bundle is not None:
         settings = controlplane.settings_of(settings, bundle)
+    joining = LocalCluster(layout, settings)
     supervisor_client.interrupt(layout)
     with firewall_warnings(layout), exclusive(layout):
         _check_name_is_free(cluster, settings)
         if before:
             _reset_membership(layout)
-        check_available(components(layout, settings))
+        check_available(components(joining))
         write_settings(layout, settings)  # first, because the rollback reads them to find what to remove
         try:
             if bundle is None:
-                _get_certificates(layout, settings, cluster, published)
+                _get_certificates(joining, cluster, published)
             else:
-                controlplane.add_member(layout, settings, bundle)
-            bring_up(layout, settings, cli.echo)
+                controlplane.add_member(joining, bundle)
+            bring_up(joining, cli.echo)
         except BaseException:
             if bundle is not None:
-                controlplane.roll_back_join(layout, settings)
+                controlplane.roll_back_join(joining)
             with suppress(LabError, OSError):
                 bring_down(layout, lambda line: None, keep=bool(before))
             if not before:
@@ -134,9 +136,9 @@ def join(
             raise
     cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
     if bundle is not None:
-        for line in cluster_kubeconfig.add_cluster(layout, settings, kubeconfig, keep_context):
+        for line in cluster_kubeconfig.add_cluster(joining, kubeconfig, keep_context):
             cli.echo(line)
-        cli.echo(controlplane.describe_fault_tolerance(layout, settings))
+        cli.echo(controlplane.describe_fault_tolerance(joining))
     for line in kubeadm.next_steps(published) if published else ():
         cli.echo(line)
 
@@ -212,11 +214,10 @@ def _check_name_is_free(cluster: DiscoveredCluster, settings: Settings) -> None:
     )
 
 
-def _get_certificates(
-    layout: Layout, settings: Settings, cluster: DiscoveredCluster, published: kubeadm.KubeadmConfig | None
-) -> None:
+def _get_certificates(local: LocalCluster, cluster: DiscoveredCluster, published: kubeadm.KubeadmConfig | None) -> None:
     """Get the certificates of this node. Raises LabError, NotWritable."""
-    node = nodes(settings)[0]
+    layout = local.layout
+    node = nodes(local.settings)[0]
     keys = {node.kubelet: nodecertificates.generate_key(), SERVING: nodecertificates.generate_key()}
     client_certificate = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
     try:
@@ -229,9 +230,9 @@ def _get_certificates(
         tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
         api = discovery.ClusterApi(cluster.api.host, cluster.api.port, tls)
         if published is not None:
-            if settings.proxy:
+            if local.settings.proxy:
                 kubeadm.check_permissions(api)
-            served = kubeadm.serving_certificate(settings, keys[SERVING], published)
+            served = kubeadm.serving_certificate(local.settings, keys[SERVING], published)
             _write_pair(layout, SERVING, keys[SERVING], served)
             _write(layout, "ca.crt", cluster.ca + served)  # commands on this host verify the kubelet's certificate
             return

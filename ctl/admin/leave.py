@@ -21,9 +21,9 @@ from ctl.local.host.converge import STOP_GRACE_S
 from ctl.local.host.readiness import waiting_for
 from ctl.local.host.rootless.namespaces import as_root
 from ctl.local.membership import controlplane
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import kubelet
 from ctl.local.state.errors import LabError
-from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings, read_settings
@@ -46,9 +46,10 @@ def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
     """
     layout = context.layout
     settings = read_settings(layout)
+    cluster = LocalCluster(layout, settings)
     if not settings.joined and not settings.members:
         raise LabError("this host has not joined a cluster: 'ctl down' stops its own, and --purge removes all its data")
-    is_member = bool(settings.members) and controlplane.check_departure(layout, settings, force)
+    is_member = bool(settings.members) and controlplane.check_departure(cluster, force)
     volumes = asyncio.run(_volumes(context, settings))
     if volumes and not delete_volumes:
         raise LabError(
@@ -61,7 +62,7 @@ def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
     with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
         is_deleted = asyncio.run(_drain_and_delete(context, settings))
         if is_member:
-            controlplane.remove_member(layout, settings, settings.node_name)
+            controlplane.remove_member(cluster, settings.node_name)
     with exclusive(layout):
         bring_down(layout, cli.echo, keep=False)
         for warning in cluster_kubeconfig.release_context(layout, is_purged=True):
@@ -132,7 +133,7 @@ async def _drain_and_delete(context: Context, settings: Settings) -> bool:
             with suppress(errors.NotFound):
                 if host_address(await client.get(core.Node, node.name)) in ("", *settings.addresses):
                     await force_drain(client, node.name)
-                    await _stop_kubelet(context.layout, settings, node)
+                    await _stop_kubelet(LocalCluster(context.layout, settings), node)
                     is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
     return is_deleted
 
@@ -154,8 +155,8 @@ async def _delete_node(client: Client, name: str) -> bool:
     return True
 
 
-async def _stop_kubelet(layout: Layout, settings: Settings, node: Node) -> None:
+async def _stop_kubelet(cluster: LocalCluster, node: Node) -> None:
     """Stop the kubelet, which would register its node again, and first the supervisor, which would start it again."""
-    supervisor_client.stop(layout)
-    if (process := processes.find(kubelet(layout, settings, node), layout)) is not None:
+    supervisor_client.stop(cluster.layout)
+    if (process := processes.find(kubelet(cluster, node), cluster.layout)) is not None:
         await processes.stop(process, STOP_GRACE_S)

@@ -21,6 +21,7 @@ from ctl.local.host.clients import client_of
 from ctl.local.host.rootless.namespaces import as_root
 from ctl.local.membership import controlplane, members
 from ctl.local.membership.join_bundle import CA_FILES
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
@@ -55,12 +56,12 @@ def recover(context: Context, new_keys: bool) -> None:
     supervisor_client.interrupt(layout)
     with exclusive(layout):
         if not new_keys:
-            _check_recovery_needed(layout, read_settings(layout))
+            _check_recovery_needed(LocalCluster.load(layout))
         bring_down(layout, cli.echo)
         settings = resolve_settings(layout)
         try:
             if settings.has_members:
-                settings = _force_new_cluster(layout, settings)
+                settings = _force_new_cluster(LocalCluster(layout, settings))
             if new_keys:
                 _remove_keys(layout)
             layout.servers.unlink(missing_ok=True)
@@ -68,11 +69,12 @@ def recover(context: Context, new_keys: bool) -> None:
             raise LabError(f"this host's copy of the store cannot be used: {err}") from err
         except OSError as err:
             raise NotWritable(layout.state_dir, err) from err
-        bring_up(layout, settings, cli.echo)
-        others = asyncio.run(_delete_other_nodes(layout, settings, new_keys))
+        cluster = LocalCluster(layout, settings)
+        bring_up(cluster, cli.echo)
+        others = asyncio.run(_delete_other_nodes(cluster, new_keys))
         for name in others if settings.store and settings.members else ():
-            controlplane.remove_member(layout, settings, name)
-    for line in cluster_kubeconfig.add_cluster(layout, settings, None, None):
+            controlplane.remove_member(cluster, name)
+    for line in cluster_kubeconfig.add_cluster(cluster, None, None):
         cli.echo(line)
     cli.echo(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
     if others:
@@ -80,24 +82,25 @@ def recover(context: Context, new_keys: bool) -> None:
         cli.echo(f"deleted the nodes {', '.join(others)}; to bring a host back with its volumes, {remedy}")
 
 
-def _check_recovery_needed(layout: Layout, settings: Settings) -> None:
+def _check_recovery_needed(cluster: LocalCluster) -> None:
     """Raise LabError if the cluster can continue without this command."""
 
     async def has_leader() -> bool:
-        async with members.own_members(layout, settings) as store:
+        async with members.own_members(cluster) as store:
             try:
                 return leader_of(await store.reports()) is not None
             except EtcdError:
                 return False
 
-    if not settings.has_members:
+    if not cluster.settings.has_members:
         raise LabError("the store needs no other control plane: 'ctl up' starts what is missing")
     if asyncio.run(has_leader()):
         raise LabError("the store has a leader, so the cluster works: 'ctl delete node NAME' removes a lost host")
 
 
-def _force_new_cluster(layout: Layout, settings: Settings) -> Settings:
+def _force_new_cluster(cluster: LocalCluster) -> Settings:
     """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
+    layout, settings = cluster.layout, cluster.settings
     own = f"{settings.node_name}={settings.store_peer}"
     changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
     with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
@@ -118,10 +121,10 @@ def _remove_keys(layout: Layout) -> None:
     sync_directory(layout.pki)
 
 
-async def _delete_other_nodes(layout: Layout, settings: Settings, new_keys: bool) -> list[str]:
+async def _delete_other_nodes(cluster: LocalCluster, new_keys: bool) -> list[str]:
     """Delete the nodes that cannot continue, and return their names. With ``new_keys``, also the join tokens."""
-    local_nodes, dropped = {node.name for node in nodes(settings)}, []
-    async with client_of(layout, settings) as client:
+    local_nodes, dropped = {node.name for node in nodes(cluster.settings)}, []
+    async with client_of(cluster) as client:
         if new_keys:
             tokens = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
             for secret in tokens.items:

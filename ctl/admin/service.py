@@ -18,6 +18,7 @@ from ctl.local.host.processes import identify
 from ctl.local.host.rootless.namespaces import inside
 from ctl.local.host.runtime import ACTION, ensure_runtime
 from ctl.local.host.systemd import IS_USER_UNIT, read_environment
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.settings import resolve_settings
@@ -33,7 +34,9 @@ def start(layout: Layout) -> None:
         os.environ.setdefault(name, value)
     with exclusive(layout):
         if IS_USER_UNIT or (_is_supervisor_alive() and not supervisor_client.history(layout)):
-            bring_up(layout, http_api.decide(layout, resolve_settings(layout), None)[0], print)
+            bring_up(
+                LocalCluster(layout, http_api.decide(LocalCluster(layout, resolve_settings(layout)), None)[0]), print
+            )
 
 
 def stop(layout: Layout) -> None:
@@ -48,7 +51,7 @@ def follow(layout: Layout) -> None:
     """Apply the host's new address, or the cluster's new range for load balancers."""
     with exclusive(layout):
         if supervisor_client.running(layout):  # otherwise 'ctl down' had the lock
-            bring_up(layout, resolve_settings(layout), print)
+            bring_up(LocalCluster(layout, resolve_settings(layout)), print)
 
 
 def renew(layout: Layout) -> None:

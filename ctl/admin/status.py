@@ -22,6 +22,7 @@ from ctl.local.host.port_forwarder import start as outside
 from ctl.local.host.rootless.namespaces import inside, read_record
 from ctl.local.membership import overview
 from ctl.local.state.addresses import is_local
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
@@ -50,11 +51,12 @@ def status(context: Context) -> None:
         raise Failure(1)
     with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext(), firewall_warnings(layout):
         settings = read_settings(layout)
-        rows = asyncio.run(_rows(layout, components(layout, settings)))
+        cluster = LocalCluster(layout, settings)
+        rows = asyncio.run(_rows(layout, components(cluster)))
         if any(row[1] != "Stopped" for row in rows):
             rows += _forwarder_rows(layout) if layout.rootless.exists() else []
-            rows.append(_supervisor_row(layout, settings))
-            rows[:0] = [asyncio.run(_etcd_row(layout, settings))] if settings.store else []
+            rows.append(_supervisor_row(cluster))
+            rows[:0] = [asyncio.run(_etcd_row(cluster))] if settings.store else []
             rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
         if not is_local(settings.node_ip):
@@ -72,37 +74,38 @@ def status(context: Context) -> None:
 async def machines(layout: Layout) -> list[overview.Machine]:
     """All hosts of the cluster, as far as its API servers respond."""
     settings = read_settings(layout)
-    servers = api_servers(layout, settings)
+    cluster = LocalCluster(layout, settings)
+    servers = api_servers(cluster)
     members = await asyncio.gather(*(_member(layout, server) for server in servers))
     working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
-    nodes = await _nodes(layout, settings, working)
+    nodes = await _nodes(cluster, working)
     hosts = [server.rpartition(":")[0].strip("[]") for server in servers]
-    names = await _names(layout, settings) if {*hosts} - {host_address(node) for node in nodes or ()} else {}
+    names = await _names(cluster) if {*hosts} - {host_address(node) for node in nodes or ()} else {}
     return overview.machines(nodes, dict(zip(hosts, members, strict=True)), names)
 
 
-async def _nodes(layout: Layout, settings: Settings, working: Sequence[str]) -> Sequence[Any] | None:
+async def _nodes(cluster: LocalCluster, working: Sequence[str]) -> Sequence[Any] | None:
     """The nodes, from the first API server that lists them; None if none does. ``working``: those with a leader."""
     from control.client import Client, errors
     from protos.k8s import core_v1_pb2 as core
 
-    clients = [partial(Client, server, layout.admin_tls()) for server in working]
-    for connect in clients or [partial(client_of, layout, settings)]:
+    clients = [partial(Client, server, cluster.layout.admin_tls()) for server in working]
+    for connect in clients or [partial(client_of, cluster)]:
         with suppress(errors.ApiError, OSError):
             async with connect(timeout_s=TIMEOUT_S) as client:
                 return (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
     return None
 
 
-async def _names(layout: Layout, settings: Settings) -> dict[str, str]:
+async def _names(cluster: LocalCluster) -> dict[str, str]:
     """The names of the store's members by their hosts, if this host has one of them."""
     from ctl.local.membership.members import connect
     from raftstore.errors import EtcdError
 
-    if not settings.members:
+    if not cluster.settings.members:
         return {}
     try:
-        async with connect(layout, settings) as store:
+        async with connect(cluster) as store:
             return {
                 urlsplit(url).hostname or "": member.name for member in await store.list() for url in member.peerURLs
             }
@@ -160,12 +163,12 @@ def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
     return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", detail)
 
 
-async def _etcd_row(layout: Layout, settings: Settings) -> tuple[str, ...]:
+async def _etcd_row(cluster: LocalCluster) -> tuple[str, ...]:
     """The row of an external etcd cluster."""
     from ctl.local.external_etcd.connection import health
 
-    is_healthy, detail = await health(layout, settings)
-    return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.store, "-", detail)
+    is_healthy, detail = await health(cluster)
+    return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", cluster.settings.store, "-", detail)
 
 
 def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
@@ -183,11 +186,11 @@ def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
     return rows
 
 
-def _supervisor_row(layout: Layout, settings: Settings) -> tuple[str, ...]:
-    process = supervisor_client.running(layout)
-    if process and (problem := certificates.renewal_problem(layout, settings)):
-        return (*_cells(supervisor_client.supervisor(layout), "Unhealthy", process, {})[:-1], problem)
-    return _cells(supervisor_client.supervisor(layout), "Healthy" if process else "Stopped", process, {})
+def _supervisor_row(cluster: LocalCluster) -> tuple[str, ...]:
+    process = supervisor_client.running(cluster.layout)
+    if process and (problem := certificates.renewal_problem(cluster)):
+        return (*_cells(supervisor_client.supervisor(cluster.layout), "Unhealthy", process, {})[:-1], problem)
+    return _cells(supervisor_client.supervisor(cluster.layout), "Healthy" if process else "Stopped", process, {})
 
 
 def _cells(

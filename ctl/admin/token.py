@@ -16,6 +16,7 @@ from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
 from ctl.lib.printing.table import render
 from ctl.local.membership.cluster_info import objects
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.settings import Settings, read_settings
 from protos.k8s import core_v1_pb2 as core
 
@@ -83,7 +84,7 @@ async def _is_signed(client: Client, token: jointokens.Token) -> bool:
 def _api_servers(context: Context, settings: Settings) -> str:
     from ctl.local.membership import members  # here: it takes longer to load than most of these commands run
 
-    return ",".join(members.api_servers(members.list_known(context.layout, settings)))
+    return ",".join(members.api_servers(members.list_known(LocalCluster(context.layout, settings))))
 
 
 async def _send_keys(
@@ -93,8 +94,8 @@ async def _send_keys(
     from ctl.local.membership import join_bundle, members
 
     layout = context.layout
-    settings = members.enable_peers(layout, settings, lambda line: cli.echo(line, err=True))
-    names = members.format_members(members.list_known(layout, settings)).split(",")
+    settings = members.enable_peers(LocalCluster(layout, settings), lambda line: cli.echo(line, err=True))
+    names = members.format_members(members.list_known(LocalCluster(layout, settings))).split(",")
     key = join_bundle.new_key()
     sealed = join_bundle.seal(
         join_bundle.JoinBundle(join_bundle.read_files(layout), names, join_bundle.shared(settings)), key

@@ -40,6 +40,7 @@ from ctl.local.membership.pod_ranges import check_ranges
 from ctl.local.membership.upgrade_lock import upgrade_lock
 from ctl.local.membership.worker_certificates import renew_worker
 from ctl.local.state import upgrade_notes, wireguard
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.local.state.encryption import write_encryption
 from ctl.local.state.errors import LabError, NotWritable
@@ -47,7 +48,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, protect
-from ctl.local.state.settings import Settings, flags, resolve_settings, write_settings
+from ctl.local.state.settings import flags, resolve_settings, write_settings
 from knarr.files import replace_file
 from knarr.linux.rights import NO_CONTAINERS
 from raftstore.errors import EtcdError
@@ -90,7 +91,8 @@ def up(
     requested["runtime"] = external_runtime.choose_runtime(layout, context.runtime_flag)
     etcd.check_choice(layout, requested["store"])
     chosen = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
-    if reason := address_change.lan_range_error(layout, chosen):
+    planned = LocalCluster(layout, chosen)
+    if reason := address_change.lan_range_error(planned):
         if requested["lan"] is not None:
             raise LabError(reason)
         cli.echo(f"warning: {reason}", err=True)  # the host is in another network now
@@ -99,38 +101,41 @@ def up(
     if chosen.runtime:
         external_runtime.check(chosen.runtime)
     if chosen.store:
-        ownership.check(layout, chosen, files)
+        ownership.check(planned, files)
     supervisor_client.interrupt(layout)
     with firewall_warnings(layout), exclusive(layout):
-        settings, obstacle = http_api.decide(layout, resolve_settings(layout, **requested), requested["rest"])
-        check_ranges(layout, settings)
+        settings, obstacle = http_api.decide(
+            LocalCluster(layout, resolve_settings(layout, **requested)), requested["rest"]
+        )
+        cluster = LocalCluster(layout, settings)
+        check_ranges(cluster)
         if settings.store:
             etcd.install_tls_files(layout.pki, settings, files)
         with upgrade_notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
-            if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
-                asyncio.run(restart_components(layout, settings, [api], cli.echo))
-            changed = bring_up(layout, settings, cli.echo)
+            if files and find(api := apiserver(cluster), layout):  # it has read the old ones
+                asyncio.run(restart_components(cluster, [api], cli.echo))
+            changed = bring_up(cluster, cli.echo)
         if requested["lan"] is not None and not settings.joined:
-            asyncio.run(address_change.publish_lan_range(layout, settings))
+            asyncio.run(address_change.publish_lan_range(cluster))
     if changed:
-        _print_summary(layout, settings, time.monotonic() - started_at)
+        _print_summary(cluster, time.monotonic() - started_at)
     else:
         cli.echo(f"already up ({layout.state_dir})")
     if obstacle:
         cli.echo(f"warning: Kubernetes' HTTP API is off: {obstacle}", err=True)
-    for line in cluster_kubeconfig.add_cluster(layout, settings, kubeconfig, keep_context, is_new=changed):
+    for line in cluster_kubeconfig.add_cluster(cluster, kubeconfig, keep_context, is_new=changed):
         cli.echo(line)
 
 
-def _print_summary(layout: Layout, settings: Settings, took_s: float) -> None:
-    names = ", ".join(node.name for node in nodes(settings))
-    ready = f"node {names} is Ready" if settings.nodes == 1 else f"nodes {names} are Ready"
-    if not settings.has_node:
+def _print_summary(cluster: LocalCluster, took_s: float) -> None:
+    names = ", ".join(node.name for node in nodes(cluster.settings))
+    ready = f"node {names} is Ready" if cluster.settings.nodes == 1 else f"nodes {names} are Ready"
+    if not cluster.settings.has_node:
         ready = "the API is ready"
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
     cli.echo(f"up in {took_s:.1f} s; {ready}")
-    cli.echo(f"logs   {layout.logs}/COMPONENT.log")
-    cli.echo(f"config {layout.config} (ctl finds it automatically)")
+    cli.echo(f"logs   {cluster.layout.logs}/COMPONENT.log")
+    cli.echo(f"config {cluster.layout.config} (ctl finds it automatically)")
 
 
 @contextmanager
@@ -159,39 +164,40 @@ def configure_boot(layout: Layout, enable: bool | None) -> Iterator[None]:
         raise
 
 
-def bring_up(layout: Layout, settings: Settings, report: Reporter, old: Sequence[Component] | None = None) -> bool:
+def bring_up(cluster: LocalCluster, report: Reporter, old: Sequence[Component] | None = None) -> bool:
     """Start what is missing, and restart what is ``old``: by default the components with flags of another version.
 
     Returns False if everything was up already. Raises LabError, and then leaves what ran before unchanged.
     """
+    layout, settings = cluster.layout, cluster.settings
     if settings.wireguard and layout.rootless.exists():
         raise LabError("a rootless host cannot encrypt traffic: use root here, or a cluster without --encrypt")
     if settings.wireguard:
         wireguard.check_kernel()
-    address_change.stop_outdated_components(layout, settings, report)
-    desired = components(layout, settings)
+    address_change.stop_outdated_components(cluster, report)
+    desired = components(cluster)
     absent = missing(layout, desired)
     if old is None and (old := find_outdated(layout, desired)):
-        with upgrade_lock(layout, settings):
-            return bring_up(layout, settings, report, old)
+        with upgrade_lock(cluster):
+            return bring_up(cluster, report, old)
     check_available(absent)
     if settings.runtime:
-        check_network(runtime(layout, settings, nodes(settings)[0]))
+        check_network(runtime(cluster, nodes(settings)[0]))
     if absent and settings.has_node:
-        warn(layout, settings)
+        warn(cluster)
     if not layout.config.exists():
         print_limitations(layout)
-    overdue = overdue_files(layout, settings)
+    overdue = overdue_files(cluster)
     if settings.joined and not settings.is_guest:
-        _renew_worker(layout, settings)
+        _renew_worker(cluster)
     if settings.joined and absent and not settings.is_guest:
-        address_change.check_own_node(layout, settings, report)
+        address_change.check_own_node(cluster, report)
     try:
-        prepare(layout, settings)
+        prepare(cluster)
         with supervisor_client.ensure_running(layout):
             if not settings.joined:  # otherwise the joined cluster has signed the certificates
                 ensure_pki(layout.pki, settings)
-            if renewed := overdue.keys() - overdue_files(layout, settings).keys():
+            if renewed := overdue.keys() - overdue_files(cluster).keys():
                 report(f"renewed {len(renewed)} certificate{'s' if len(renewed) > 1 else ''}")
             if keys := protect(layout.pki):
                 report(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
@@ -202,23 +208,23 @@ def bring_up(layout: Layout, settings: Settings, report: Reporter, old: Sequence
             if settings.encrypt is not None and absent:  # a running apiserver keeps the order that it has read
                 write_encryption(layout.encryption, settings.encrypt)
             if settings.store:
-                asyncio.run(register(layout, settings))
+                asyncio.run(register(cluster))
             if old:
                 report(
                     "another version of knarr is running here: restarting its components one by one; pods keep running"
                 )
             if settings.is_guest:
-                kubeadm.certify_address(layout, settings)
-                write_configs(layout, settings)  # its components read the config
+                kubeadm.certify_address(cluster)
+                write_configs(cluster)  # its components read the config
             supervisor_client.warm(layout, [*absent, *old])
-            asyncio.run(_converge(layout, settings, report, old))
+            asyncio.run(_converge(cluster, report, old))
             for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them
                 (layout.pki / name).unlink(missing_ok=True)
-            write_configs(layout, settings)
-            for problem in () if settings.joined else renew_logins(layout, settings):
+            write_configs(cluster)
+            for problem in () if settings.joined else renew_logins(cluster):
                 report(f"warning: {problem}")
-            supervisor_client.supervise(layout, settings, desired)
-            supervisor_client.expect(layout, settings, is_due=not _announce_address(layout, settings, report))
+            supervisor_client.supervise(cluster, desired)
+            supervisor_client.expect(cluster, is_due=not _announce_address(cluster, report))
     except* LabError as group:
         text = "; ".join(str(err) for err in group.exceptions)
         raise LabError(members.DELETED if members.REMOVED in text else text) from group
@@ -229,32 +235,33 @@ def bring_up(layout: Layout, settings: Settings, report: Reporter, old: Sequence
     return bool(absent or old)
 
 
-def _renew_worker(layout: Layout, settings: Settings) -> None:
+def _renew_worker(cluster: LocalCluster) -> None:
     """Replace certificates that expired while this worker was off. Raises LabError."""
     try:
-        renew_worker(layout, settings, HEALTH_DEADLINE_S)
+        renew_worker(cluster, HEALTH_DEADLINE_S)
     except OSError as err:
         raise LabError(f"cannot renew the certificates of this node: {err}") from err
 
 
-def _announce_address(layout: Layout, settings: Settings, report: Reporter) -> bool:
+def _announce_address(cluster: LocalCluster, report: Reporter) -> bool:
     """Notify the other hosts of this one's new address. Returns whether all know it, and then drops the former ones."""
-    if not settings.moved_from:
+    if not cluster.settings.moved_from:
         return True
-    if not settings.joined and (unreachable := asyncio.run(address_change.notify_nodes(layout, settings))):
+    if not cluster.settings.joined and (unreachable := asyncio.run(address_change.notify_nodes(cluster))):
         report(
             f"no response from {' and '.join(unreachable)}: the supervisor keeps sending them this host's new address"
         )
         return False
-    write_settings(layout, replace(settings, moved_from=""))
+    write_settings(cluster.layout, replace(cluster.settings, moved_from=""))
     return True
 
 
-def write_configs(layout: Layout, settings: Settings) -> None:
+def write_configs(cluster: LocalCluster) -> None:
     """Write the admin's config. Do this when the cluster is up, because it would be of no use before.
 
     Also write kubectl's config if the HTTP API is served.
     """
+    layout, settings = cluster.layout, cluster.settings
     _write_config(layout, layout.config, settings.address("apiserver"))
     if settings.rest:
         extensions = extension(settings.address("apiserver"), layout.state_dir)
@@ -273,33 +280,32 @@ def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] 
     replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
 
 
-async def _converge(layout: Layout, settings: Settings, report: Reporter, old: Sequence[Component]) -> None:
+async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Component]) -> None:
+    layout, settings = cluster.layout, cluster.settings
     started_at = int(time.time())
-    await restart_components(layout, settings, old, report)
+    await restart_components(cluster, old, report)
     renewed = [component.name for component in old]
 
     async def nodes_are_ready(started: Sequence[str]) -> None:
         async with asyncio.TaskGroup() as tasks:
             for node in nodes(settings) if settings.has_node else ():
                 since_s = started_at if node.kubelet in (*started, *renewed) else 0
-                tasks.create_task(wait_for_node(layout, settings, node, since_s))
+                tasks.create_task(wait_for_node(cluster, node, since_s))
 
         if not settings.joined:
-            await members.announce(layout, settings)
+            await members.announce(cluster)
 
     async def start_remaining(started: Sequence[str]) -> None:
-        is_new = settings.has_members and await members.reconcile_own_member(layout, settings, report)
+        is_new = settings.has_members and await members.reconcile_own_member(cluster, report)
         if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
             runtimes = [node.files(layout).runtime_endpoint for node in all_nodes]
             await sync_images(runtimes[0], runtimes[1:], layout.kubelet / "pulled-images")
         try:
-            await converge(
-                layout, components(layout, settings), report, nodes_are_ready, supervisor_client.launch_when_ready
-            )
+            await converge(layout, components(cluster), report, nodes_are_ready, supervisor_client.launch_when_ready)
         except BaseException:
             if is_new:  # remove the member while it runs: a cluster of two cannot do so without its vote
                 with suppress(EtcdError):
-                    async with members.connect(layout, settings) as others:
+                    async with members.connect(cluster) as others:
                         await members.remove(others, settings.node_name, settings.store_peer)
             raise
 
@@ -310,30 +316,30 @@ async def _converge(layout: Layout, settings: Settings, report: Reporter, old: S
             await sync_images(layout.runtime_endpoint, [settings.runtime])
         except CtlError as err:  # the cluster works without these images
             report(f"warning: {err}")
-    first = [runtime(layout, settings, node) for node in all_nodes] if several else []
-    first += [store(layout, settings)] if settings.has_members else []  # the API server needs a member that may vote
+    first = [runtime(cluster, node) for node in all_nodes] if several else []
+    first += [store(cluster)] if settings.has_members else []  # the API server needs a member that may vote
     if first:
         await converge(layout, first, report, start_remaining, supervisor_client.launch_when_ready)
     else:
         await start_remaining(())
 
 
-async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s: int) -> None:
+async def wait_for_node(cluster: LocalCluster, node: Node, since_s: int) -> None:
     """Return when ``node`` reports that it is Ready, with a heartbeat after ``since_s``.
 
     Raises LabError after the deadline.
     """
     from control.client import errors
 
-    async with client_of(layout, settings) as client:
+    async with client_of(cluster) as client:
         try:
-            agent = kubelet(layout, settings, node)
+            agent = kubelet(cluster, node)
             ready = _until_ready(client, node.name, since_s)
-            with waiting_for(f"node {node.name} to become Ready", layout.log(node.kubelet)):
-                await wait_adjusted_for_load(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
+            with waiting_for(f"node {node.name} to become Ready", cluster.layout.log(node.kubelet)):
+                await wait_adjusted_for_load(ready, lambda: find(agent, cluster.layout), HEALTH_DEADLINE_S)
         except (TimeoutError, errors.ApiError) as err:
             reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
-            log = layout.log(node.kubelet)
+            log = cluster.layout.log(node.kubelet)
             tail = "".join(f"\n  | {line}" for line in log_tail(log))
             raise LabError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
 

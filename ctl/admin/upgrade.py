@@ -19,6 +19,7 @@ from ctl.local.membership.overview import Machine
 from ctl.local.membership.upgrade_lock import upgrade_lock
 from ctl.local.membership.upgrade_order import upgrade_blockers
 from ctl.local.state import upgrade_notes
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -55,7 +56,8 @@ def upgrade(context: Context, force: bool) -> None:
     read_settings(layout)  # reports that there is no cluster
     with firewall_warnings(layout), exclusive(layout):
         settings = resolve_settings(layout)
-        running = [component for component in components(layout, settings) if processes.find(component, layout)]
+        cluster = LocalCluster(layout, settings)
+        running = [component for component in components(cluster) if processes.find(component, layout)]
         if not running:
             raise LabError("no component is running here: 'ctl up' starts the cluster with the installed version")
         hosts: list[Machine] = []
@@ -63,9 +65,9 @@ def upgrade(context: Context, force: bool) -> None:
             if not (old := find_superseded(layout, running)):
                 return cli.echo(f"nothing to do: all components run knarr {release()}")
             if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
-                _replace_runtimes(layout, settings, running, old)
+                _replace_runtimes(cluster, running, old)
             else:
-                hosts = _replace_cluster(layout, settings, running, old, force)
+                hosts = _replace_cluster(cluster, running, old, force)
             cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - started:.1f} s")
     for sentence in next_steps(settings, hosts):
         cli.echo(sentence)
@@ -73,32 +75,30 @@ def upgrade(context: Context, force: bool) -> None:
 
 
 def _replace_cluster(
-    layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component], force: bool
+    cluster: LocalCluster, running: Sequence[Component], old: Sequence[Component], force: bool
 ) -> list[Machine]:
     """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
-    with upgrade_lock(layout, settings, force):
-        hosts = _list_hosts(layout)
-        if not force and (reason := "; ".join(upgrade_blockers(release(), settings.node_name, hosts))):
+    with upgrade_lock(cluster, force):
+        hosts = _list_hosts(cluster.layout)
+        if not force and (reason := "; ".join(upgrade_blockers(release(), cluster.settings.node_name, hosts))):
             raise LabError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")
         try:
-            with _new_supervisor(layout, settings, running):
-                bring_up(layout, settings, cli.echo, old)
+            with _new_supervisor(cluster, running):
+                bring_up(cluster, cli.echo, old)
         except LabError as err:
-            raise LabError(f"{err}\n{_rollback_advice(settings, hosts)}") from err
+            raise LabError(f"{err}\n{_rollback_advice(cluster.settings, hosts)}") from err
     return hosts
 
 
-def _replace_runtimes(
-    layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component]
-) -> None:
+def _replace_runtimes(cluster: LocalCluster, running: Sequence[Component], old: Sequence[Component]) -> None:
     """Upgrade a host that runs only containers. No other host depends on it, and its cluster stays stopped."""
-    prepare(layout, settings)
+    prepare(cluster)
     try:
-        with _new_supervisor(layout, settings, running):
-            asyncio.run(restart_components(layout, settings, old, cli.echo))
-            supervisor_client.supervise(layout, settings, running)
+        with _new_supervisor(cluster, running):
+            asyncio.run(restart_components(cluster, old, cli.echo))
+            supervisor_client.supervise(cluster, running)
     except* LabError as group:
-        raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_rollback_advice(settings, [])}") from group
+        raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_rollback_advice(cluster.settings, [])}") from group
 
 
 def _list_hosts(layout: Layout) -> list[Machine]:
@@ -111,12 +111,12 @@ def _list_hosts(layout: Layout) -> list[Machine]:
 
 
 @contextmanager
-def _new_supervisor(layout: Layout, settings: Settings, running: Sequence[Component]) -> Iterator[None]:
+def _new_supervisor(cluster: LocalCluster, running: Sequence[Component]) -> Iterator[None]:
     """Replace the supervisor, for a block that replaces the components."""
-    with configure_boot(layout, None):
-        supervisor_client.stop(layout)
-        supervisor_client.ensure(layout)
-        supervisor_client.supervise(layout, settings, running)
+    with configure_boot(cluster.layout, None):
+        supervisor_client.stop(cluster.layout)
+        supervisor_client.ensure(cluster.layout)
+        supervisor_client.supervise(cluster, running)
         yield
 
 

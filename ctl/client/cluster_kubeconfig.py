@@ -23,8 +23,8 @@ from ctl.client.kubeconfig import Config, change, put
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.sudo import caller
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
 from knarr.files import replace_file
 from knarr.rpc.tls import TLS
 from knarr.stored_records import from_stored
@@ -147,7 +147,7 @@ def remove(config: Config, state_dir: str) -> None:
 
 
 def add_cluster(
-    layout: Layout, settings: Settings, kubeconfig: bool | None, keep_context: bool | None, is_new: bool = True
+    cluster: LocalCluster, kubeconfig: bool | None, keep_context: bool | None, is_new: bool = True
 ) -> Iterator[str]:
     """Add the running cluster of ``layout`` to kubectl's config; yields messages for the user.
 
@@ -155,10 +155,11 @@ def add_cluster(
     started. Only the default cluster replaces another current context, because ctl uses it, too, if no cluster is
     named. Errors are only reported, because the cluster is up anyway.
     """
+    layout = cluster.layout
     record = _read(layout)
     record = replace(record, is_told=record.is_told if kubeconfig is None else kubeconfig)
     record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
-    if settings.rest and record.is_told:
+    if cluster.settings.rest and record.is_told:
         file = _caller_file()
         messages: list[str] = []
 
@@ -170,7 +171,7 @@ def add_cluster(
                 _context_message(merge([(Path(), config), (Path(), others)]), before, context_name, file.path)
             )
 
-        new_entries = _build_entries(layout, settings, layout.admin_tls())
+        new_entries = _build_entries(cluster, layout.admin_tls())
         try:
             with _as_user(file.uid):
                 change(Path(file.path), edit)
@@ -179,9 +180,9 @@ def add_cluster(
         else:
             record = replace(record, files=tuple(dict.fromkeys((*record.files, file))))
             yield from messages
-    elif settings.rest and is_new:
+    elif cluster.settings.rest and is_new:
         yield f"kubectl {_kubeconfig_flag(layout)} get pods"
-    elif is_new and not settings.joined:  # a worker node has no HTTP API to turn on
+    elif is_new and not cluster.settings.joined:  # a worker node has no HTTP API to turn on
         yield "kubectl cannot reach it: Kubernetes' HTTP API is off ('ctl down' and 'ctl up --rest' turn it on)"
     _write(layout, record)
 
@@ -227,7 +228,7 @@ def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
         put(config, "contexts", name, _with_extension(new_entries["contexts"], user=user))
         return f"kubectl --context={name} get pods"
 
-    new_entries = _build_entries(layout, read_settings(layout), tls)
+    new_entries = _build_entries(LocalCluster.load(layout), tls)
     return _change_all(layout, edit, "lacks the user")
 
 
@@ -290,11 +291,11 @@ def _merge_other_files(file: File) -> Config:
     return merge(configs)
 
 
-def _build_entries(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Config]:
+def _build_entries(cluster: LocalCluster, tls: TLS) -> dict[str, Config]:
     """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
     ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
-    mark = {"extensions": extension(settings.address("apiserver"), layout.state_dir)}
-    server = f"https://{settings.address('rest')}"
+    mark = {"extensions": extension(cluster.settings.address("apiserver"), cluster.layout.state_dir)}
+    server = f"https://{cluster.settings.address('rest')}"
     return {
         "clusters": {"certificate-authority-data": ca, **mark, "server": server},
         "users": {"client-certificate-data": cert, "client-key-data": key, **mark},

@@ -202,9 +202,9 @@ class Context(GlobalFlags):
             return urls, None
         if not urls or self.layout.settings.exists():
             from ctl.local.host.clients import store_access
-            from ctl.local.state.settings import read_settings
+            from ctl.local.state.cluster import LocalCluster
 
-            local_urls, tls = store_access(self.layout, read_settings(self.layout))
+            local_urls, tls = store_access(LocalCluster.load(self.layout))
             if not urls or {url.replace("//localhost:", "//127.0.0.1:") for url in urls} & {*local_urls}:
                 return urls or local_urls, tls
         return urls, self.layout.admin_tls()

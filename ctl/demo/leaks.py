@@ -20,9 +20,8 @@ import grpc
 from pyroute2 import IPRoute
 
 from ctl.local.host.processes import pids
-from ctl.local.state.layout import Layout
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.reservations import TABLE
-from ctl.local.state.settings import Settings
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 
@@ -59,10 +58,11 @@ class Markers:
     networks: set[str] = field(default_factory=set)
     """The names of links and tables, and the destinations of routes."""
 
-    def of(self, layout: Layout, settings: Settings) -> None:
+    def of(self, cluster: LocalCluster) -> None:
         """Add the markers that are known from the start: directories and networks."""
-        self.directories |= {str(layout.state_dir), str(layout.run)}
-        self.texts.add(layout.cgroup_root)
+        settings = cluster.settings
+        self.directories |= {str(cluster.layout.state_dir), str(cluster.layout.run)}
+        self.texts.add(cluster.layout.cgroup_root)
         self.networks |= {settings.bridge, f"knarr_{settings.bridge}"}
         self.networks |= {settings.pod_cidr, settings.service_cidr, settings.load_balancer_cidr}
 

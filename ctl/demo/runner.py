@@ -12,6 +12,7 @@ from typing import TypeVar
 from ctl.client.context import environment_for
 from ctl.demo.leaks import Markers
 from ctl.lib.parsing import cli
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
 
@@ -59,7 +60,7 @@ class DemoRun:
 
     def record_markers(self) -> None:
         """Record names and ids of this cluster before they disappear."""
-        self.marks.of(self.layout, self.settings)
+        self.marks.of(LocalCluster(self.layout, self.settings))
         self.marks.learn(self.layout.runtime_endpoint)
 
     def argv(self, *words: str) -> Sequence[str]:

@@ -9,8 +9,8 @@ from ctl.lib.errors import CtlError, Failure
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import refuse_with
 from ctl.local.host.clients import store_tls
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
-from ctl.local.state.settings import read_settings
 from ctl.metrics.targets import scrape_config, targets
 
 TIMEOUT_S = 10.0
@@ -30,7 +30,7 @@ def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -
 
         return cli.echo(json.dumps(dashboard(), indent=2))
     layout = context.layout
-    endpoints = [*targets(components(layout, read_settings(layout)))]
+    endpoints = [*targets(components(LocalCluster.load(layout)))]
     if prometheus:
         return cli.echo(scrape_config(endpoints, layout.admin_tls(), store_tls(layout)), nl=False)
     chosen = [target for target in endpoints if component in ("", target.component)]

@@ -7,9 +7,9 @@ from pathlib import Path
 from statistics import median
 
 from ctl.local.host.processes import command_line, pids
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
 
 EVERY_S = 15.0
 MEMORY_MAX_KIB, DESCRIPTORS_MAX = 32 << 10, 32
@@ -24,7 +24,7 @@ Samples = dict[tuple[str, int], list[tuple[int, int]]]
 def look(layout: Layout, samples: Samples) -> None:
     """Add a sample of each component."""
     # Ignore argv[0]: this process may have been started through another path to the same Python.
-    names = {tuple(component.argv[1:]): component.name for component in components(layout, read_settings(layout))}
+    names = {tuple(component.argv[1:]): component.name for component in components(LocalCluster.load(layout))}
     for pid in pids():
         if name := names.get(tuple(command_line(pid)[1:])):
             with suppress(OSError, StopIteration):

@@ -14,8 +14,8 @@ from cri_runtime.build.instructions import read
 from ctl.client.images.client import pb
 from ctl.lib.parsing import cli
 from ctl.local.host.clients import kubelet_of, other_nodes
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
 from knarr.image_replication import CHUNK_BYTES
 from knarr.rpc.blocking_client import CallFailed
 from knarr.rpc.serving import open_channel
@@ -52,7 +52,7 @@ def _bases(start: Any) -> list[str]:
 async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
     """Write the image to ``archive``, from the first node that has it. Returns that node; empty if none has."""
     try:
-        nodes = await other_nodes(layout, read_settings(layout), timeout_s=RESPONSE_TIMEOUT_S)
+        nodes = await other_nodes(LocalCluster.load(layout), timeout_s=RESPONSE_TIMEOUT_S)
     except (errors.ApiError, OSError):  # the cluster is down, or this user has no access to it
         return ""
     for node in (node for node in nodes if condition_is(node.status.conditions, "Ready")):

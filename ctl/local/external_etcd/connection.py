@@ -5,8 +5,8 @@ import os
 import ssl
 from urllib.parse import urlsplit
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
-from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, store_of
 from knarr.rpc.tls import TLS
 from protos.etcd import rpc_pb2 as pb
@@ -23,15 +23,15 @@ class EtcdUnavailable(LabError):
     """etcd is temporarily unavailable."""
 
 
-def client(layout: Layout, settings: Settings, timeout_s: float = TIMEOUT_S) -> Client:
+def client(cluster: LocalCluster, timeout_s: float = TIMEOUT_S) -> Client:
     """A client that sees the keys of this cluster."""
-    urls, tls = store_of(layout, settings)
-    return Client(urls, tls, timeout_s, settings.store_prefix.encode())
+    urls, tls = store_of(cluster.layout, cluster.settings)
+    return Client(urls, tls, timeout_s, cluster.settings.store_prefix.encode())
 
 
-async def member_statuses(layout: Layout, settings: Settings) -> dict[str, pb.StatusResponse | LabError]:
+async def member_statuses(cluster: LocalCluster) -> dict[str, pb.StatusResponse | LabError]:
     """The status of each member of etcd, or its error. Raises LabError if none can be used, or one never will."""
-    urls, tls = store_of(layout, settings)
+    urls, tls = store_of(cluster.layout, cluster.settings)
     statuses = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
     failed = [status for status in statuses.values() if isinstance(status, LabError)]
     for error in failed:
@@ -44,16 +44,16 @@ async def member_statuses(layout: Layout, settings: Settings) -> dict[str, pb.St
     return statuses
 
 
-async def health(layout: Layout, settings: Settings) -> tuple[bool, str]:
+async def health(cluster: LocalCluster) -> tuple[bool, str]:
     """Whether etcd can be used, and its version or the error."""
     try:
-        statuses = await member_statuses(layout, settings)
-        async with client(layout, settings) as etcd:
+        statuses = await member_statuses(cluster)
+        async with client(cluster) as etcd:
             await etcd.range(b"health")  # as in etcdctl: only a cluster with a leader responds
     except LabError as err:
         return False, str(err)
     except errors.EtcdError as err:
-        return False, str(to_user_error(settings, err))
+        return False, str(to_user_error(cluster.settings, err))
     versions = sorted({status.version for status in statuses.values() if isinstance(status, pb.StatusResponse)})
     unreachable = [url for url, status in statuses.items() if isinstance(status, LabError)]
     return (

@@ -11,8 +11,7 @@ from typing import Self
 from ctl.local.external_etcd.connection import client, to_user_error
 from ctl.local.external_etcd.ownership import INTERNAL_PREFIX, claim
 from ctl.local.host.clients import api_server_of
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from ctl.local.state.cluster import LocalCluster
 from protos.etcd.rpc_pb2 import Member
 from raftstore import errors
 from raftstore.client import Client, prefix_end
@@ -26,8 +25,8 @@ TIMEOUT_S = 3.0
 class ControlPlanes:
     """The registered control planes. An async context manager; methods raise EtcdError."""
 
-    def __init__(self, layout: Layout, settings: Settings) -> None:
-        self._etcd, self._layout, self._settings = client(layout, settings), layout, settings
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._etcd, self._layout, self._settings = client(cluster), cluster.layout, cluster.settings
 
     async def __aenter__(self) -> Self:
         return self
@@ -68,16 +67,16 @@ class ControlPlanes:
                 await self._etcd.delete_range(MEMBERS_PREFIX + plane.name.encode())
 
 
-async def register(layout: Layout, settings: Settings) -> None:
+async def register(cluster: LocalCluster) -> None:
     """Claim the objects in etcd for this cluster, and register this host as a control plane, if there are several.
     Raises LabError."""
-    await claim(layout, settings)
-    if settings.members:
-        async with ControlPlanes(layout, settings) as planes:
+    await claim(cluster)
+    if cluster.settings.members:
+        async with ControlPlanes(cluster) as planes:
             try:
                 await planes.note()
             except errors.EtcdError as err:
-                raise to_user_error(settings, err) from err
+                raise to_user_error(cluster.settings, err) from err
 
 
 def id_of(name: str) -> int:

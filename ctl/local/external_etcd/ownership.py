@@ -13,6 +13,7 @@ from pathlib import Path
 from control.api.security.jointokens import hash_of_ca
 from ctl.local.external_etcd.connection import client, member_statuses, to_user_error
 from ctl.local.external_etcd.flags import NO_FILES, Files, install_tls_files
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, ETCD_CA, Layout
 from ctl.local.state.settings import Settings
@@ -30,7 +31,7 @@ WAIT_S, RETRY_S = 300.0, 1.0
 """How long a cluster that starts at boot waits for etcd, in seconds."""
 
 
-def check(layout: Layout, settings: Settings, files: Files = NO_FILES, is_new: bool = False) -> None:
+def check(cluster: LocalCluster, files: Files = NO_FILES, is_new: bool = False) -> None:
     """Raise LabError if etcd cannot be used with these settings and files, or has objects that are not this cluster's.
     Changes nothing. ``is_new``: there must be no objects at all, not even this cluster's."""
     with tempfile.TemporaryDirectory() as scratch:
@@ -38,14 +39,17 @@ def check(layout: Layout, settings: Settings, files: Files = NO_FILES, is_new: b
         trial.pki.mkdir(mode=0o700)
         for name in (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key"):
             with suppress(FileNotFoundError):
-                shutil.copy(layout.pki / name, trial.pki / name)
-        install_tls_files(trial.pki, settings, files)
-        asyncio.run(_check(trial, settings, "" if is_new else _identity(layout), layout.config.exists()))
+                shutil.copy(cluster.layout.pki / name, trial.pki / name)
+        install_tls_files(trial.pki, cluster.settings, files)
+        asyncio.run(
+            _check(trial, cluster.settings, "" if is_new else _identity(cluster.layout), cluster.layout.config.exists())
+        )
 
 
 async def _check(trial: Layout, settings: Settings, own: str, was_up: bool) -> None:
-    await member_statuses(trial, settings)
-    async with client(trial, settings) as etcd:
+    cluster = LocalCluster(trial, settings)
+    await member_statuses(cluster)
+    async with client(cluster) as etcd:
         try:
             mark = (await etcd.range(OWNER_KEY)).kvs
             count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
@@ -99,18 +103,18 @@ def removal_command(settings: Settings) -> str:
     return f"etcdctl --endpoints={settings.store} del --prefix {settings.store_prefix}{ROOT.decode()}"
 
 
-async def claim(layout: Layout, settings: Settings) -> None:
+async def claim(cluster: LocalCluster) -> None:
     """Claim the keys for this cluster, if there are none yet. Waits for etcd. Raises LabError."""
     deadline = asyncio.get_running_loop().time() + WAIT_S
-    async with client(layout, settings) as etcd:
+    async with client(cluster) as etcd:
         while True:
             try:
-                return await _claim(etcd, settings, _identity(layout), layout.config.exists())
+                return await _claim(etcd, cluster.settings, _identity(cluster.layout), cluster.layout.config.exists())
             except errors.Unavailable as err:
                 if asyncio.get_running_loop().time() > deadline:
-                    raise to_user_error(settings, err) from err
+                    raise to_user_error(cluster.settings, err) from err
             except errors.EtcdError as err:
-                raise to_user_error(settings, err) from err
+                raise to_user_error(cluster.settings, err) from err
             await asyncio.sleep(RETRY_S)
 
 

@@ -6,8 +6,7 @@ from typing import Any
 
 from ctl.local.external_etcd.connection import client, to_user_error
 from ctl.local.external_etcd.ownership import INTERNAL_PREFIX, ROOT, claim
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
+from ctl.local.state.cluster import LocalCluster
 from raftstore import errors
 from raftstore.client import op_put, prefix_end
 
@@ -21,11 +20,11 @@ def is_copied(pair: Any) -> bool:
     return bool(pair.key.startswith(ROOT) and not pair.key.startswith(INTERNAL_PREFIX) and not pair.lease)
 
 
-async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, bytes]]:
+async def read_objects(cluster: LocalCluster) -> list[tuple[bytes, bytes]]:
     """All objects at one revision, as keys and values. Raises LabError."""
     pairs: list[tuple[bytes, bytes]] = []
     start, revision, more = ROOT, 0, True
-    async with client(layout, settings) as etcd:
+    async with client(cluster) as etcd:
         try:
             while more:
                 page = await etcd.range(start, prefix_end(ROOT), revision=revision, limit=PAGE)
@@ -33,14 +32,14 @@ async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, 
                 revision, more = revision or page.header.revision, page.more
                 start = page.kvs[-1].key + b"\0" if page.kvs else start
         except errors.EtcdError as err:
-            raise to_user_error(settings, err) from err
+            raise to_user_error(cluster.settings, err) from err
     return pairs
 
 
-async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tuple[bytes, bytes]]) -> None:
+async def write_objects(cluster: LocalCluster, objects: Sequence[tuple[bytes, bytes]]) -> None:
     """Write objects to an etcd that has none; if that fails, remove them again. Raises LabError."""
-    await claim(layout, settings)
-    async with client(layout, settings) as etcd:
+    await claim(cluster)
+    async with client(cluster) as etcd:
         try:
             for part in batches(objects):
                 await etcd.txn([], [op_put(key, value) for key, value in part])
@@ -48,7 +47,7 @@ async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tu
             with suppress(errors.EtcdError):
                 await etcd.delete_range(ROOT, prefix_end(ROOT))
             if isinstance(err, errors.EtcdError):
-                raise to_user_error(settings, err) from err
+                raise to_user_error(cluster.settings, err) from err
             raise
 
 

@@ -12,17 +12,18 @@ from cryptography import x509
 from ctl.local.host import supervisor_client
 from ctl.local.host.health import CHECK_TIMEOUT_S
 from ctl.local.state import pki
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, Component
 from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT, Layout
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings
 
 OVERDUE_S = pki.RENEW_BEFORE.total_seconds() - 86400
 """A certificate that expires within this time has missed a day of renewals."""
 
 
-def files_in_use(layout: Layout, settings: Settings) -> list[Path]:
+def files_in_use(cluster: LocalCluster) -> list[Path]:
     """The certificates that this host's components use and renew. Pure."""
+    settings = cluster.settings
     if settings.joined:
         names = ["ca", nodes(settings)[0].kubelet, SERVING]
     else:
@@ -30,8 +31,8 @@ def files_in_use(layout: Layout, settings: Settings) -> list[Path]:
         names += [] if settings.store else [STORE_CA, PEER, STORE_CLIENT]
     engine_names = ("ca", "server", "client") if settings.docker_tcp else ()
     return [
-        *(layout.pki / f"{name}.crt" for name in names),
-        *(layout.docker_pki / f"{name}.crt" for name in engine_names),
+        *(cluster.layout.pki / f"{name}.crt" for name in names),
+        *(cluster.layout.docker_pki / f"{name}.crt" for name in engine_names),
     ]
 
 
@@ -45,21 +46,25 @@ def describe_validity(certificate: x509.Certificate, now: float) -> str:
     return ""
 
 
-def overdue_files(layout: Layout, settings: Settings) -> dict[Path, str]:
+def overdue_files(cluster: LocalCluster) -> dict[Path, str]:
     """The certificates in use that should have been renewed, each with the reason."""
     reasons = {}
-    for path in files_in_use(layout, settings):
+    for path in files_in_use(cluster):
         with suppress(OSError, ValueError):  # not issued yet, or another user's
             reasons[path] = describe_validity(x509.load_pem_x509_certificate(path.read_bytes()), time.time())
     return {path: reason for path, reason in reasons.items() if reason}
 
 
-def renewal_problem(layout: Layout, settings: Settings) -> str:
+def renewal_problem(cluster: LocalCluster) -> str:
     """Why the certificates of a running cluster are not up to date; empty if they are."""
-    if failure := supervisor_client.renewal_failure(layout):
+    if failure := supervisor_client.renewal_failure(cluster.layout):
         return f"cannot renew certificates: {failure}"
-    for path, reason in overdue_files(layout, settings).items() if layout.config.exists() else ():
-        remedy = f"see {layout.log(nodes(settings)[0].kubelet)}" if settings.joined else "'ctl up' renews it"
+    for path, reason in overdue_files(cluster).items() if cluster.layout.config.exists() else ():
+        remedy = (
+            f"see {cluster.layout.log(nodes(cluster.settings)[0].kubelet)}"
+            if cluster.settings.joined
+            else "'ctl up' renews it"
+        )
         return f"{path} {reason}: {remedy}"
     return ""
 

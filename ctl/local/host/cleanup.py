@@ -18,6 +18,7 @@ from pyroute2.netlink.exceptions import NetlinkError
 
 from cri_runtime.cgroups.detect import NO_CGROUPS
 from ctl.local.host.ports import network_owner
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import POD_LOGS, runtime
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -102,15 +103,15 @@ def _hierarchies() -> list[Path]:
     return [Path(mount[1]) for mount in fields if mount[2] in ("cgroup", "cgroup2")]
 
 
-def leftovers(layout: Layout, settings: Settings) -> Iterator[str]:
+def leftovers(cluster: LocalCluster) -> Iterator[str]:
     """Everything that is left of this cluster, one line each."""
-    yield from (f"mount {point}" for point in mounts_below(layout))
-    all_nodes = nodes(settings)
-    yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(layout)))
-    if network_owner(runtime(layout, settings, all_nodes[0])):
+    yield from (f"mount {point}" for point in mounts_below(cluster.layout))
+    all_nodes = nodes(cluster.settings)
+    yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(cluster.layout)))
+    if network_owner(runtime(cluster, all_nodes[0])):
         return  # another cluster got this network while this one was down
     with IPRoute() as ip:
-        yield from (f"route local {cidr} dev lo" for cidr, _ in _service_routes(ip, settings))
+        yield from (f"route local {cidr} dev lo" for cidr, _ in _service_routes(ip, cluster.settings))
         for node in all_nodes:
             with suppress(NetlinkError):
                 if ip.link_lookup(ifname=node.bridge):

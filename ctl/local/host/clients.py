@@ -4,30 +4,36 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import STORE_CLIENT, Layout
-from ctl.local.state.settings import PORTS, Settings, store_of
+from ctl.local.state.settings import PORTS, store_of
 
 if TYPE_CHECKING:
     from control.client import Client
     from knarr.rpc.tls import TLS
 
 
-def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
+def client_of(cluster: LocalCluster, **options: Any) -> "Client":
     """A client of the cluster's API with the permissions of this host's administrator."""
     from control.client import Client
 
+    settings = cluster.settings
     if settings.is_guest:
         from control.client.http.login import Login
 
-        tls = layout.admin_tls()
+        tls = cluster.layout.admin_tls()
         return Client("", login=Login(settings.joined, ca=tls.ca, cert=tls.cert, key=tls.key), **options)
-    more = layout.servers if settings.joined else None
-    return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=more, **options)
+    more = cluster.layout.servers if settings.joined else None
+    return Client(settings.address("apiserver"), tls=cluster.layout.admin_tls(), more_servers=more, **options)
 
 
-def store_access(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
+def store_access(cluster: LocalCluster) -> "tuple[list[str], TLS | None]":
     """The URLs of the running store, and the credentials that it accepts."""
-    return store_of(layout, settings) if settings.store else ([f"https://{settings.store_client}"], store_tls(layout))
+    return (
+        store_of(cluster.layout, cluster.settings)
+        if cluster.settings.store
+        else ([f"https://{cluster.settings.store_client}"], store_tls(cluster.layout))
+    )
 
 
 def store_tls(layout: Layout) -> "TLS":
@@ -39,24 +45,27 @@ def store_tls(layout: Layout) -> "TLS":
     return admin if is_older else layout.tls(STORE_CLIENT)
 
 
-def api_servers(layout: Layout, settings: Settings) -> list[str]:
+def api_servers(cluster: LocalCluster) -> list[str]:
     """The addresses of all known API servers, at which every host of the cluster reaches them."""
+    settings = cluster.settings
     with suppress(OSError):
-        if known := layout.servers.read_text().split():
+        if known := cluster.layout.servers.read_text().split():
             return known
     if settings.is_guest:  # it has no API server with knarr's gRPC protocol
         return []
     return settings.joined.split(",") if settings.joined else [settings.at(settings.node_ip, "apiserver")]
 
 
-async def other_nodes(layout: Layout, settings: Settings, **options: Any) -> list[Any]:
+async def other_nodes(cluster: LocalCluster, **options: Any) -> list[Any]:
     """The nodes with knarr's kubelet on other hosts. Raises ApiError."""
     from control.api.cluster.nodes import HOLLOW, host_address, runs_knarr_kubelet
     from protos.k8s.core_v1_pb2 import Node
 
-    async with client_of(layout, settings, **options) as client:
+    async with client_of(cluster, **options) as client:
         nodes = (await client.list(Node, label_selector=f"!{HOLLOW}")).items
-    return [node for node in nodes if runs_knarr_kubelet(node) and host_address(node) not in ("", settings.node_ip)]
+    return [
+        node for node in nodes if runs_knarr_kubelet(node) and host_address(node) not in ("", cluster.settings.node_ip)
+    ]
 
 
 def kubelet_of(node: Any) -> str:

@@ -8,13 +8,14 @@ from pathlib import Path
 from ctl.local.host import docker_socket, health, processes, supervisor_client
 from ctl.local.host.ports import check_available
 from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, audit_policy_file, components
 from ctl.local.state.errors import ComponentFailed, LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.mirror import write_registries
 from ctl.local.state.nodes import nodes
 from ctl.local.state.reservations import reserve
-from ctl.local.state.settings import Settings, read_settings, write_settings
+from ctl.local.state.settings import write_settings
 from knarr.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
@@ -29,8 +30,9 @@ ReadyCheck = Callable[[Sequence[str]], Awaitable[None]]
 """An additional condition to wait for. It gets the names of the components that were started."""
 
 
-def prepare(layout: Layout, settings: Settings) -> None:
+def prepare(cluster: LocalCluster) -> None:
     """Create the directories and files that the components use. Raises NotWritable, LabError."""
+    layout, settings = cluster.layout, cluster.settings
     node_layouts = [node.files(layout) for node in nodes(settings)]
     if len(os.fsencode(longest := node_layouts[-1].runtime_socket)) > SOCKET_PATH_MAX:
         raise LabError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
@@ -40,14 +42,14 @@ def prepare(layout: Layout, settings: Settings) -> None:
             _prepare_node(files)
         write_settings(layout, settings)
         reserve(settings.bridge, layout.settings)
-        write_registries(layout, settings)
-        docker_socket.prepare(layout, settings)
+        write_registries(cluster)
+        docker_socket.prepare(cluster)
         if settings.audit:
             from control.api.security import (
                 auditpolicy,  # imported late: commands that only start the runtime load no API types
             )
 
-            replace_file(audit_policy_file(layout, settings), settings.audit_policy or auditpolicy.DEFAULT, 0o600)
+            replace_file(audit_policy_file(cluster), settings.audit_policy or auditpolicy.DEFAULT, 0o600)
         layout.foreign_socket.unlink(missing_ok=True)
         if settings.runtime:
             layout.foreign_socket.symlink_to(settings.runtime.removeprefix("unix://"))
@@ -84,7 +86,7 @@ def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
 def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
     """The command line, without the interpreter, by which this version runs each component with the stored settings."""
     try:
-        return {component.name: component.argv[1:] for component in components(layout, read_settings(layout))}
+        return {component.name: component.argv[1:] for component in components(LocalCluster.load(layout))}
     except (LabError, OSError):  # no cluster was up, or its settings cannot be read
         return {}
 

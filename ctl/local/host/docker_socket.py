@@ -12,9 +12,9 @@ from typing import Any
 from ctl.lib.defaults import rootless_user
 from ctl.lib.parsing import cli
 from ctl.local.host import systemd
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
 from knarr import subprocesses
 from knarr.files import replace_file
 
@@ -46,16 +46,16 @@ TasksMax=infinity
 """
 
 
-def prepare(layout: Layout, settings: Settings) -> None:
+def prepare(cluster: LocalCluster) -> None:
     """Link Docker's socket path to the default cluster's engine if this host has no Docker, and issue the certificates
     for TCP if it is enabled. Raises OSError."""
-    if layout.is_default and not rootless_user() and not shutil.which("dockerd"):
+    if cluster.layout.is_default and not rootless_user() and not shutil.which("dockerd"):
         with suppress(FileExistsError):
-            DEFAULT_SOCKET.symlink_to(layout.engine_socket)
-    if settings.docker_tcp:
+            DEFAULT_SOCKET.symlink_to(cluster.layout.engine_socket)
+    if cluster.settings.docker_tcp:
         from ctl.local.state.pki import ensure_docker_pki
 
-        ensure_docker_pki(layout.docker_pki, settings)
+        ensure_docker_pki(cluster.layout.docker_pki, cluster.settings)
 
 
 def unlink(layout: Layout) -> None:

@@ -6,9 +6,10 @@ from typing import Any
 
 import grpc
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings
+from ctl.local.state.settings import read_settings
 from knarr import containerd
 from knarr.rpc.serving import open_channel
 from protos.cri import runtime_pb2 as cri
@@ -94,16 +95,18 @@ def health(endpoint: str) -> tuple[bool, str]:
         return False, str(err)
 
 
-async def remove_pods(layout: Layout, settings: Settings) -> int:
+async def remove_pods(cluster: LocalCluster) -> int:
     """Remove this cluster's pods from the runtime, and their network configuration. Return how many there were.
 
     Other pods and containers are kept. Raises LabError.
     """
-    async with open_channel(settings.runtime) as channel:
+    async with open_channel(cluster.settings.runtime) as channel:
         runtime: Any = RuntimeServiceStub(channel)
         try:
             sandboxes = (await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=REMOVAL_S)).items
-            own_ids = [sandbox.id for sandbox in sandboxes if sandbox.annotations.get(OWNER) == layout.cgroup_root]
+            own_ids = [
+                sandbox.id for sandbox in sandboxes if sandbox.annotations.get(OWNER) == cluster.layout.cgroup_root
+            ]
             async with asyncio.TaskGroup() as tasks:
                 for id in own_ids:
                     tasks.create_task(_remove(runtime, id))
@@ -112,8 +115,8 @@ async def remove_pods(layout: Layout, settings: Settings) -> int:
             err = group.exceptions[0]
             reason = _cause(err) if isinstance(err, grpc.aio.AioRpcError) else str(err)
             raise LabError(
-                f"this node's pods are still in {settings.runtime}, which failed to remove them: start or repair it, "
-                f"and repeat this command ({reason})"
+                f"this node's pods are still in {cluster.settings.runtime}, which failed to remove them: "
+                f"start or repair it, and repeat this command ({reason})"
             ) from group
     if directory := containerd.cni_conf_dir(status.info):
         (directory / containerd.NETWORK).unlink(missing_ok=True)

@@ -4,6 +4,7 @@ import socket
 from collections.abc import Iterable
 
 from ctl.local.host.ports import check_ports
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.errors import AddressTaken, LabError
 from ctl.local.state.layout import Layout
@@ -25,7 +26,7 @@ def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
         if (reservation := claim(f"port offset {offset}")) is None:
             continue
         try:
-            check_ports(components(layout, Settings("probe", node_address(), offset, rest=True)))
+            check_ports(components(LocalCluster(layout, Settings("probe", node_address(), offset, rest=True))))
         except AddressTaken as err:
             reservation.close()
             failure = failure or err

@@ -12,10 +12,10 @@ from ctl.local.host import processes, supervisor_client
 from ctl.local.host.clients import api_servers, store_tls
 from ctl.local.host.connection_hold import hold_connections
 from ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
 from knarr.ours import HOME, NAMES
 
 
@@ -78,27 +78,28 @@ def restart_groups(
     return groups
 
 
-async def restart_components(layout: Layout, settings: Settings, old: Sequence[Component], report: Reporter) -> None:
+async def restart_components(cluster: LocalCluster, old: Sequence[Component], report: Reporter) -> None:
     """Restart components one by one, each after the previous one is healthy. Pods and containers keep running, because
     their supervisors do.
 
     Raises what ``converge`` raises. In that case the component runs again as before, and the next ``ctl up`` continues
     from there.
     """
-    all_components = components(layout, settings)
-    together = len(api_servers(layout, settings)) > 1 or store_tls(layout) == layout.admin_tls()
+    layout = cluster.layout
+    all_components = components(cluster)
+    together = len(api_servers(cluster)) > 1 or store_tls(layout) == layout.admin_tls()
     for step in restart_groups(old, all_components, together):
         others = [
             component for component in all_components if component not in step and processes.find(component, layout)
         ]
-        supervisor_client.supervise(layout, settings, others)  # otherwise the supervisor would restart the old ones
+        supervisor_client.supervise(cluster, others)  # otherwise the supervisor would restart the old ones
         running = [(component, process) for component in step if (process := processes.find(component, layout))]
         if not running:
             continue  # it has exited meanwhile; the caller starts missing components
         before = [replace(component, argv=processes.command_line(process.pid)) for component, process in running]
         is_proxy = step[0].name == "proxy"
         try:
-            with hold_connections(settings) if is_proxy else nullcontext():
+            with hold_connections(cluster.settings) if is_proxy else nullcontext():
                 for _, process in reversed(running):
                     # The next proxy adopts the routes and rules of a killed one, so connections survive.
                     await processes.stop(process, STOP_GRACE_S, signal.SIGKILL if is_proxy else signal.SIGTERM)
@@ -107,5 +108,5 @@ async def restart_components(layout: Layout, settings: Settings, old: Sequence[C
             with suppress(OSError, LabError):
                 for component in before:
                     supervisor_client.launch(component, layout).release()
-                supervisor_client.supervise(layout, settings, [*others, *before])
+                supervisor_client.supervise(cluster, [*others, *before])
             raise

@@ -12,9 +12,9 @@ from pathlib import Path
 from control.client import errors
 from ctl.local.host.clients import client_of
 from ctl.local.host.health import wait_until_healthy
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import apiserver
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
 from protos.k8s import core_v1_pb2 as core
 
 DEADLINE_S = 60.0
@@ -35,13 +35,13 @@ def event_of(node: str, message: str, now: float) -> core.Event:
 
 async def record_events(layout: Layout, messages: Sequence[str]) -> None:
     """Record an event for each message, once the apiserver is healthy. Raises TimeoutError, errors.ApiError."""
-    settings = read_settings(layout)
+    cluster = LocalCluster.load(layout)
     async with asyncio.timeout(DEADLINE_S):
-        if not settings.is_guest:
-            await wait_until_healthy(apiserver(layout, settings), layout)
-        async with client_of(layout, settings) as client:
+        if not cluster.settings.is_guest:
+            await wait_until_healthy(apiserver(cluster), layout)
+        async with client_of(cluster) as client:
             for message in messages:
-                await client.create(event_of(settings.node_name, message, time.time()))
+                await client.create(event_of(cluster.settings.node_name, message, time.time()))
 
 
 if __name__ == "__main__":

@@ -12,12 +12,13 @@ from ctl.local.host.health import is_healthy
 from ctl.local.host.ports import check_network
 from ctl.local.host.rootless.namespaces import inside
 from ctl.local.state import components
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, resolve_settings
+from ctl.local.state.settings import resolve_settings
 
 ACTION = "using the node runtime"
 
@@ -27,22 +28,23 @@ def ensure_runtime(layout: Layout) -> str:
 
     Raises LabError if it cannot be started.
     """
-    runtime = _runtime(layout, resolve_settings(layout))
+    runtime = _runtime(LocalCluster(layout, resolve_settings(layout)))
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
     if os.geteuid() != 0:
         return _start_in_namespaces(layout)
     with inside(layout, ACTION), exclusive(layout):
         settings = resolve_settings(layout)
-        runtime = _runtime(layout, settings)
+        cluster = LocalCluster(layout, settings)
+        runtime = _runtime(cluster)
         check_network(runtime)  # before creating anything
-        prepare(layout, settings)
+        prepare(cluster)
         with supervisor_client.ensure_running(layout) as is_new:
             _start(layout, runtime)
             if is_new:  # other components still run, but their supervisor is gone
-                all_components = components.components(layout, settings)
+                all_components = components.components(cluster)
                 supervisor_client.supervise(
-                    layout, settings, [component for component in all_components if processes.find(component, layout)]
+                    cluster, [component for component in all_components if processes.find(component, layout)]
                 )
     print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
     return layout.runtime_endpoint
@@ -55,8 +57,8 @@ def _start_in_namespaces(layout: Layout) -> str:
     return layout.runtime_endpoint
 
 
-def _runtime(layout: Layout, settings: Settings) -> Component:
-    return components.runtime(layout, settings, nodes(settings)[0])
+def _runtime(cluster: LocalCluster) -> Component:
+    return components.runtime(cluster, nodes(cluster.settings)[0])
 
 
 def _start(layout: Layout, runtime: Component) -> None:

@@ -16,10 +16,10 @@ from typing import Any
 
 from ctl.local.host import processes, systemd
 from ctl.local.host.readiness import waiting_for
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
 from ctl.supervisor.children import writable_log
 from ctl.supervisor.policy import BACKOFF_MAX_S, BACKOFF_SHORT_S
 from knarr.linux import compat
@@ -192,8 +192,9 @@ class _Supervised:
         self.connection.close()
 
 
-def supervise(layout: Layout, settings: Settings, desired: Sequence[Component]) -> None:
+def supervise(cluster: LocalCluster, desired: Sequence[Component]) -> None:
     """Send the supervisor the components to keep running from now on. Raises LabError."""
+    layout, settings = cluster.layout, cluster.settings
     environment = processes.environment()
     parts = []
     for component in desired:
@@ -217,20 +218,20 @@ def supervise(layout: Layout, settings: Settings, desired: Sequence[Component]) 
     connection.close()
 
 
-def expect(layout: Layout, settings: Settings, is_due: bool) -> None:
+def expect(cluster: LocalCluster, is_due: bool) -> None:
     """Send the supervisor the address and the range with which all components run, so that it detects a change.
 
     ``is_due``: a change is incomplete, and the supervisor has to finish it.
     """
     expected = {
-        "address": settings.node_ip,
-        "file": str(layout.lan.absolute()),
-        "content": settings.lan,
+        "address": cluster.settings.node_ip,
+        "file": str(cluster.layout.lan.absolute()),
+        "content": cluster.settings.lan,
         "is_due": is_due,
-        "argv": _service("follow", layout) if settings.restart else [],
+        "argv": _service("follow", cluster.layout) if cluster.settings.restart else [],
         "env": processes.environment(),
     }
-    _notify(layout, {"do": "expect", **expected})
+    _notify(cluster.layout, {"do": "expect", **expected})
 
 
 def _service(action: str, layout: Layout) -> list[str]:

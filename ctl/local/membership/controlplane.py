@@ -10,6 +10,7 @@ from control.api.security import jointokens
 from ctl.local.membership import join_bundle, members
 from ctl.local.membership.discovery import DiscoveredCluster, Refused
 from ctl.local.membership.join_bundle import JoinBundle
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_pki, write_private
@@ -43,25 +44,27 @@ def settings_of(node: Settings, received: JoinBundle) -> Settings:
     return check(replace(merged, members=f"{merged.members},{merged.node_name}={merged.store_peer}"))
 
 
-def add_member(layout: Layout, settings: Settings, received: JoinBundle) -> None:
+def add_member(cluster: LocalCluster, received: JoinBundle) -> None:
     """Store the cluster's keys, and add this host's member to the store, as a learner. Raises LabError."""
+    layout = cluster.layout
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
         for name, content in received.files.items():
             write_private(layout.pki / name, content)
-        ensure_pki(layout.pki, settings)
+        ensure_pki(layout.pki, cluster.settings)
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
-    if settings.store:
+    if cluster.settings.store:
         from ctl.local.external_etcd.ownership import check as check_etcd
 
-        check_etcd(layout, settings)
+        check_etcd(cluster)
     else:
-        asyncio.run(_add(layout, settings))
+        asyncio.run(_add(cluster))
 
 
-async def _add(layout: Layout, settings: Settings) -> None:
-    async with members.own_members(layout, settings) as store:
+async def _add(cluster: LocalCluster) -> None:
+    settings = cluster.settings
+    async with members.own_members(cluster) as store:
         try:
             for member in await store.list():
                 if settings.store_peer in member.peerURLs and not member.isLearner:
@@ -95,23 +98,25 @@ async def _wait_for_peer_connection(host: str, port: int) -> None:
             ) from None
 
 
-def roll_back_join(layout: Layout, settings: Settings) -> None:
+def roll_back_join(cluster: LocalCluster) -> None:
     """Remove the member and the node of a failed ``ctl join``, if the cluster responds."""
 
     async def undo() -> None:
-        async with members.connect(layout, settings) as store:
+        async with members.connect(cluster) as store:
             for member in await store.list():
-                if members.is_own(member, settings) and (member.isLearner or member.name == settings.node_name):
+                if members.is_own(member, cluster.settings) and (
+                    member.isLearner or member.name == cluster.settings.node_name
+                ):
                     await store.remove(member.ID)
 
     with suppress(errors.EtcdError, OSError):
         asyncio.run(undo())
 
 
-def describe_fault_tolerance(layout: Layout, settings: Settings) -> str:
+def describe_fault_tolerance(cluster: LocalCluster) -> str:
     """Describe which failures the cluster survives now. Raises LabError."""
-    count = len([member for member in members.list_known(layout, settings) if not member.isLearner])
-    return fault_tolerance_on_etcd(count) if settings.store else fault_tolerance(count)
+    count = len([member for member in members.list_known(cluster) if not member.isLearner])
+    return fault_tolerance_on_etcd(count) if cluster.settings.store else fault_tolerance(count)
 
 
 def fault_tolerance_on_etcd(count: int) -> str:
@@ -152,13 +157,14 @@ def removal_blocker(reports: Sequence[Report], name: str, is_apart: bool = False
     )
 
 
-def check_departure(layout: Layout, settings: Settings, force: bool) -> bool:
+def check_departure(cluster: LocalCluster, force: bool) -> bool:
     """Whether the store still has this host's member.
 
     Raises LabError if the cluster would lose quorum without it. ``force``: only if it is the last member.
     """
+    settings = cluster.settings
     try:
-        known = asyncio.run(_reports(layout, settings))
+        known = asyncio.run(_reports(cluster))
     except LabError as err:
         if force:
             return False
@@ -171,32 +177,32 @@ def check_departure(layout: Layout, settings: Settings, force: bool) -> bool:
     return True
 
 
-def others(layout: Layout, settings: Settings) -> list[str]:
+def others(cluster: LocalCluster) -> list[str]:
     """The other hosts whose store members respond."""
     try:
-        known = asyncio.run(_reports(layout, settings))
+        known = asyncio.run(_reports(cluster))
     except LabError:
         return []
-    return [report.member.name for report in known if report.url and report.member.name != settings.node_name]
+    return [report.member.name for report in known if report.url and report.member.name != cluster.settings.node_name]
 
 
-async def _reports(layout: Layout, settings: Settings) -> Sequence[Report]:
-    async with members.connect(layout, settings) as store:
+async def _reports(cluster: LocalCluster) -> Sequence[Report]:
+    async with members.connect(cluster) as store:
         try:
             return await store.reports()
         except errors.EtcdError as err:
             raise LabError(str(err)) from err
 
 
-def remove_member(layout: Layout, settings: Settings, name: str) -> bool:
+def remove_member(cluster: LocalCluster, name: str) -> bool:
     """Remove the member of host ``name`` from the store, and its API server from the published list.
 
     Returns whether there was a member. Raises LabError.
     """
 
     async def leave() -> bool:
-        await members.publish(layout, settings, without=name)  # first, because that host may serve this request
-        async with members.connect(layout, settings) as store:
+        await members.publish(cluster, without=name)  # first, because that host may serve this request
+        async with members.connect(cluster) as store:
             return await members.remove(store, name)
 
     try:
@@ -210,7 +216,7 @@ def control_planes_among(layout: Layout, nodes: Sequence[str], force: bool) -> l
     settings = read_settings(layout)
     if not settings.members:
         return []
-    reports = asyncio.run(_reports(layout, settings))
+    reports = asyncio.run(_reports(LocalCluster(layout, settings)))
     lost = [report for report in reports if report.member.name in nodes and len(reports) > 1]
     for report in lost:
         if report.url and not force:
@@ -224,6 +230,7 @@ def control_planes_among(layout: Layout, nodes: Sequence[str], force: bool) -> l
 def remove_lost_member(layout: Layout, name: str) -> str:
     """Remove the member of a lost host from the store. Returns a message for the user. Raises LabError."""
     settings = read_settings(layout)
-    remove_member(layout, settings, name)
+    cluster = LocalCluster(layout, settings)
+    remove_member(cluster, name)
     component = "API server" if settings.store else "copy of the store"
-    return f"its {component} was also removed from the cluster: {describe_fault_tolerance(layout, settings)}"
+    return f"its {component} was also removed from the cluster: {describe_fault_tolerance(cluster)}"

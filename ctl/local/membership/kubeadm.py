@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Any
 from control.api.codec import yaml_documents
 from control.api.security import nodecertificates
 from ctl.local.membership.discovery import ClusterApi, Refused
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING
 from ctl.local.state.errors import LabError
-from ctl.local.state.layout import Layout
 from ctl.local.state.pki import write_private
 from ctl.local.state.settings import Settings, free_network
 
@@ -116,17 +116,17 @@ def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", p
     return _self_signed(settings, key, published.approves)
 
 
-def certify_address(layout: Layout, settings: Settings) -> None:
+def certify_address(cluster: LocalCluster) -> None:
     """Replace the kubelet's certificate if it lacks the host's address. Raises OSError."""
     from cryptography import x509
 
-    tls = layout.tls(SERVING)
+    tls = cluster.layout.tls(SERVING)
     old = x509.load_pem_x509_certificate(tls.cert.read_bytes())
-    if nodecertificates.is_valid_for(old, settings.node_ip):
+    if nodecertificates.is_valid_for(old, cluster.settings.node_ip):
         return
     approves = old.issuer != old.subject or old.not_valid_before_utc < datetime.now(UTC) - 8 * YEAR
     key = nodecertificates.generate_key()
-    served = _self_signed(settings, key, approves)
+    served = _self_signed(cluster.settings, key, approves)
     trusted = tls.ca.read_bytes() if tls.ca.exists() else b""
     write_private(tls.ca, trusted + served)  # commands on this host verify the kubelet's certificate
     write_private(tls.key, nodecertificates.to_pem(key))

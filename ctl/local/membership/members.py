@@ -14,9 +14,10 @@ from ctl.local.host.ports import check_ports
 from ctl.local.host.readiness import waiting_for
 from ctl.local.host.restart import restart_components
 from ctl.local.membership.cluster_info import SETTINGS, SETTINGS_NAMESPACE, write_shared
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components, store
 from ctl.local.state.errors import LabError
-from ctl.local.state.layout import PEER, Layout
+from ctl.local.state.layout import PEER
 from ctl.local.state.lock import exclusive
 from ctl.local.state.pki import ensure_pki
 from ctl.local.state.settings import Settings, write_settings
@@ -42,20 +43,20 @@ DELETED = (
 IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
 
 
-def connect(layout: Layout, settings: Settings) -> "Members | ControlPlanes":
+def connect(cluster: LocalCluster) -> "Members | ControlPlanes":
     """The store's members, as this host knows them; with an external etcd, the control planes."""
-    if settings.store:
+    if cluster.settings.store:
         from ctl.local.external_etcd.control_planes import ControlPlanes
 
-        return ControlPlanes(layout, settings)
-    return own_members(layout, settings)
+        return ControlPlanes(cluster)
+    return own_members(cluster)
 
 
-def own_members(layout: Layout, settings: Settings) -> Members:
+def own_members(cluster: LocalCluster) -> Members:
     """The members of the built-in store, at their initial and their current addresses."""
-    initial = [word.partition("=")[2] for word in settings.members.split(",")]
-    current = map(peer_of, clients.api_servers(layout, settings))
-    return Members([*dict.fromkeys([settings.store_peer, *current, *initial])], layout.tls(PEER))
+    initial = [word.partition("=")[2] for word in cluster.settings.members.split(",")]
+    current = map(peer_of, clients.api_servers(cluster))
+    return Members([*dict.fromkeys([cluster.settings.store_peer, *current, *initial])], cluster.layout.tls(PEER))
 
 
 def format_members(members: Iterable["Member"]) -> str:
@@ -73,11 +74,11 @@ def api_servers(members: Iterable["Member"]) -> list[str]:
     return [api_server_of(url) for member in members for url in member.peerURLs if not member.isLearner]
 
 
-def list_known(layout: Layout, settings: Settings) -> Sequence["Member"]:
+def list_known(cluster: LocalCluster) -> Sequence["Member"]:
     """All members. Raises LabError if none responds."""
 
     async def list_members() -> Sequence["Member"]:
-        async with connect(layout, settings) as members:
+        async with connect(cluster) as members:
             return await members.list()
 
     try:
@@ -86,73 +87,76 @@ def list_known(layout: Layout, settings: Settings) -> Sequence["Member"]:
         raise LabError(str(err)) from err
 
 
-def enable_peers(layout: Layout, settings: Settings, report: Callable[[str], None]) -> Settings:
+def enable_peers(cluster: LocalCluster, report: Callable[[str], None]) -> Settings:
     """Make the store of a cluster with one control plane listen for peers, which restarts it once.
 
     Returns the new settings. Raises LabError.
     """
+    layout, settings = cluster.layout, cluster.settings
     if settings.members:
         return settings
     changed = replace(settings, members="-")
     changed = replace(changed, members=f"{settings.node_name}={changed.store_peer}")
+    local = LocalCluster(layout, changed)
     if settings.store:
-        return _enable_peers_on_etcd(layout, changed)
+        return _enable_peers_on_etcd(local)
     with exclusive(layout):
-        check_ports([replace(store(layout, changed), listens=[changed.at(changed.node_ip, "store-peer")])])
+        check_ports([replace(store(local), listens=[changed.at(changed.node_ip, "store-peer")])])
         write_settings(layout, changed)
         try:
             ensure_pki(layout.pki, changed)
-            asyncio.run(_restart_with_peers(layout, changed, report))
+            asyncio.run(_restart_with_peers(local, report))
         except BaseException:
             write_settings(layout, settings)
             raise
-        supervisor_client.supervise(layout, changed, components(layout, changed))
+        supervisor_client.supervise(local, components(local))
     return changed
 
 
-def _enable_peers_on_etcd(layout: Layout, settings: Settings) -> Settings:
+def _enable_peers_on_etcd(cluster: LocalCluster) -> Settings:
     """Let others join a control plane whose store is an etcd cluster. Raises LabError."""
     from ctl.local.external_etcd.control_planes import register
     from ctl.local.external_etcd.flags import check_reachable
 
-    check_reachable(settings.store)
-    with exclusive(layout):
-        asyncio.run(register(layout, settings))
-        write_settings(layout, settings)
-    asyncio.run(announce(layout, settings))
-    return settings
+    check_reachable(cluster.settings.store)
+    with exclusive(cluster.layout):
+        asyncio.run(register(cluster))
+        write_settings(cluster.layout, cluster.settings)
+    asyncio.run(announce(cluster))
+    return cluster.settings
 
 
-async def _restart_with_peers(layout: Layout, settings: Settings, report: Callable[[str], None]) -> None:
-    await restart_components(layout, settings, [store(layout, settings)], report)
-    await reconcile_own_member(layout, settings, report)
-    await announce(layout, settings)
+async def _restart_with_peers(cluster: LocalCluster, report: Callable[[str], None]) -> None:
+    await restart_components(cluster, [store(cluster)], report)
+    await reconcile_own_member(cluster, report)
+    await announce(cluster)
 
 
-async def announce(layout: Layout, settings: Settings) -> None:
+async def announce(cluster: LocalCluster) -> None:
     """Publish all API servers to the cluster's hosts, and label this host's node as a control plane. Raises ApiError,
     LabError."""
-    await publish(layout, settings)
-    if not settings.has_node:
+    await publish(cluster)
+    if not cluster.settings.has_node:
         return
-    async with _api(layout, settings) as client:
-        await client.patch(core.Node, settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})
+    async with _api(cluster) as client:
+        await client.patch(core.Node, cluster.settings.node_name, {"metadata": {"labels": {CONTROL_PLANE: ""}}})
 
 
-async def publish(layout: Layout, settings: Settings, without: str = "") -> bool:
+async def publish(cluster: LocalCluster, without: str = "") -> bool:
     """Write the list of API servers that all hosts read, omitting that of host ``without``. Raises ApiError,
     LabError.
 
     Returns False if there is no list, because the cluster has never had several hosts.
     """
+    settings = cluster.settings
     addresses = [settings.at(settings.node_ip, "apiserver")]
     if settings.members:
-        async with connect(layout, settings) as members:
+        async with connect(cluster) as members:
             try:
                 addresses = api_servers(member for member in await members.list() if member.name != without)
             except errors.EtcdError as err:
                 raise LabError(str(err)) from err
-    async with _api(layout, settings) as client:
+    async with _api(cluster) as client:
         data = write_shared(settings, ",".join(addresses))
         try:
             await client.patch(core.ConfigMap, SETTINGS, {"data": data}, SETTINGS_NAMESPACE)
@@ -161,8 +165,10 @@ async def publish(layout: Layout, settings: Settings, without: str = "") -> bool
     return True
 
 
-def _api(layout: Layout, settings: Settings) -> Client:
-    return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=layout.servers)
+def _api(cluster: LocalCluster) -> Client:
+    return Client(
+        cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), more_servers=cluster.layout.servers
+    )
 
 
 async def remove(members: "Members | ControlPlanes", name: str, url: str = "") -> bool:
@@ -174,12 +180,13 @@ async def remove(members: "Members | ControlPlanes", name: str, url: str = "") -
     return bool(matches)
 
 
-async def reconcile_own_member(layout: Layout, settings: Settings, report: Callable[[str], None]) -> bool:
+async def reconcile_own_member(cluster: LocalCluster, report: Callable[[str], None]) -> bool:
     """Promote this host's member to a voter as soon as it has caught up, and update its address if it has changed.
 
     Returns whether it was promoted. Waits for the other members if there is no leader. Raises LabError.
     """
-    async with own_members(layout, settings) as members:
+    settings = cluster.settings
+    async with own_members(cluster) as members:
         own = await _wait_for_leader(members, settings, report)
         try:
             if [*own.peerURLs] != [settings.store_peer]:

@@ -5,33 +5,39 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
-from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.settings import Settings, read_settings
+from ctl.local.state.settings import read_settings
 
 TIMEOUT_S = 3.0
 
 
-def check_ranges(layout: Layout, settings: Settings) -> None:
+def check_ranges(cluster: LocalCluster) -> None:
     """Raise LabError if a new node on this host would get the pod addresses of another host's node.
 
     While the cluster is down, the API server refuses such a node later.
     """
-    if settings.nodes == 1 or not layout.servers.exists() or read_settings(layout).nodes >= settings.nodes:
+    if (
+        cluster.settings.nodes == 1
+        or not cluster.layout.servers.exists()
+        or read_settings(cluster.layout).nodes >= cluster.settings.nodes
+    ):
         return
     import asyncio
 
-    if problem := overlap(nodes(settings), asyncio.run(_list_nodes(layout, settings))):
+    if problem := overlap(nodes(cluster.settings), asyncio.run(_list_nodes(cluster))):
         raise LabError(problem)
 
 
-async def _list_nodes(layout: Layout, settings: Settings) -> Sequence[Any]:
+async def _list_nodes(cluster: LocalCluster) -> Sequence[Any]:
     from control.client import Client, errors
     from protos.k8s import core_v1_pb2 as core
 
     with suppress(errors.ApiError):
-        async with Client(settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=TIMEOUT_S) as client:
+        async with Client(
+            cluster.settings.address("apiserver"), tls=cluster.layout.admin_tls(), timeout_s=TIMEOUT_S
+        ) as client:
             return (await client.list(core.Node)).items
     return []
 

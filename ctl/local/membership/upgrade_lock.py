@@ -12,9 +12,8 @@ from typing import TYPE_CHECKING
 from control.api.cluster.nodes import UPGRADE_LEASE
 from control.api.formats import times
 from ctl.local.host.clients import api_servers
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
-from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
 
 if TYPE_CHECKING:
     from protos.k8s.coordination_v1_pb2 import Lease
@@ -28,15 +27,15 @@ TIMEOUT_S, TRIES, PAUSE_S = 5.0, 5, 1.0
 
 
 @contextmanager
-def upgrade_lock(layout: Layout, settings: Settings, force: bool = False) -> Iterator[None]:
+def upgrade_lock(cluster: LocalCluster, force: bool = False) -> Iterator[None]:
     """Prevent upgrades of other hosts during the block. ``force``: proceed even if one is being upgraded.
 
     If the cluster does not respond, the block runs anyway: the upgrade may be what fixes it. Raises LabError.
     """
-    if not layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
+    if not cluster.layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
         yield
         return
-    lock, stopped = _Lock(layout, settings), threading.Event()
+    lock, stopped = _Lock(cluster), threading.Event()
     lock.take(force)
     renewal = threading.Thread(target=lock.keep, args=(stopped,), name="renewal", daemon=True)
     renewal.start()
@@ -55,11 +54,11 @@ def holder(lease: "Lease", now: float) -> str:
 
 
 class _Lock:
-    def __init__(self, layout: Layout, settings: Settings) -> None:
+    def __init__(self, cluster: LocalCluster) -> None:
         from control.client import Client
 
-        self._node = settings.node_name
-        self._client = Client(api_servers(layout, settings), layout.admin_tls(), TIMEOUT_S, blocking=True)
+        self._node = cluster.settings.node_name
+        self._client = Client(api_servers(cluster), cluster.layout.admin_tls(), TIMEOUT_S, blocking=True)
 
     def take(self, force: bool) -> None:
         """Acquire the Lease. Raises LabError if another host holds it."""

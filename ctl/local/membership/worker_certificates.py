@@ -21,12 +21,13 @@ from ctl.local.host import processes
 from ctl.local.host.clients import api_servers
 from ctl.local.host.readiness import waiting_for
 from ctl.local.membership import discovery
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, kubelet
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import LEAF_LIFE, write_private
-from ctl.local.state.settings import PORTS, Settings
+from ctl.local.state.settings import PORTS
 from knarr.rpc.tls import TLS, default_context
 
 KUBELET_S = 8.0
@@ -35,16 +36,17 @@ RETRY_S = 2.0
 REJOIN = "run what 'ctl token create' prints on a control plane here, with --again"
 
 
-def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) -> None:
+def renew_worker(cluster: LocalCluster, patience_s: float = 0.0) -> None:
     """Make the worker's copy of the CA and its client certificate valid. Raises LabError, OSError.
 
     Temporary failures are retried for ``patience_s``.
     """
-    node = nodes(settings)[0]
+    layout = cluster.layout
+    node = nodes(cluster.settings)[0]
     tls = layout.tls(node.kubelet)
-    is_running = processes.find(kubelet(layout, settings, node), layout) is not None
+    is_running = processes.find(kubelet(cluster, node), layout) is not None
     started, reported = time.monotonic(), ""
-    _update_ca(tls, api_servers(layout, settings))
+    _update_ca(tls, api_servers(cluster))
     while is_running and not _is_valid(_read(tls)) and time.monotonic() < started + KUBELET_S:
         time.sleep(0.2)
     for pair in (tls, layout.tls(SERVING)):
@@ -52,7 +54,7 @@ def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) ->
     with waiting_for("a control plane to renew this node's certificate"):
         while not _is_valid(_read(tls)):
             try:
-                return _request(layout, node, api_servers(layout, settings))
+                return _request(layout, node, api_servers(cluster))
             except LabError as err:
                 is_final = isinstance(err, discovery.Refused) and err.code in (401, 403)
                 if is_final or time.monotonic() > started + patience_s:
@@ -62,7 +64,7 @@ def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) ->
                     cli.echo(f"warning: cannot renew the certificate of this node yet: {err}", err=True)
                 reported = str(err)
             time.sleep(RETRY_S)
-            _update_ca(tls, api_servers(layout, settings))
+            _update_ca(tls, api_servers(cluster))
 
 
 def _read(tls: TLS) -> x509.Certificate:

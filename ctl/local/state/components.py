@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING
 
 from ctl.lib.defaults import rootless_user
 from ctl.local.state import mirror
-from ctl.local.state.layout import PEER, Layout
+from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.layout import PEER
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings, store_of
 
@@ -44,39 +45,41 @@ class Component:
     needs: Sequence[str] = field(default=())
 
 
-def components(layout: Layout, settings: Settings) -> list[Component]:
+def components(cluster: LocalCluster) -> list[Component]:
     """Every component of this host, in start order."""
+    settings = cluster.settings
     all_nodes = nodes(settings)
     if settings.joined:
-        agents = [kubelet(layout, settings, node) for node in all_nodes]
-        proxies = [proxy(layout, settings)] if settings.proxy else []
-        return [*_runtimes(layout, settings), *proxies, *agents]
+        agents = [kubelet(cluster, node) for node in all_nodes]
+        proxies = [proxy(cluster)] if settings.proxy else []
+        return [*_runtimes(cluster), *proxies, *agents]
     return [
-        *_runtimes(layout, settings),
-        *([registry(layout, settings)] if settings.began_here else []),
-        *([] if settings.store else [store(layout, settings)]),
-        apiserver(layout, settings),
-        scheduler(layout, settings),
-        controllers(layout, settings),
-        *([proxy(layout, settings)] if settings.has_node else []),
-        *(kubelet(layout, settings, node) for node in all_nodes if settings.has_node),
-        *([hollow(layout, settings)] if settings.hollow else []),
+        *_runtimes(cluster),
+        *([registry(cluster)] if settings.began_here else []),
+        *([] if settings.store else [store(cluster)]),
+        apiserver(cluster),
+        scheduler(cluster),
+        controllers(cluster),
+        *([proxy(cluster)] if settings.has_node else []),
+        *(kubelet(cluster, node) for node in all_nodes if settings.has_node),
+        *([hollow(cluster)] if settings.hollow else []),
     ]
 
 
-def _runtimes(layout: Layout, settings: Settings) -> list[Component]:
-    return [] if settings.runtime else [runtime(layout, settings, node) for node in nodes(settings)]
+def _runtimes(cluster: LocalCluster) -> list[Component]:
+    return [] if cluster.settings.runtime else [runtime(cluster, node) for node in nodes(cluster.settings)]
 
 
-def store(layout: Layout, settings: Settings) -> Component:
+def store(cluster: LocalCluster) -> Component:
     """The etcd-compatible store: the only member, or one of several."""
+    settings = cluster.settings
     address, peer = settings.address("store"), settings.store_peer
-    client, tls = f"https://{address}", layout.tls(PEER)
+    client, tls = f"https://{address}", cluster.layout.tls(PEER)
     name = settings.node_name if settings.members else "default"
     argv = [
         *_module("raftstore"),
         f"--name={name}",
-        f"--data-dir={layout.state_dir / 'store'}",
+        f"--data-dir={cluster.layout.state_dir / 'store'}",
         f"--listen-client-urls={client}",
         f"--advertise-client-urls={client}",
         f"--listen-peer-urls={peer}",
@@ -96,8 +99,9 @@ def store(layout: Layout, settings: Settings) -> Component:
     return Component("store", argv, address, Probe.GRPC_TLS, [address, peer.removeprefix("https://")])
 
 
-def apiserver(layout: Layout, settings: Settings) -> Component:
+def apiserver(cluster: LocalCluster) -> Component:
     """The cluster API."""
+    layout, settings = cluster.layout, cluster.settings
     server, client = layout.tls("apiserver"), layout.tls("apiserver-client")
     urls, access = store_of(layout, settings)
     address = settings.address("apiserver")
@@ -135,50 +139,52 @@ def apiserver(layout: Layout, settings: Settings) -> Component:
     if settings.audit:
         argv += [
             f"--audit-log-path={layout.log('audit')}",
-            f"--audit-policy-file={audit_policy_file(layout, settings)}",
+            f"--audit-policy-file={audit_policy_file(cluster)}",
             f"--audit-log-maxsize={settings.log_bytes_max / (1 << 20):g}",
             f"--audit-log-maxbackup={max(settings.log_files - 1, 1)}",  # without a backup it would never be rotated
         ]
     return Component("apiserver", argv, address, Probe.GRPC_TLS, listens, needs=needs)
 
 
-def audit_policy_file(layout: Layout, settings: Settings) -> Path:
+def audit_policy_file(cluster: LocalCluster) -> Path:
     """Where the API server reads the stored policy. The name depends on the content, so a change changes the flag."""
-    return layout.run / f"audit-policy-{zlib.crc32(settings.audit_policy.encode()):08x}.yaml"
+    return cluster.layout.run / f"audit-policy-{zlib.crc32(cluster.settings.audit_policy.encode()):08x}.yaml"
 
 
 def _store_access(tls: "TLS") -> list[str]:
     return [f"--store-cafile={tls.ca}", f"--store-certfile={tls.cert}", f"--store-keyfile={tls.key}"]
 
 
-def scheduler(layout: Layout, settings: Settings) -> Component:
+def scheduler(cluster: LocalCluster) -> Component:
     """Assigns pods to nodes."""
-    address = settings.address("scheduler")
-    argv = _module("control", "scheduler") + _client_flags(layout, settings, "scheduler") + [f"--listen={address}"]
+    address = cluster.settings.address("scheduler")
+    argv = _module("control", "scheduler") + _client_flags(cluster, "scheduler") + [f"--listen={address}"]
     return Component("scheduler", argv, address, Probe.GRPC, [address], needs=["apiserver"])
 
 
-def controllers(layout: Layout, settings: Settings) -> Component:
+def controllers(cluster: LocalCluster) -> Component:
     """The controller manager."""
+    settings = cluster.settings
     address = settings.address("controllers")
-    argv = _module("control", "controllers") + _client_flags(layout, settings, "controllers")
+    argv = _module("control", "controllers") + _client_flags(cluster, "controllers")
     argv += [
         f"--listen={address}",
         f"--load-balancer-cidr={settings.lan or settings.load_balancer_cidr}",
         f"--cluster-cidr={settings.cluster_cidr}",
-        f"--cluster-signing-cert-file={layout.pki / 'ca.crt'}",
-        f"--cluster-signing-key-file={layout.pki / 'ca.key'}",
+        f"--cluster-signing-cert-file={cluster.layout.pki / 'ca.crt'}",
+        f"--cluster-signing-key-file={cluster.layout.pki / 'ca.key'}",
     ]
     if settings.node_grace_s != Settings.node_grace_s:
         argv.append(f"--node-monitor-grace-period={settings.node_grace_s:g}")
     return Component("controllers", argv, address, Probe.GRPC, [address], needs=["apiserver"])
 
 
-def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
+def kubelet(cluster: LocalCluster, node: Node) -> Component:
     """The agent of one node."""
-    tls = layout.tls(SERVING if settings.joined else node.kubelet)
-    files, address = node.files(layout), settings.at(node.listen_ip, "kubelet")
-    argv = _module("control", "kubelet") + _client_flags(layout, settings, node.kubelet)
+    settings = cluster.settings
+    tls = cluster.layout.tls(SERVING if settings.joined else node.kubelet)
+    files, address = node.files(cluster.layout), settings.at(node.listen_ip, "kubelet")
+    argv = _module("control", "kubelet") + _client_flags(cluster, node.kubelet)
     argv += [
         f"--node-name={node.name}",
         f"--node-ip={node.ip}",
@@ -197,26 +203,33 @@ def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
         argv.append("--rotate-certificates")
     if settings.runtime:
         argv.append("--shared-runtime")
-    argv += _encryption(layout, settings)
+    argv += _encryption(cluster)
     if node.mark:
         argv += [f"--machine-ip={settings.node_ip}", f"--host-netns={files.host_netns}"]
-    if layout.is_default and not rootless_user():  # others use their own directory: collectors read only this one
+    if (
+        cluster.layout.is_default and not rootless_user()
+    ):  # others use their own directory: collectors read only this one
         argv.append(f"--pod-logs-dir={POD_LOGS}")
     listens = [] if node.mark else [address]  # an additional node's runtime creates that address
     return Component(node.kubelet, argv, address, Probe.GRPC_TLS, listens, needs=["apiserver", node.runtime])
 
 
-def hollow(layout: Layout, settings: Settings) -> Component:
+def hollow(cluster: LocalCluster) -> Component:
     """Nodes without containers. They renew their leases twice per node monitor grace period."""
-    address = settings.address("hollow")
-    argv = _module("control", "hollow") + _client_flags(layout, settings, "hollow")
-    argv += [f"--nodes={settings.hollow}", f"--lease-seconds={settings.node_grace_s / 2:g}", f"--listen={address}"]
+    address = cluster.settings.address("hollow")
+    argv = _module("control", "hollow") + _client_flags(cluster, "hollow")
+    argv += [
+        f"--nodes={cluster.settings.hollow}",
+        f"--lease-seconds={cluster.settings.node_grace_s / 2:g}",
+        f"--listen={address}",
+    ]
     return Component("hollow", argv, address, Probe.GRPC, [address], needs=["apiserver"])
 
 
-def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
+def runtime(cluster: LocalCluster, node: Node) -> Component:
     """The runtime of one node. With an external runtime, this one serves ``ctl image`` and ``ctl container``."""
-    files, pod_cidr = node.files(layout), node.pod_cidr
+    settings = cluster.settings
+    files, pod_cidr = node.files(cluster.layout), node.pod_cidr
     if settings.runtime:
         pod_cidr = settings.pod_cidr if settings.began_here else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
     argv = [
@@ -224,7 +237,7 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
         f"--root={files.state_dir / 'cri'}",
         f"--state={files.run / 'cri'}",
         f"--listen={files.runtime_endpoint}",
-        f"--registries={layout.registries}",
+        f"--registries={cluster.layout.registries}",
         f"--pod-cidr={pod_cidr}",
         f"--cluster-cidr={','.join(settings.ranges)}",
         f"--cluster-dns={settings.cluster_dns}",
@@ -246,11 +259,12 @@ def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
     return Component(node.runtime, argv, files.runtime_endpoint, Probe.GRPC, listens)
 
 
-def proxy(layout: Layout, settings: Settings) -> Component:
+def proxy(cluster: LocalCluster) -> Component:
     """The service proxy."""
+    settings = cluster.settings
     address = settings.address("proxy")
     identity = nodes(settings)[0].kubelet if settings.joined else "proxy"
-    argv = _module("proxy") + _client_flags(layout, settings, identity)
+    argv = _module("proxy") + _client_flags(cluster, identity)
     argv += [
         f"--node-name={settings.node_name}",
         f"--listen={address}",
@@ -266,36 +280,36 @@ def proxy(layout: Layout, settings: Settings) -> Component:
         argv.append("--no-kernel-path")
     if settings.runtime:
         argv.append(f"--pods-masqueraded-beyond={','.join(settings.ranges)}")
-    argv += _encryption(layout, settings)
+    argv += _encryption(cluster)
     return Component("proxy", argv, address, Probe.GRPC, [address], needs=["apiserver"])
 
 
-def registry(layout: Layout, settings: Settings) -> Component:
+def registry(cluster: LocalCluster) -> Component:
     """The local image registry."""
-    address = settings.address("registry")
-    argv = [*_module("cri_runtime.registry"), f"--root={layout.state_dir / 'registry'}", f"--listen={address}"]
-    argv += [f"--pushes={settings.pushes}", *mirror.flags(layout, settings)]
+    address = cluster.settings.address("registry")
+    argv = [*_module("cri_runtime.registry"), f"--root={cluster.layout.state_dir / 'registry'}", f"--listen={address}"]
+    argv += [f"--pushes={cluster.settings.pushes}", *mirror.flags(cluster)]
     return Component("registry", argv, address, Probe.HTTP, [address])
 
 
-def _encryption(layout: Layout, settings: Settings) -> list[str]:
-    if not settings.wireguard:
+def _encryption(cluster: LocalCluster) -> list[str]:
+    if not cluster.settings.wireguard:
         return []
-    return [f"--wireguard-key={layout.wireguard_key}", f"--wireguard-port={settings.wireguard_port}"]
+    return [f"--wireguard-key={cluster.layout.wireguard_key}", f"--wireguard-port={cluster.settings.wireguard_port}"]
 
 
 def _module(*words: str) -> list[str]:
     return [sys.executable, "-P", "-m", *words]  # do not import from the working directory
 
 
-def _client_flags(layout: Layout, settings: Settings, identity: str) -> list[str]:
-    if settings.is_guest:
-        return [f"--kubeconfig={layout.kubeconfig}"]
-    tls = layout.tls(identity)
+def _client_flags(cluster: LocalCluster, identity: str) -> list[str]:
+    if cluster.settings.is_guest:
+        return [f"--kubeconfig={cluster.layout.kubeconfig}"]
+    tls = cluster.layout.tls(identity)
     return [
-        f"--server={settings.address('apiserver')}",
+        f"--server={cluster.settings.address('apiserver')}",
         f"--client-certificate={tls.cert}",
         f"--client-key={tls.key}",
         f"--certificate-authority={tls.ca}",
-        f"--apiservers-file={layout.servers}",
+        f"--apiservers-file={cluster.layout.servers}",
     ]

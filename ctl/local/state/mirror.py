@@ -8,9 +8,9 @@ import tomllib
 from functools import reduce
 from urllib.parse import urlsplit
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings
 from knarr.files import replace_file
 
 TEMPLATE = """# How the node runtime reaches registries: one table per registry. Loopback ones need none.
@@ -31,18 +31,19 @@ def url_of(mirror: str) -> str:
     return mirror if "://" in mirror else _HUB_URL if mirror == _HUB else f"https://{mirror}"
 
 
-def flags(layout: Layout, settings: Settings) -> list[str]:
+def flags(cluster: LocalCluster) -> list[str]:
     """The local registry's flags for mirroring."""
-    if not settings.mirror:
+    if not cluster.settings.mirror:
         return []
-    return [f"--mirror={url_of(settings.mirror)}", f"--registries={layout.registries}"]
+    return [f"--mirror={url_of(cluster.settings.mirror)}", f"--registries={cluster.layout.registries}"]
 
 
-def write_registries(layout: Layout, settings: Settings) -> None:
+def write_registries(cluster: LocalCluster) -> None:
     """Write the runtime's registries file. If a user has edited it, only check that it names the mirror.
 
     Raises OSError, and LabError with the text to add to the file.
     """
+    layout, settings = cluster.layout, cluster.settings
     name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
     table = f'["{name}"]\nmirrors = ["{local}"]\n'
     if not layout.registries.exists() or layout.registries.read_bytes() == TEMPLATE.encode():

@@ -19,6 +19,7 @@ import requests
 
 from cri_runtime.engine import arguments
 from ctl.local.host import docker_socket as dockers
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_docker_pki, ensure_pki
 from ctl.local.state.settings import Settings
@@ -201,12 +202,12 @@ def test_dockers_socket_path_is_linked_only_if_it_is_free(tmp_path, monkeypatch)
     layout, settings = Layout(Path("/var/lib/knarr")), Settings("node", "127.0.0.1")
     monkeypatch.setattr(dockers, "DEFAULT_SOCKET", usual := tmp_path / "docker.sock")
     monkeypatch.setenv("PATH", str(tmp_path))
-    dockers.prepare(Layout(tmp_path), settings)
+    dockers.prepare(LocalCluster(Layout(tmp_path), settings))
     assert not usual.is_symlink()
-    dockers.prepare(layout, settings)
+    dockers.prepare(LocalCluster(layout, settings))
     assert usual.readlink() == Path("/run/knarr/docker.sock")
     dockers.unlink(layout)
     usual.write_text("Docker's")
-    dockers.prepare(layout, settings)
+    dockers.prepare(LocalCluster(layout, settings))
     dockers.unlink(layout)
     assert usual.read_text() == "Docker's"

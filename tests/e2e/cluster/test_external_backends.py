@@ -20,6 +20,7 @@ from claims import free_port
 from ctl.client.context import KUBECONFIG_VARIABLE
 from ctl.lab.cluster import Cluster
 from ctl.local.external_etcd.connection import health
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import ETCD, ETCD_CA
 from ctl.local.state.pki import ensure_pki
 from ctl.local.state.settings import Settings, read_settings
@@ -327,7 +328,9 @@ def test_the_cluster_works_while_etcd_has_quorum(grown: OnEngines, etcd: Etcd, e
     assert f"no response from {etcd.clients['m1']}" in grown.ctl("status")
     etcd.kill("m2")
     settings = read_settings(grown.layout)
-    eventually(lambda: None if asyncio.run(health(grown.layout, settings))[0] else True, "etcd has no leader")
+    eventually(
+        lambda: None if asyncio.run(health(LocalCluster(grown.layout, settings)))[0] else True, "etcd has no leader"
+    )
     assert "has no leader: more than half of its members must run" in refused(grown, "up")
     etcd.start("m1", "m2")
     eventually(lambda: grown.run("create", "configmap", "three").returncode == 0 or None, "a write after that")

@@ -15,6 +15,7 @@ from machines import wait_for
 
 from ctl.lab.cluster import Cluster
 from ctl.local.host import processes
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.settings import read_settings
 
@@ -93,7 +94,11 @@ def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> 
 
     check_from_the_host()
     settings = read_settings(cluster.layout)
-    [runtime] = (component for component in components(cluster.layout, settings) if component.name == "cri_runtime-2")
+    [runtime] = (
+        component
+        for component in components(LocalCluster(cluster.layout, settings))
+        if component.name == "cri_runtime-2"
+    )
     os.kill(processes.find(runtime, cluster.layout).pid, signal.SIGKILL)
     wait_for(lambda: not processes.find(runtime, cluster.layout))
     cluster.up()

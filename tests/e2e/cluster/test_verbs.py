@@ -18,8 +18,8 @@ import gatewayapi
 import pytest
 
 from ctl.local.host import supervisor_client
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
-from ctl.local.state.settings import read_settings
 from ctl.metrics.dashboard import PANELS
 from ctl.supervisor.probe import LivenessProbe
 from ctl.supervisor.spec import ComponentSpec
@@ -45,14 +45,14 @@ def test_a_second_up_reports_already_up_and_changes_nothing(cluster: Any) -> Non
 
 
 def test_every_component_and_the_supervisor_are_healthy(cluster: Any) -> None:
-    expected = [component.name for component in components(cluster.layout, read_settings(cluster.layout))]
+    expected = [component.name for component in components(LocalCluster.load(cluster.layout))]
     rows = [line.split()[:2] for line in cluster.ctl("status").splitlines()[1:]]
     assert rows == [[name, "Healthy"] for name in (*expected, "supervisor")]
     assert {"store", "apiserver", "scheduler", "controllers", "kubelet"} <= {*expected}
 
 
 def test_every_component_responds_to_liveness_probes(cluster: Any, eventually: Callable[..., Any]) -> None:
-    for component in components(cluster.layout, read_settings(cluster.layout)):
+    for component in components(LocalCluster.load(cluster.layout)):
         part = ComponentSpec(supervisor_client.part_of(component, cluster.layout, {}))
         probe = LivenessProbe(part, cluster.pid(component.name))
         eventually(lambda probe=probe: probe.has_response() or None, f"{component.name} responds")

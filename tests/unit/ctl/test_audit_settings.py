@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import apiserver
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -23,9 +24,9 @@ def test_a_policy_enables_a_bounded_log_and_a_change_is_noticed(tmp_path: Path) 
     layout = Layout(tmp_path)
     write_settings(layout, Settings("a", "127.0.0.1", log_files=1))
     settings = resolve_settings(layout, audit_policy="one")
-    flags = {*apiserver(layout, settings).argv}
+    flags = {*apiserver(LocalCluster(layout, settings)).argv}
     assert {f"--audit-log-path={tmp_path}/logs/audit.log", "--audit-log-maxsize=10", "--audit-log-maxbackup=1"} < flags
-    assert flags != {*apiserver(layout, resolve_settings(layout, audit_policy="two")).argv}
+    assert flags != {*apiserver(LocalCluster(layout, resolve_settings(layout, audit_policy="two"))).argv}
     write_settings(layout, settings)
     layout.run.mkdir()
     layout.pid_file("apiserver").touch()

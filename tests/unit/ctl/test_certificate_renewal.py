@@ -14,6 +14,7 @@ from control.api.security.ca_certificates import covers
 from ctl.local.host.certificates import overdue_files, served_problem
 from ctl.local.membership.worker_certificates import renew_worker
 from ctl.local.state import pki
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING, apiserver
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -36,9 +37,9 @@ def test_expired_and_future_certificates_are_reissued_by_the_same_ca(tmp_path: P
     layout = Layout(tmp_path)
     pki.ensure_pki(layout.pki, SETTINGS, in_days(days))
     ca = layout.admin_tls().ca.read_text()
-    assert overdue_files(layout, SETTINGS)
+    assert overdue_files(LocalCluster(layout, SETTINGS))
     pki.ensure_pki(layout.pki, SETTINGS)
-    assert not overdue_files(layout, SETTINGS)
+    assert not overdue_files(LocalCluster(layout, SETTINGS))
     assert covers(layout.admin_tls().ca.read_text(), ca)
 
 
@@ -52,7 +53,7 @@ def test_a_ca_that_an_older_version_created_in_the_future_becomes_valid(
     old = layout.admin_tls().ca.read_text()
     pki.ensure_pki(layout.pki, SETTINGS)
     new = layout.admin_tls().ca.read_text()
-    assert not overdue_files(layout, SETTINGS)
+    assert not overdue_files(LocalCluster(layout, SETTINGS))
     assert covers(new, old) and not covers(old, new)
     assert not covers((layout.pki / "store-ca.crt").read_text(), old)
 
@@ -63,7 +64,7 @@ async def test_a_server_that_keeps_its_old_certificate_is_reported(tmp_path: Pat
     tls, static = layout.tls("apiserver"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     static.load_cert_chain(tls.cert, tls.key)
     async with serving(tls.server_credentials()) as reloading, serving(static) as stale:
-        component = replace(apiserver(layout, SETTINGS), address=reloading, listens=[stale])
+        component = replace(apiserver(LocalCluster(layout, SETTINGS)), address=reloading, listens=[stale])
         assert await served_problem(component, layout) == ""
         tls.cert.unlink()
         pki.ensure_pki(layout.pki, SETTINGS)
@@ -81,6 +82,6 @@ async def test_a_worker_takes_the_extended_ca_and_completes_an_interrupted_rotat
         tls.key.write_bytes(current.key.read_bytes() + current.cert.read_bytes())
         tls.cert.write_bytes((current if tls == worker.tls("kubelet") else plane.tls("proxy")).cert.read_bytes())
     async with serving(plane.tls("apiserver").server_credentials()) as address:
-        await asyncio.to_thread(renew_worker, worker, replace(SETTINGS, joined=address))
+        await asyncio.to_thread(renew_worker, LocalCluster(worker, replace(SETTINGS, joined=address)))
     assert worker.admin_tls().ca.read_bytes() == plane.admin_tls().ca.read_bytes()
     assert worker.tls(SERVING).cert.read_bytes() == current.cert.read_bytes()

@@ -13,6 +13,7 @@ from pyroute2 import IPRoute
 from ctl.admin.down import purge_state
 from ctl.local.host import cleanup
 from ctl.local.state import reservations
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import kubelet
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -41,10 +42,12 @@ def routes() -> Iterator[list[str]]:
 
 def test_the_proxys_routes_are_found_and_removed(routes: list[str], tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    assert sorted(cleanup.leftovers(layout, SETTINGS)) == sorted(f"route local {cidr} dev lo" for cidr in routes)
-    assert not list(cleanup.leftovers(layout, Settings("node", "127.0.0.1", network=7)))
+    assert sorted(cleanup.leftovers(LocalCluster(layout, SETTINGS))) == sorted(
+        f"route local {cidr} dev lo" for cidr in routes
+    )
+    assert not list(cleanup.leftovers(LocalCluster(layout, Settings("node", "127.0.0.1", network=7))))
     cleanup.remove_routes(SETTINGS)
-    assert not list(cleanup.leftovers(layout, SETTINGS))
+    assert not list(cleanup.leftovers(LocalCluster(layout, SETTINGS)))
     cleanup.remove_routes(SETTINGS)
 
 
@@ -76,13 +79,13 @@ def test_the_cgroups_of_pods_are_removed_and_another_clusters_stay(tmp_path: Pat
     layouts = Layout(tmp_path / "one"), Layout(tmp_path / "other")
     own, others = map(cgroup_of, layouts)
     for layout in layouts:
-        assert f"--cgroup-root={layout.cgroup_root}" in kubelet(layout, SETTINGS, nodes(SETTINGS)[0]).argv
+        assert f"--cgroup-root={layout.cgroup_root}" in kubelet(LocalCluster(layout, SETTINGS), nodes(SETTINGS)[0]).argv
     try:
         for cgroup in (own, others):
             cgroup.mkdir(parents=True)
-        assert f"cgroup {own.parents[2]}" in list(cleanup.leftovers(layouts[0], SETTINGS))
+        assert f"cgroup {own.parents[2]}" in list(cleanup.leftovers(LocalCluster(layouts[0], SETTINGS)))
         cleanup.remove_pod_cgroups(layouts[0])
-        assert not list(cleanup.leftovers(layouts[0], SETTINGS))
+        assert not list(cleanup.leftovers(LocalCluster(layouts[0], SETTINGS)))
         assert others.is_dir() and not own.parents[2].exists()
     finally:
         for layout in layouts:

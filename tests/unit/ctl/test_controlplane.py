@@ -13,6 +13,7 @@ from ctl.local.membership.cluster_info import read_shared, write_shared
 from ctl.local.membership.controlplane import fault_tolerance, removal_blocker, settings_of
 from ctl.local.membership.members import api_servers, format_members
 from ctl.local.state import components
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.pki import ensure_pki
@@ -63,14 +64,14 @@ def test_a_joining_control_plane_gets_its_pod_cidr_from_the_cluster(tmp_path: Pa
     assert (settings.encrypt, settings.node_grace_s) == (True, 20)
     assert settings.rest and settings.tokens and not settings.joined and settings.lan
     assert nodes(settings)[0].pod_cidr == "" != nodes(FIRST)[0].pod_cidr
-    names = [component.name for component in components.components(Layout(tmp_path), settings)]
+    names = [component.name for component in components.components(LocalCluster(Layout(tmp_path), settings))]
     assert {"store", "apiserver", "scheduler", "controllers", "kubelet"} <= {*names} and "registry" not in names
 
 
 def test_the_store_exposes_its_peer_port_only_if_it_has_peers(tmp_path: Path) -> None:
-    alone = components.store(Layout(tmp_path), replace(FIRST, members=""))
+    alone = components.store(LocalCluster(Layout(tmp_path), replace(FIRST, members="")))
     assert alone.listens == ["127.0.0.1:2379", "127.0.0.1:2380"] and "--name=default" in alone.argv
-    one_of_several = components.store(Layout(tmp_path), FIRST)
+    one_of_several = components.store(LocalCluster(Layout(tmp_path), FIRST))
     assert one_of_several.listens == ["127.0.0.1:2379", "192.0.2.1:2380"] and "--name=a" in one_of_several.argv
 
 
@@ -84,7 +85,10 @@ def test_members_of_the_store_trust_no_certificate_of_a_node(tmp_path: Path) -> 
     assert authority.public_key() != cluster_ca.public_key()
     hosts = own.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert ipaddress.ip_address("192.0.2.1") in hosts.get_values_for_type(x509.IPAddress)
-    assert f"--peer-trusted-ca-file={tmp_path}/pki/store-ca.crt" in components.store(Layout(tmp_path), FIRST).argv
+    assert (
+        f"--peer-trusted-ca-file={tmp_path}/pki/store-ca.crt"
+        in components.store(LocalCluster(Layout(tmp_path), FIRST)).argv
+    )
 
 
 def test_every_host_learns_the_api_servers_of_all_members() -> None:

@@ -14,6 +14,7 @@ from ctl.demo.leaks import HostSnapshot, Markers, find_leaks
 from ctl.demo.runner import StepFailed, expect
 from ctl.demo.terminal import TerminalSession
 from ctl.demo.traffic import Traffic, http_get
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 
@@ -23,7 +24,7 @@ LAYOUT = Layout(Path("/tmp/state"))
 @pytest.fixture
 def marks() -> Markers:
     instance = Markers()
-    instance.of(LAYOUT, Settings("node", "192.0.2.7", network=3))
+    instance.of(LocalCluster(LAYOUT, Settings("node", "192.0.2.7", network=3)))
     instance.texts |= {"0123456789a", "a-pods-uid"}
     return instance
 

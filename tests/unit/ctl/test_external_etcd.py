@@ -16,6 +16,7 @@ from ctl.local.membership.controlplane import removal_blocker as leaving
 from ctl.local.membership.join_bundle import JoinBundle, shared
 from ctl.local.membership.overview import Machine, Member, advice, rows
 from ctl.local.state import components
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.options import endpoints, key_prefix
@@ -70,13 +71,14 @@ def test_a_cluster_does_not_change_its_store_silently(tmp_path: Path) -> None:
 def test_no_store_runs_and_the_api_server_gets_the_files_for_etcd(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     argv = {
-        component.name: component.argv for component in components.components(layout, replace(ETCD, store_prefix="/a"))
+        component.name: component.argv
+        for component in components.components(LocalCluster(layout, replace(ETCD, store_prefix="/a")))
     }
     assert "store" not in argv
     assert {f"--store-endpoints={URL}", f"--store-cafile={layout.pki}/etcd-ca.crt", "--store-prefix=/a"} <= {
         *argv["apiserver"]
     }
-    plain = components.apiserver(layout, replace(ETCD, store="http://192.0.2.7:2379")).argv
+    plain = components.apiserver(LocalCluster(layout, replace(ETCD, store="http://192.0.2.7:2379"))).argv
     assert not any(word.startswith("--store-") and "file=" in word for word in plain)
 
 
@@ -167,7 +169,7 @@ def old_etcd() -> Iterator[str]:
 
 def test_an_outdated_or_unreachable_etcd_is_reported(old_etcd: str, tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"is etcd 3\.3\.27, and knarr needs 3\.4"):
-        asyncio.run(connection.member_statuses(Layout(tmp_path), replace(ETCD, store=old_etcd)))
+        asyncio.run(connection.member_statuses(LocalCluster(Layout(tmp_path), replace(ETCD, store=old_etcd))))
     unreachable = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")
     with pytest.raises(connection.EtcdUnavailable, match="Connection refused"):
-        asyncio.run(connection.member_statuses(Layout(tmp_path), unreachable))
+        asyncio.run(connection.member_statuses(LocalCluster(Layout(tmp_path), unreachable)))

@@ -8,6 +8,7 @@ import pytest
 
 from ctl.client.context import Context
 from ctl.local.host import external_runtime
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components, runtime
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -21,14 +22,18 @@ ON_CONTAINERD = Settings("a", "192.0.2.1", runtime=f"unix://{SOCKET}")
 
 def test_the_kubelet_uses_the_external_runtime_and_the_built_in_one_is_not_started(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    argv = {component.name: component.argv for component in components(layout, ON_CONTAINERD)}
+    argv = {component.name: component.argv for component in components(LocalCluster(layout, ON_CONTAINERD))}
     assert "cri_runtime" not in argv
     assert {f"--runtime-endpoint=unix://{SOCKET}", "--shared-runtime", "--pod-cidr=10.244.255.0/24"} <= {
         *argv["kubelet"]
     }
     assert "--pods-masqueraded-beyond=10.244.0.0/16,10.96.0.0/16,10.98.0.0/24" in argv["proxy"]
-    builtin = runtime(layout, ON_CONTAINERD, nodes(ON_CONTAINERD)[0])  # for 'ctl image' and 'ctl container'
-    assert builtin == runtime(layout, replace(ON_CONTAINERD, runtime=""), nodes(Settings("a", "192.0.2.1"))[0])
+    builtin = runtime(
+        LocalCluster(layout, ON_CONTAINERD), nodes(ON_CONTAINERD)[0]
+    )  # for 'ctl image' and 'ctl container'
+    assert builtin == runtime(
+        LocalCluster(layout, replace(ON_CONTAINERD, runtime="")), nodes(Settings("a", "192.0.2.1"))[0]
+    )
 
 
 def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:

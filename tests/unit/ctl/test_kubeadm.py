@@ -17,6 +17,7 @@ from cryptography import x509
 from control.api.security import jointokens, nodecertificates
 from control.kubelet.node.certificate_rotation import NodeCertificate
 from ctl.local.membership import discovery, kubeadm
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -100,7 +101,9 @@ def test_damaged_settings_are_reported() -> None:
 @pytest.mark.parametrize("has_proxy", [False, True])
 def test_the_components_use_the_http_api(tmp_path: Path, has_proxy: bool) -> None:
     published = kubeadm.read({**MAPS, **({"kube-proxy": {}} if has_proxy else {})})
-    parts = components(Layout(tmp_path), check(kubeadm.settings_of(HOST, "https://api.test:6443", published)))
+    parts = components(
+        LocalCluster(Layout(tmp_path), check(kubeadm.settings_of(HOST, "https://api.test:6443", published)))
+    )
     assert [part.name for part in parts] == ["cri_runtime", *([] if has_proxy else ["proxy"]), "kubelet"]
     for component in parts[1:]:
         assert f"--kubeconfig={tmp_path}/kubeconfig" in component.argv and "--cluster-dns=10.96.0.10" in component.argv
@@ -134,6 +137,6 @@ def test_a_host_with_a_new_address_signs_a_new_certificate(tmp_path: Path, appro
     own = NodeCertificate(tls.cert, tls.key, nodecertificates.SERVING, address=moved.node_ip)
     assert own.renew_at() == 0
     for _ in range(2):
-        kubeadm.certify_address(layout, moved)
+        kubeadm.certify_address(LocalCluster(layout, moved))
     assert tls.ca.read_bytes() == tls.cert.read_bytes()
     assert own.renew_at() > 0 and (own.renew_at() < time.time()) == approves

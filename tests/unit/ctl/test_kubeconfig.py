@@ -25,6 +25,7 @@ from ctl.client.kubeconfig import change, parse, render
 from ctl.lib import sudo
 from ctl.lib.errors import CtlError, Failure
 from ctl.local.host.http_api import decide
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, write_settings
 from ctl.main import run
@@ -70,7 +71,9 @@ def add_cluster(state: Path, **options: Any) -> str:
     """Add the cluster to the kubeconfig as ``ctl up`` does, and return the closing message."""
     settings = Settings("node", "127.0.0.1", rest=options.pop("rest", True))
     return "\n".join(
-        cluster_kubeconfig.add_cluster(Layout(state), settings, options.get("kubeconfig"), options.get("keep_context"))
+        cluster_kubeconfig.add_cluster(
+            LocalCluster(Layout(state), settings), options.get("kubeconfig"), options.get("keep_context")
+        )
     )
 
 
@@ -393,16 +396,16 @@ def test_without_a_local_cluster_the_users_kubeconfig_is_used(files: Path) -> No
 
 def test_a_new_cluster_serves_the_http_api_and_an_older_one_stays_as_it_is(tmp_path: Path) -> None:
     layout, settings = Layout(tmp_path), Settings("node", "127.0.0.1", port_offset=free_port() - 6443)
-    served, reason = decide(layout, settings, None)
+    served, reason = decide(LocalCluster(layout, settings), None)
     assert (served.rest, served.tokens, reason) == (True, True, "")
-    assert decide(layout, settings, False) == (settings, "")
+    assert decide(LocalCluster(layout, settings), False) == (settings, "")
     with socket.create_server(("127.0.0.1", settings.port("rest"))):
-        off, reason = decide(layout, settings, None)
+        off, reason = decide(LocalCluster(layout, settings), None)
         assert not off.rest and "the port is taken by" in reason
     layout.config.touch()  # it has been up
-    assert decide(layout, settings, None) == (settings, "")
-    assert decide(layout, off, None) == (served, ""), "the port is free now"
-    assert decide(layout, off, False) == (settings, "")
+    assert decide(LocalCluster(layout, settings), None) == (settings, "")
+    assert decide(LocalCluster(layout, off), None) == (served, ""), "the port is free now"
+    assert decide(LocalCluster(layout, off), False) == (settings, "")
 
 
 def test_names_are_preserved_in_any_locale(tmp_path: Path) -> None:

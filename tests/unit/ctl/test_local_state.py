@@ -21,6 +21,7 @@ from ctl.local.host.converge import prepare
 from ctl.local.host.port_offset import free_offset, release_offset
 from ctl.local.state import components as parts
 from ctl.local.state import reservations
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -90,7 +91,7 @@ def test_the_files_of_containers_are_for_root_only(tmp_path: Path, monkeypatch: 
     layout = Layout(tmp_path)
     layout.kubelet.mkdir(mode=0o755)  # as an earlier version left it
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
-    prepare(layout, SETTINGS)
+    prepare(LocalCluster(layout, SETTINGS))
     for directory in (layout.kubelet, layout.containers, layout.volumes):
         assert stat.S_IMODE(directory.stat().st_mode) == 0o700
 
@@ -166,7 +167,7 @@ def test_a_network_is_reserved_until_its_cluster_is_removed(tmp_path: Path, monk
     settings.unlink()
     assert not reservations.is_reserved("knarr3")  # removed by hand
     reservations.release(settings)
-    assert not reservations.TABLE.exists()
+    assert not list(reservations.TABLE.iterdir())  # the directory stays, since the machines of a lab mount on it
 
 
 def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
@@ -213,12 +214,12 @@ def test_service_account_tokens_stay_enabled_when_the_http_api_is_disabled(tmp_p
     write_settings(layout, SETTINGS)
     for rest, tokens in ((None, False), (True, True), (False, True)):
         write_settings(layout, resolve_settings(layout, rest=rest))
-        flags = " ".join(parts.apiserver(layout, read_settings(layout)).argv)
+        flags = " ".join(parts.apiserver(LocalCluster.load(layout)).argv)
         assert ("--rest-listen" in flags, "--service-account-signing-key" in flags) == (bool(rest), tokens)
 
 
 def test_without_a_network_pods_reach_the_api_at_their_bridge(tmp_path: Path) -> None:
-    server = parts.apiserver(Layout(tmp_path), replace(SETTINGS, node_ip="127.0.0.1", rest=True))
+    server = parts.apiserver(LocalCluster(Layout(tmp_path), replace(SETTINGS, node_ip="127.0.0.1", rest=True)))
     assert "--rest-listen=127.0.0.1:6443,10.244.0.1:6443" in server.argv
     assert "cri_runtime" in server.needs and "10.244.0.1:6443" not in server.listens
 
@@ -334,7 +335,7 @@ def test_a_signing_key_is_kept_unless_it_is_truncated(tmp_path: Path) -> None:
 
 def test_components_start_after_their_dependencies() -> None:
     started: set[str] = set()
-    for component in parts.components(Layout(Path("/x")), SETTINGS):
+    for component in parts.components(LocalCluster(Layout(Path("/x")), SETTINGS)):
         assert set(component.needs) <= started
         started.add(component.name)
 
@@ -348,5 +349,7 @@ def test_nodes_share_no_name_address_device_or_directory() -> None:
 
 
 def test_no_two_components_listen_on_one_address() -> None:
-    listens = [a for component in parts.components(Layout(Path("/x")), SETTINGS) for a in component.listens]
+    listens = [
+        a for component in parts.components(LocalCluster(Layout(Path("/x")), SETTINGS)) for a in component.listens
+    ]
     assert len(set(listens)) == len(listens) == 9

@@ -5,6 +5,7 @@ from typing import Any
 
 import yaml
 
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -14,7 +15,7 @@ from ctl.metrics.targets import scrape_config, targets
 
 def test_prometheus_scrapes_every_component_with_the_required_credentials() -> None:
     layout = Layout(Path("/state"))
-    endpoints = targets(components(layout, Settings("vm", "192.0.2.7", nodes=2)))
+    endpoints = targets(components(LocalCluster(layout, Settings("vm", "192.0.2.7", nodes=2))))
     credentials = layout.admin_tls(), layout.tls("store-client")
     jobs: dict[str, Any] = {
         job["job_name"]: job for job in yaml.safe_load(scrape_config(endpoints, *credentials))["scrape_configs"]

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from ctl.local.state import components, mirror
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -28,19 +29,19 @@ def test_a_registry_is_specified_by_name_or_url(given: str, name: str, url: str)
 
 def test_the_local_registry_mirrors_and_the_runtime_tries_it_first(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    argv = components.registry(layout, MIRRORING).argv
+    argv = components.registry(LocalCluster(layout, MIRRORING)).argv
     assert argv[-2:] == ["--mirror=https://registry-1.docker.io", f"--registries={layout.registries}"]
-    mirror.write_registries(layout, MIRRORING)
+    mirror.write_registries(LocalCluster(layout, MIRRORING))
     assert tomllib.loads(layout.registries.read_text()) == {"docker.io": {"mirrors": ["http://127.0.0.1:5100"]}}
-    mirror.write_registries(layout, MIRRORING)  # and again
+    mirror.write_registries(LocalCluster(layout, MIRRORING))  # and again
 
 
 def test_without_a_mirror_nothing_changes(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    assert not [flag for flag in components.registry(layout, PLAIN).argv if flag.startswith("--mirror")]
-    mirror.write_registries(layout, PLAIN)
+    assert not [flag for flag in components.registry(LocalCluster(layout, PLAIN)).argv if flag.startswith("--mirror")]
+    mirror.write_registries(LocalCluster(layout, PLAIN))
     assert tomllib.loads(layout.registries.read_text()) == {}
-    mirror.write_registries(layout, MIRRORING)  # an unedited file may be overwritten
+    mirror.write_registries(LocalCluster(layout, MIRRORING))  # an unedited file may be overwritten
     assert "docker.io" in tomllib.loads(layout.registries.read_text())
 
 
@@ -48,12 +49,12 @@ def test_an_edited_file_is_preserved_and_a_missing_mirror_is_reported(tmp_path: 
     layout = Layout(tmp_path)
     layout.registries.write_text('["lab.test"]\ninsecure = true\n')
     with pytest.raises(LabError, match=r'add this to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:5100"\]'):
-        mirror.write_registries(layout, MIRRORING)
+        mirror.write_registries(LocalCluster(layout, MIRRORING))
     assert layout.registries.read_text() == '["lab.test"]\ninsecure = true\n'
     layout.registries.write_text('["docker.io"]\r\nmirrors = ["http://127.0.0.1:5100/"]\r\n', encoding="utf-16")
-    mirror.write_registries(layout, MIRRORING)
+    mirror.write_registries(LocalCluster(layout, MIRRORING))
     layout.registries.write_text('[docker.io]\nmirrors = ["http://127.0.0.1:5100"]\n')
-    mirror.write_registries(layout, MIRRORING)
+    mirror.write_registries(LocalCluster(layout, MIRRORING))
     layout.registries.write_text("[")
     with pytest.raises(LabError, match="is not a valid registries file"):
-        mirror.write_registries(layout, MIRRORING)
+        mirror.write_registries(LocalCluster(layout, MIRRORING))

@@ -18,6 +18,7 @@ from ctl.local.host import processes
 from ctl.local.host.converge import converge, missing, prepare
 from ctl.local.host.ports import check_network
 from ctl.local.state import reservations
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.errors import AddressTaken, ComponentFailed, LabError, NetworkTaken
 from ctl.local.state.layout import Layout
@@ -39,7 +40,7 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     """A prepared state directory; what was started in it is killed afterwards."""
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     instance = Layout(tmp_path)
-    prepare(instance, Settings("node", "127.0.0.1"))
+    prepare(LocalCluster(instance, Settings("node", "127.0.0.1")))
     yield instance
     for path in instance.run.glob("*.pid"):
         if process := processes.read_pid_file(path):

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import DecodeError, from_json, from_yaml_documents
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.mirror import write_registries
 from ctl.local.state.settings import Settings
@@ -67,5 +68,5 @@ def test_a_displayed_kubeconfig_has_no_credentials() -> None:
 
 
 def test_the_registries_file_is_readable_only_by_its_owner(tmp_path: Path) -> None:
-    write_registries(Layout(tmp_path), Settings("n1", "10.0.0.1"))
+    write_registries(LocalCluster(Layout(tmp_path), Settings("n1", "10.0.0.1")))
     assert Layout(tmp_path).registries.stat().st_mode & 0o777 == 0o600

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ctl.local.membership.cluster_info import read_shared, write_shared
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -37,5 +38,8 @@ def test_joining_hosts_inherit_encryption(tmp_path: Path) -> None:
     first = Settings("a", "192.0.2.1", network=3, wireguard=True, kernel_path=True)
     own = read_shared(Settings("b", "192.0.2.2"), write_shared(first, "192.0.2.1:7443"))
     assert own == Settings("b", "192.0.2.2", network=3, joined="192.0.2.1:7443", wireguard=True)
-    port_flags = {spec.name: {"--wireguard-port=51823"} & set(spec.argv) for spec in components(Layout(tmp_path), own)}
+    port_flags = {
+        spec.name: {"--wireguard-port=51823"} & set(spec.argv)
+        for spec in components(LocalCluster(Layout(tmp_path), own))
+    }
     assert {name for name, flags in port_flags.items() if flags} == {"proxy", "kubelet"}

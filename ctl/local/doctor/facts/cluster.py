@@ -28,7 +28,7 @@ class Cluster(Program):
         """The state of each component, as in ``ctl status``; empty if there never was a cluster."""
         if not self.layout.settings.exists():
             return {}
-        all_components = components(self.layout, self.settings)
+        all_components = components(self.cluster)
         return asyncio.run(
             self._states([component for component in all_components if not self.user or _is_forwarded(component)])
         )
@@ -40,7 +40,7 @@ class Cluster(Program):
             return None
         from ctl.local.external_etcd.connection import health
 
-        return asyncio.run(health(self.layout, self.settings))
+        return asyncio.run(health(self.cluster))
 
     @cached_property
     def foreign_runtime(self) -> tuple[bool, str] | None:
@@ -71,7 +71,7 @@ class Cluster(Program):
         from ctl.local.host.certificates import files_in_use
 
         certificates = []
-        for path in [*files_in_use(self.layout, self.settings), self.layout.tls(ETCD).cert, self.layout.tls(ETCD).ca]:
+        for path in [*files_in_use(self.cluster), self.layout.tls(ETCD).cert, self.layout.tls(ETCD).ca]:
             with suppress(FileNotFoundError):
                 certificate = x509.load_pem_x509_certificate(path.read_bytes())
                 span = (certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
@@ -85,7 +85,7 @@ class Cluster(Program):
         from ctl.local.host.certificates import served_problem
 
         running = [name for name, state in self.components.items() if state != "Stopped"]
-        to_check = [component for component in components(self.layout, self.settings) if component.name in running]
+        to_check = [component for component in components(self.cluster) if component.name in running]
         problems = {component.name: asyncio.run(served_problem(component, self.layout)) for component in to_check}
         return {name: problem for name, problem in problems.items() if problem}
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from ctl.lib.defaults import rootless_user
 from ctl.lib.sudo import as_typed, with_sudo
 from ctl.local.doctor.facts.parsing import FactUnavailable
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings, resolve_settings
 from knarr import ours
@@ -52,6 +53,11 @@ class Program:
             self.user and self.layout.settings.exists() and self.layout.run.exists()
         )  # it has its own addresses
         return read_settings(self.layout) if is_isolated else resolve_settings(self.layout)
+
+    @property
+    def cluster(self) -> LocalCluster:
+        """The layout together with the settings. Raises LabError."""
+        return LocalCluster(self.layout, self.settings)
 
     @cached_property
     def logs(self) -> Path:

@@ -30,7 +30,7 @@ class Network(Program):
         from ctl.local.host.converge import missing
 
         errors = []
-        for component in missing(self.layout, components(self.layout, self.settings)):
+        for component in missing(self.layout, components(self.cluster)):
             try:
                 ports.check_ports([component])
             except AddressTaken as err:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from ctl.admin.doctor import warn
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import PORTS, Settings, write_settings
 
@@ -37,7 +38,7 @@ def test_up_warns_about_a_proxy_that_applies_to_the_cluster(
     for name in ("NO_PROXY", "no_proxy", "https_proxy"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HTTPS_PROXY", "http://me:secret@proxy.test")
-    warn(Layout(tmp_path), Settings("vm", "127.0.0.1"))
+    warn(LocalCluster(Layout(tmp_path), Settings("vm", "127.0.0.1")))
     captured = capfd.readouterr()
     assert "warning: https_proxy also applies to the cluster's 10.244.0.0/16" in captured.err and captured.out == ""
     assert "\n  export NO_PROXY=" in captured.err and "secret" not in captured.err

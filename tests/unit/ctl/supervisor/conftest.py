@@ -9,6 +9,7 @@ from smallcomponents import SETTINGS, kill
 from ctl.local.host import processes, supervisor_client
 from ctl.local.host.converge import prepare
 from ctl.local.state import reservations
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 
 
@@ -17,7 +18,7 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     """A prepared state directory; what was started in it is killed afterwards."""
     monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
     instance = Layout(tmp_path)
-    prepare(instance, SETTINGS)
+    prepare(LocalCluster(instance, SETTINGS))
     yield instance
     supervisor_client.stop(instance)
     for path in instance.run.glob("*.pid"):

@@ -11,6 +11,7 @@ import pytest
 
 from ctl.local.host.processes import command_line
 from ctl.local.host.supervisor_client import MODULES, fork_server, part_of
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -91,7 +92,7 @@ def test_a_server_that_cannot_import_its_modules_exits(folder: Path) -> None:
 
 
 def test_each_component_has_its_modules_in_the_fork_server(tmp_path: Path) -> None:
-    all_components = components(Layout(tmp_path), Settings("node", "127.0.0.1", rest=True, hollow=1))
+    all_components = components(LocalCluster(Layout(tmp_path), Settings("node", "127.0.0.1", rest=True, hollow=1)))
     argv = fork_server(all_components)
     assert {module for modules in MODULES.values() for module in modules} <= set(argv)
     assert len(argv[-1]) >= max(len("\0".join(component.argv).encode()) for component in all_components)

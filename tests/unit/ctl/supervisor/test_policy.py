@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from ctl.local.host.supervisor_client import part_of
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -22,7 +23,8 @@ def test_the_backoff_doubles_up_to_five_minutes() -> None:
 def test_proxy_and_runtime_are_restarted_within_seconds() -> None:
     layout = Layout(Path("/x"))
     parts = [
-        ComponentSpec(part_of(component, layout, {})) for component in components(layout, Settings("a", "::1", nodes=2))
+        ComponentSpec(part_of(component, layout, {}))
+        for component in components(LocalCluster(layout, Settings("a", "::1", nodes=2)))
     ]
     quick = {part.name for part in parts if backoff_s(99, part.backoff_max_s) <= 3}
     assert quick == {"proxy", "cri_runtime", "cri_runtime-2"}

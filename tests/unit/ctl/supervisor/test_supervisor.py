@@ -16,6 +16,7 @@ from smallcomponents import SETTINGS, kill, server
 
 from ctl.admin import service
 from ctl.local.host import processes, supervisor_client
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
@@ -46,7 +47,7 @@ def until(check: Callable[[], Any], what: str, deadline_s: float = 30) -> Any:
 def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -> processes.Process:
     """Start a component as ``ctl up`` does."""
     running = supervisor_client.launch_when_ready(component, layout)
-    supervisor_client.supervise(layout, settings, [component])
+    supervisor_client.supervise(LocalCluster(layout, settings), [component])
     running.release()
     return running.process
 
@@ -141,7 +142,7 @@ def test_a_new_supervisor_adopts_running_components_with_their_environment(
     kill(old)
     assert first.alive()
     assert supervisor_client.ensure(layout)
-    supervisor_client.supervise(layout, SETTINGS, [one])
+    supervisor_client.supervise(LocalCluster(layout, SETTINGS), [one])
     assert processes.find(one, layout) == first
     kill(first)
     second = successor(layout, one, first)
@@ -154,7 +155,7 @@ def test_systemd_starts_the_cluster_only_if_ctl_did_not_start_the_supervisor(
     monkeypatch.setenv("MAINPID", str(os.getpid()))
     monkeypatch.setattr(service, "IS_USER_UNIT", False)
     started: list[Layout] = []
-    monkeypatch.setattr(service, "bring_up", lambda layout, *_: started.append(layout))
+    monkeypatch.setattr(service, "bring_up", lambda cluster, *_: started.append(cluster.layout))
     service.start(layout)
     assert started == [layout]
     start(layout, sleeper("a"))  # as 'ctl image build' starts the runtime alone, after 'ctl down'
@@ -169,7 +170,7 @@ def test_a_component_waits_for_its_dependencies(layout: Layout) -> None:
     until(lambda: supervisor_client.launch(base, layout).process.alive(), "it runs")
     first = supervisor_client.launch(top, layout)
     first.release()
-    supervisor_client.supervise(layout, SETTINGS, [base, top])
+    supervisor_client.supervise(LocalCluster(layout, SETTINGS), [base, top])
     process = processes.read_pid_file(layout.pid_file("base"))
     assert process is not None
     kill(process)

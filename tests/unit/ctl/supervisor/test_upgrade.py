@@ -11,6 +11,7 @@ from smallcomponents import SETTINGS, kill, server
 
 from ctl.local.host import processes, restart, supervisor_client
 from ctl.local.host.converge import missing
+from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -20,7 +21,7 @@ SLEEP = "import time; time.sleep(60)"
 
 def run(layout: Layout, *names: str, without: str = "") -> None:
     """Start processes with the arguments of the named components, except for the flag ``without``."""
-    for component in components(layout, SETTINGS):
+    for component in components(LocalCluster(layout, SETTINGS)):
         if component.name in names:
             args = [word for word in component.argv[1:] if word != without]
             processes.start(replace(component, argv=[sys.executable, "-c", SLEEP, *args]), layout)
@@ -32,19 +33,19 @@ def names(members: list[Component]) -> list[str]:
 
 def test_flags_of_another_version_mark_all_running_components_as_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
-    desired = components(layout, SETTINGS)
+    desired = components(LocalCluster(layout, SETTINGS))
     assert names(restart.find_outdated(layout, desired)) == ["apiserver", "kubelet"]
     assert {"apiserver", "kubelet"}.isdisjoint(names(missing(layout, desired)))  # 'ctl down' can use them
 
 
 def test_a_component_that_this_version_has_started_is_not_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet")
-    assert restart.find_outdated(layout, components(layout, SETTINGS)) == []
+    assert restart.find_outdated(layout, components(LocalCluster(layout, SETTINGS))) == []
 
 
 def test_other_settings_are_still_refused_while_another_version_runs(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
-    desired = components(layout, replace(SETTINGS, rest=True))
+    desired = components(LocalCluster(layout, replace(SETTINGS, rest=True)))
     assert names(restart.find_outdated(layout, desired)) == ["kubelet"]
     with pytest.raises(LabError, match=r"apiserver runs with other settings \(--rest-listen=\S+ would change\)"):
         missing(layout, desired)
@@ -58,11 +59,11 @@ async def test_components_are_replaced_one_by_one_and_the_supervisor_keeps_the_n
     monkeypatch.setattr(restart, "components", lambda *_: new)
     supervisor_client.ensure(layout)
     before = [supervisor_client.launch_when_ready(spec, layout) for spec in old]
-    supervisor_client.supervise(layout, SETTINGS, old)
+    supervisor_client.supervise(LocalCluster(layout, SETTINGS), old)
     for running in before:
         running.release()
     messages: list[str] = []
-    await restart.restart_components(layout, SETTINGS, new, messages.append)
+    await restart.restart_components(LocalCluster(layout, SETTINGS), new, messages.append)
     assert [line.split()[0] for line in messages] == ["first", "second"]
     for previous, component in zip(before, new, strict=True):
         process = processes.find(component, layout)
@@ -80,7 +81,7 @@ async def test_a_component_is_rolled_back_if_its_new_version_fails(
     supervisor_client.ensure(layout)
     supervisor_client.launch_when_ready(good, layout).release()
     with pytest.raises(ExceptionGroup, match="unhandled errors"):
-        await restart.restart_components(layout, SETTINGS, [bad], lambda line: None)
+        await restart.restart_components(LocalCluster(layout, SETTINGS), [bad], lambda line: None)
     process = processes.find(good, layout)
     assert process is not None and processes.command_line(process.pid) == list(good.argv)
     kill(process)
@@ -92,7 +93,7 @@ async def test_a_component_is_rolled_back_if_its_new_version_fails(
 def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desired = components(layout, SETTINGS)
+    desired = components(LocalCluster(layout, SETTINGS))
     monkeypatch.delenv("PYTHONPATH", raising=False)
     for component in desired[2:4]:
         processes.start(replace(component, argv=[sys.executable, "-c", SLEEP, *component.argv[1:]]), layout)

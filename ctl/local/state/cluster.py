@@ -1,0 +1,19 @@
+"""The local cluster as one value, which the code that starts, inspects and stops it passes around."""
+
+from dataclasses import dataclass
+
+from ctl.local.state.layout import Layout
+from ctl.local.state.settings import Settings, read_settings
+
+
+@dataclass(frozen=True)
+class LocalCluster:
+    """This host's part of a cluster: where its files are, and what ``ctl up`` or ``ctl join`` chose for it."""
+
+    layout: Layout
+    settings: Settings
+
+    @classmethod
+    def load(cls, layout: Layout) -> "LocalCluster":
+        """Read the stored settings of the cluster in ``layout``. Raises LabError."""
+        return cls(layout, read_settings(layout))
