@@ -1,0 +1,52 @@
+"""Polling for a condition. Use these functions instead of a sleep or a loop in a test."""
+
+import asyncio
+import inspect
+import os
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+TIMEOUT_FACTOR = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
+"""Multiplies every timeout. An emulated machine sets it."""
+
+Errors = type[BaseException] | tuple[type[BaseException], ...]
+
+
+def until(condition: Callable[[], Any], what: str = "", timeout_s: float = 60, *, retry_on: Errors = ()) -> Any:
+    """Call ``condition`` until its result is truthy, and return the result. Errors in ``retry_on`` count as falsy."""
+    started = time.monotonic()
+    while True:
+        try:
+            if last := condition():
+                return last
+        except retry_on as error:
+            last = error
+        time.sleep(_next_delay(started, timeout_s, what, last))
+
+
+async def until_async(
+    condition: Callable[[], Awaitable[Any] | Any], what: str = "", timeout_s: float = 60, *, retry_on: Errors = ()
+) -> Any:
+    """``until`` on an event loop. ``condition`` may return an awaitable."""
+    started = time.monotonic()
+    while True:
+        try:
+            last = condition()
+            if inspect.isawaitable(last):
+                last = await last
+            if last:
+                return last
+        except retry_on as error:
+            last = error
+        await asyncio.sleep(_next_delay(started, timeout_s, what, last))
+
+
+def _next_delay(started: float, timeout_s: float, what: str, last: Any) -> float:
+    """A quarter of the time waited so far, so that short waits are precise and long ones are cheap."""
+    waited = time.monotonic() - started
+    if waited > timeout_s * TIMEOUT_FACTOR:
+        raise AssertionError(
+            f"timed out after {waited:.0f} s waiting for {what or 'a condition'}; last result: {last!r}"
+        )
+    return min(max(waited / 4, 0.01), 0.3)
