@@ -37,7 +37,7 @@ help:
 	@echo 'make soak-machines move, kill, pause, cut off, fill and replace machines; under load with SEED=0 for SECONDS=3600 (root)'
 	@echo 'make lint          run ruff, mypy and the checks of imports'
 	@echo 'make bench         measure knarr and etcd, containerd, runc, crun, haproxy and kubectl (root)'
-	@echo 'make demo-page     run the demo and write its output into docs/demo.md (root)'
+	@echo 'make demo-page     run the demo and write its output into docs/tutorials/demo.md (root)'
 	@echo 'make protos        generate the Python code of the .proto files again'
 	@echo 'make clean         remove the virtual environment and all generated files'
 
@@ -46,8 +46,8 @@ demo: $(VENV)/knarr
 
 # The page keeps its introduction, which ends at the first fence. A demo that fails leaves the page as it is.
 demo-page: $(VENV)/knarr
-	output=$$($(BIN)/ctl demo 2>&1) && introduction=$$(sed '/^```/q' docs/demo.md) && \
-		printf '%s\n' "$$introduction" "$$output" '```' > docs/demo.md
+	output=$$($(BIN)/ctl demo 2>&1) && introduction=$$(sed '/^```/q' docs/tutorials/demo.md) && \
+		printf '%s\n' "$$introduction" "$$output" '```' > docs/tutorials/demo.md
 
 # kubectl, one of the judges, comes from PyPI into the environment.
 test test-long bench: export PATH := $(PATH):$(CURDIR)/$(BIN)

@@ -251,7 +251,7 @@ def gateway_api() -> Iterator[str]:
     yield "## Gateway API"
     yield paragraph("""
         A Gateway or a route with an unsupported field is not accepted, and its status names the field.
-        [gateway.md](gateway.md#what-is-not-supported) lists the unsupported fields and kinds, and what happens then.
+        [gateway.md](guides/gateway.md#what-is-not-supported) lists the unsupported fields and kinds, and their effect.
     """)
 
 

@@ -1,7 +1,7 @@
 """knarr, a container cluster: the public Python API, and the code that all its packages share.
 
 ``Cluster`` runs a cluster for the duration of a ``with`` block; ``Client`` is a client for any cluster's API. See
-docs/python.md. Both are imported on first use, so that ``import knarr`` stays fast.
+docs/guides/python.md. Both are imported on first use, so that ``import knarr`` stays fast.
 """
 
 TYPE_CHECKING = False

@@ -44,7 +44,7 @@ do not respond apply only to local clients, because the clients on other hosts n
 
 **A pod that refuses** causes no failed connection. The chain ``forward`` corrupts the acknowledgement number of the
 reset, so Linux ignores it and immediately (from 5.7 on) retransmits its SYN. That SYN goes to the proxy, which tries
-the other pods. kube-proxy forwards the reset; docs/packets.md has the measurement that compares the two.
+the other pods. kube-proxy forwards the reset; docs/internals/packets.md has the measurement that compares the two.
 
 **A pod that does not respond** is also skipped. A client retransmits its SYN after a second. The proxy reads it from
 the log and deletes the conntrack entry, so that the next retransmission reaches the proxy. The same happens to the next

@@ -34,7 +34,7 @@ def _begin(context: Any, ansi: str | None, progress: str | None, parallel: str |
 compose = cli.Group(
     """Run the services of a compose.yaml on this node, with docker compose's commands.
 
-    The flags below must precede the command. See docs/compose.md for details.
+    The flags below must precede the command. See docs/guides/compose.md for details.
     """,
     {
         **{

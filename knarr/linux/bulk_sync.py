@@ -2,7 +2,7 @@
 
 fsync(2) of each file waits only for these files. syncfs(2) waits for everything that any process has written to the
 file system, but is about three times as fast for thousands of small files. So syncfs is used only for large trees, and
-only while little other data is waiting for the disk. docs/durability.md has the measurements.
+only while little other data is waiting for the disk. docs/reference/durability.md has the measurements.
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""The table of all checks. ``docs/doctor.md`` explains each by its name."""
+"""The table of all checks. ``docs/reference/doctor.md`` explains each by its name."""
 
 from ctl.local.doctor import (
     cgroups,

@@ -9,7 +9,7 @@ from ctl.local.host.rootless.id_mapping import REMEDY
 
 CONTAINER_REMEDY = (
     "start the container with --privileged, or as a user other than root with --security-opt seccomp=unconfined "
-    "--security-opt apparmor=unconfined --security-opt systempaths=unconfined (docs/ci.md)"
+    "--security-opt apparmor=unconfined --security-opt systempaths=unconfined (docs/guides/ci.md)"
 )
 SYSCTL_REMEDIES = {
     "kernel.apparmor_restrict_unprivileged_userns": ("AppArmor restricts them", 0),

@@ -59,7 +59,7 @@ def fetch_config(api: ClusterApi) -> KubeadmConfig:
             if name != PROXY:
                 raise LabError(
                     f"this token cannot read the cluster's join configuration ({err}): if the cluster was created by "
-                    "neither 'ctl up' nor kubeadm, start the kubelet yourself, as described in docs/other-clusters.md"
+                    "neither 'ctl up' nor kubeadm, start the kubelet yourself: see docs/guides/other-clusters.md"
                 ) from err
     return read(config_maps)
 

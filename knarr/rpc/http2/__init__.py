@@ -1,7 +1,7 @@
 """A gRPC server on HTTP/2 for asyncio, with the part of ``grpc.aio.Server``'s interface that our services use.
 
 It exists because grpcio spends some 200 µs per call on handing it between its threads and Python. This server parses
-the bytes of a call once, on the event loop that also runs the handler: see docs/raftstore-performance.md.
+the bytes of a call once, on the event loop that also runs the handler: see docs/internals/raftstore-performance.md.
 
 The names are imported on first use, because the ingress and short commands need only ``core``: without gRPC, a
 process is 10 MiB smaller.

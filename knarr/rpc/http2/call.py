@@ -48,7 +48,7 @@ def fast_path(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callab
 
     ``encoded`` is the request as it was received. ``attempt`` returns whether it takes over the call, which it or other
     code then ends with ``reply`` or ``finish``. Otherwise the handler runs, as a task. For 64 clients of the store the
-    tasks would cost a sixth of the reads and a fifth of the writes (docs/raftstore-performance.md).
+    tasks would cost a sixth of the reads and a fifth of the writes (docs/internals/raftstore-performance.md).
     """
 
     def mark(method: F) -> F:

@@ -15,8 +15,8 @@ NO_SERVER = {
     "completion zsh": "prints a script",
     "help": "prints help",
     "migrate": "reads a data directory of etcd 2",
-    "snapshot restore": "opens a bbolt file: docs/etcd-differences.md",
-    "snapshot status": "opens a bbolt file: docs/etcd-differences.md",
+    "snapshot restore": "opens a bbolt file: docs/reference/etcd-differences.md",
+    "snapshot status": "opens a bbolt file: docs/reference/etcd-differences.md",
 }
 """Commands that never speak to a server of this version, or to none."""
 

@@ -1,4 +1,4 @@
-"""docs/machines.md, step by step, on hosts with two interfaces that change addresses, get lost and are replaced.
+"""docs/guides/machines.md, step by step, on hosts with two interfaces that change addresses, get lost and are replaced.
 
 It takes minutes, so ``make soak-machines`` runs it.
 """

@@ -349,7 +349,9 @@ def test_names_of_existing_objects_are_completed(cluster: Any, web: str) -> None
 @pytest.mark.parametrize(("language", "program"), [("python", sys.executable), ("js", "node")])
 def test_the_programs_in_the_docs_run(cluster: Any, tmp_path: Path, language: str, program: str) -> None:
     root = Path(__file__).resolve().parents[3]
-    match = re.search(rf"^```{language}\n(.*?)^```$", (root / "docs/grpc.md").read_text(), re.MULTILINE | re.DOTALL)
+    match = re.search(
+        rf"^```{language}\n(.*?)^```$", (root / "docs/guides/grpc.md").read_text(), re.MULTILINE | re.DOTALL
+    )
     assert match is not None
     (tmp_path / "program").write_text(match[1])
     environment = {**os.environ, "NODE_PATH": f"{root}/.venv/node/node_modules"}

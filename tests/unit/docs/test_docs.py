@@ -129,7 +129,7 @@ def missing_modules(words: list[str]) -> Iterator[str]:
 
 
 def test_the_request_walkthrough_names_files() -> None:
-    assert len(FULL_NAME.findall((ROOT / "docs" / "request.md").read_text())) > 30
+    assert len(FULL_NAME.findall((ROOT / "docs/internals/request.md").read_text())) > 30
 
 
 def test_make_help_lists_every_target() -> None:

@@ -1,4 +1,4 @@
-"""docs/from-docker.md gives the equivalent of every docker command, and names only ctl commands that exist."""
+"""docs/guides/from-docker.md gives the equivalent of every docker command, and names only ctl commands that exist."""
 
 import re
 import shutil
@@ -10,7 +10,7 @@ import pytest
 from ctl.lib.parsing.cli import Group
 from ctl.main import ROOT
 
-PAGE = Path(__file__).parents[4] / "docs" / "from-docker.md"
+PAGE = Path(__file__).parents[4] / "docs/guides/from-docker.md"
 
 # docker's command line reference, release 28.
 DOCKER = """
