@@ -15,11 +15,11 @@ from control.api.gateway.gateways import resolve_gateways
 from control.api.gateway.routes import attach_routes
 from control.api.serialization.custom_objects import content_of, set_content
 from control.insight import gatewayapi
+from ctl.client.urls import lookup, reach, targets
+from ctl.client.urls.model import NotReady, Socket, Target, Url
+from ctl.client.urls.reach import Shell, Unreachable, local_addresses
 from ctl.lib.errors import CtlError
 from ctl.local.host.ports import have_same_listener
-from ctl.url import command, reach, targets
-from ctl.url.reach import Shell, Unreachable, local_addresses
-from ctl.url.urls import NotReady, Socket, Target, Url
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -199,7 +199,7 @@ class Subject:
         return self._backends
 
     def urls(self, timeout_s: float, every: bool = False) -> list[str]:
-        return list(map(str, run_blocking(command.wait_for_urls(self, Shell, "It", "See why.", every, timeout_s))))
+        return list(map(str, run_blocking(lookup.wait_for_urls(self, Shell, "It", "See why.", every, timeout_s))))
 
 
 def test_the_command_waits_and_prefers_a_url_that_needs_no_options(ports: tuple[int, int]) -> None:

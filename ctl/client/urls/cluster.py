@@ -10,8 +10,8 @@ from control.api.kinds import by_name
 from control.api.networking import ingress
 from control.client import Client, errors
 from control.insight import gatewayapi
-from ctl.url import targets
-from ctl.url.urls import NotReady, Target
+from ctl.client.urls import targets
+from ctl.client.urls.model import NotReady, Target
 from protos.k8s.core_v1_pb2 import Node, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 

@@ -8,8 +8,8 @@ from urllib.parse import quote, urlencode
 
 from control.api import meta
 from control.insight import gatewayapi
+from ctl.client.urls.model import DEFAULT_PORTS, NotReady, Socket, Target, scheme_of
 from ctl.lib.errors import CtlError
-from ctl.url.urls import DEFAULT_PORTS, NotReady, Socket, Target, scheme_of
 from protos.k8s.core_v1_pb2 import Node, Service
 from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend
 

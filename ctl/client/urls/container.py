@@ -3,9 +3,9 @@
 from typing import Any
 
 from ctl.client.docker.engine import Client, path_of
+from ctl.client.urls.model import NotReady, Socket, Target, scheme_of
 from ctl.lib.errors import CtlError
 from ctl.local.host.port_forwarder.plan import ANY
-from ctl.url.urls import NotReady, Socket, Target, scheme_of
 
 
 class Container:

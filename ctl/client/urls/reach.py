@@ -5,10 +5,10 @@ import socket
 from contextlib import suppress
 from pathlib import Path
 
+from ctl.client.urls.model import Socket, Target, Url
 from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, is_loopback
 from ctl.local.host.port_forwarder.start import forwarded_ports
 from ctl.local.host.ports import have_same_listener, is_shadowed
-from ctl.url.urls import Socket, Target, Url
 
 CONNECT_S = 1.0
 RESET_S = 0.05

@@ -1,0 +1,151 @@
+"""Wait until an object or a container is reachable from this shell, and return its URLs."""
+
+import os
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NamedTuple, Protocol
+from urllib.parse import urlsplit
+
+from ctl.client.context import Context
+from ctl.client.urls.model import NotReady, Target, Url
+from ctl.client.urls.reach import Shell, Unreachable, is_local
+from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+
+EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
+POLL_S = 0.2
+SETTLE_S = 2.0
+"""How long to wait for an object's first address before a fallback is used, and before the wait is announced."""
+
+
+class Subject(Protocol):
+    """Something that has URLs."""
+
+    async def targets(self) -> list[Target]:
+        """Where it is served now. Raises NotReady."""
+
+    async def check_backends(self, target: Target) -> str:
+        """Why some requests for a target will fail, as in ``NotReady``; "" if no reason is known."""
+
+
+class Result(NamedTuple):
+    """The URLs that work now. ``problem`` is what is still missing, as in ``NotReady``."""
+
+    urls: list[Url]
+    problem: str = ""
+
+
+async def wait_for_urls(
+    subject: Subject, make_shell: Callable[[], Shell], name: str, advice: str, every: bool, timeout_s: float
+) -> list[Url]:
+    """The URLs of ``subject``. After the timeout, a problem is a warning if there are URLs, and else a CtlError."""
+    started, is_announced = time.monotonic(), False
+    while True:
+        waited = time.monotonic() - started
+        urls, problem = await _check(subject, make_shell(), name, every)
+        is_settled = waited >= min(SETTLE_S, timeout_s) or not any(item.is_fallback for item in urls)
+        if not problem and is_settled:
+            return urls
+        if problem and time.monotonic() - started >= timeout_s:
+            if not urls:
+                raise CtlError(f"{name} {problem}. {advice}")
+            cli.echo(f"Warning: {name} {problem}. {advice}", err=True)
+            return urls
+        if problem and waited >= SETTLE_S and not is_announced:
+            cli.echo(f"Waiting up to {timeout_s:g}s: {name} {problem}", err=True)
+            is_announced = True
+        time.sleep(POLL_S)  # noqa: ASYNC251 - the command runs without an event loop
+
+
+async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Result:
+    try:
+        targets = await subject.targets()
+    except NotReady as err:
+        return Result([], str(err))
+    urls, problems = [], []
+    for target in targets:
+        try:
+            urls.append(shell.reach(target))
+        except Unreachable as err:
+            if target.internal_remedy and not err.is_refused:
+                text = f"{name} has only a cluster IP, which this shell cannot reach. {target.internal_remedy}"
+                raise CtlError(text) from err
+            if every or not urls:
+                problems.append(f"is not reachable from this shell: {err}")
+        if not every and urls and urls[-1].is_sufficient:
+            del urls[:-1]
+            break
+    urls = urls if every else urls[:1]
+    for target in {item.target.backends: item.target for item in urls}.values() if urls else targets[:1]:
+        if problem := await subject.check_backends(target):
+            problems.append(problem)
+    return Result(urls, ", and ".join(list(dict.fromkeys(problems))[:2]))
+
+
+def _report_dir(state_dir: Path) -> Path | None:
+    """The directory of the port forwarder's report, if this shell is outside of the cluster's network namespace."""
+    from ctl.local.state.layout import Layout
+
+    layout = Layout(state_dir)
+    return layout.logs if os.geteuid() != 0 and os.path.exists(layout.rootless) else None  # noqa: PTH110 - never raises
+
+
+async def object_urls(context: Context, words: Sequence[str], every: bool, timeout_s: float) -> list[Url]:
+    """The URLs of the object that ``words`` name, such as ``["service/web"]``. Run it with ``run_blocking``."""
+    from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
+    from ctl.client.objects.resources import one_object
+    from ctl.client.urls.cluster import ClusterObject, has_url
+
+    if len(words) == 1 and "/" not in words[0]:
+        raise CtlError(f"name the object with its type, such as httproute/{words[0]} or service/{words[0]}")
+    namespace, server = context.current_namespace(), context.target().server
+    host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
+    state_dir = _state_dir(context)
+    report_dir, is_remote = _report_dir(state_dir) if state_dir else None, not state_dir and not is_local(host)
+    async with context.client(blocking=True) as client:
+        await discover_gateway_api(client)
+        with KindDiscovery(context):
+            kind, name = one_object(words)
+        if not has_url(kind):
+            remedy = f"'ctl expose {kind.singular}/{name} --type=LoadBalancer --port=PORT' creates a Service for it"
+            text = "only routes, Gateways, Ingresses, Services and containers have a URL"
+            raise CtlError(f"{text}; {remedy}" if kind.native in EXPOSABLE else text)
+        subject = ClusterObject(client, kind, f"{namespace}/{name}", host)
+        advice = (
+            f"For details, run: ctl why {kind.singular}/{name}{'' if namespace == 'default' else f' -n {namespace}'}"
+        )
+        return await wait_for_urls(
+            subject,
+            lambda: Shell(report_dir, bool(state_dir), is_remote),
+            f"{kind.kind} {name}",
+            advice,
+            every,
+            timeout_s,
+        )
+
+
+def _state_dir(context: Context) -> Path | None:
+    """The state directory of the selected cluster, if it is on this host."""
+    from control.client.kubeconfig import entries, mark_of
+    from ctl.client.config_source import source_of
+
+    if context.is_own_cluster():
+        return context.layout.state_dir
+    try:
+        source = source_of(context)
+    except (CtlError, OSError, ValueError):
+        return None
+    cluster = entries(source.config, "contexts").get(source.name, {}).get("cluster")
+    directory = mark_of(entries(source.config, "clusters").get(str(cluster), {})).get("state-dir", "")
+    return Path(directory) if os.path.isdir(directory) else None  # noqa: PTH112 - it never raises
+
+
+async def container_urls(context: Context, name: str, every: bool, timeout_s: float) -> list[Url]:
+    """The URLs of a container's published ports. Run it with ``run_blocking``."""
+    from ctl.client.docker.engine import connect
+    from ctl.client.urls.container import Container
+
+    subject, report_dir = Container(connect(context, is_listing=True), name), _report_dir(context.layout.state_dir)
+    advice = f"For details, run: ctl container logs {name}"
+    return await wait_for_urls(subject, lambda: Shell(report_dir), f"container {name}", advice, every, timeout_s)
