@@ -1,20 +1,20 @@
 #!/bin/sh
-# Install the third parties that judge knarr in the tests: Debian's etcd, containerd, skopeo and so on.
-# Elsewhere than on Debian it only says which are missing; the tests that need them then skip with the reason.
+# Install the reference implementations and third-party clients of the tests: Debian's etcd, containerd, skopeo and so on.
+# On other distributions it only reports which are missing; the tests that need them then skip with the reason.
 # Each argument PROGRAM:PACKAGE adds one that only a long test needs.
 set -eu
 
-wanted="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc crun:crun skopeo:skopeo umoci:umoci buildah:buildah docker-registry:docker-registry
+required="etcd:etcd-server etcdctl:etcd-client containerd:containerd runc:runc crun:crun skopeo:skopeo umoci:umoci buildah:buildah docker-registry:docker-registry
         busybox:busybox haproxy:haproxy wrk:wrk nginx:nginx-light nft:nftables iptables:iptables ip:iproute2 faketime:faketime mkfs.ext4:e2fsprogs h2load:nghttp2-client
         qemu-system-x86_64:qemu-system-x86 debootstrap:debootstrap as:binutils aarch64-linux-gnu-as:binutils-aarch64-linux-gnu
         pasta:passt slirp4netns:slirp4netns setcap:libcap2-bin newuidmap:uidmap ps:procps curl:curl git:git ssh-add:openssh-client $*"
-# Node.js judges the .proto files, where it is installed: see docs/guides/grpc.md.
+# Node.js checks the .proto files, where it is installed: see docs/guides/grpc.md.
 modules=$(dirname "$0")/../.venv/node
 if command -v npm >/dev/null 2>&1 && [ ! -d "$modules/node_modules/@grpc/proto-loader" ]; then
     npm install --silent --no-audit --no-fund --prefix "$modules" @grpc/grpc-js @grpc/proto-loader >/dev/null ||
         echo "tests: npm could not install @grpc/grpc-js, the test that needs it will skip"
 fi
-# Docker's plugins judge the engine, where docker is installed. Debian 12 has none, but conda-forge does.
+# Docker's plugins test the engine, where docker is installed. Debian 12 has none, but conda-forge does.
 plugins=$(dirname "$0")/../.venv/docker
 if command -v docker >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1 && [ ! -d "$plugins/bin" ]; then
     micromamba create --yes --quiet --no-deps --prefix "$(realpath -m "$plugins")" --channel conda-forge \
@@ -23,7 +23,7 @@ if command -v docker >/dev/null 2>&1 && command -v micromamba >/dev/null 2>&1 &&
 fi
 
 packages=""
-for pair in $wanted; do
+for pair in $required; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || packages="$packages ${pair#*:}"
 done
 [ -d /usr/lib/cni ] || packages="$packages containernetworking-plugins"
@@ -32,10 +32,10 @@ done
 [ -n "$packages" ] || exit 0
 
 if ! command -v apt-get >/dev/null 2>&1 || [ "$(id -u)" != 0 ]; then
-    echo "tests: these judges are missing, the tests that need them will skip:$packages"
+    echo "tests: these programs are missing, the tests that need them will skip:$packages"
     exit 0
 fi
-# The packages bring services; none of them may start here.
+# The packages include services, and none of them may start here.
 guard=/usr/sbin/policy-rc.d
 if [ ! -e $guard ]; then
     trap 'rm -f $guard' EXIT

@@ -1,6 +1,6 @@
 """knarr inside its own containers, using the image from the project's Dockerfile.
 
-knarr is mounted into the image instead of installed with pip. ``make test-image`` builds the full image on Debian 13.
+knarr is mounted into the image instead of installed with pip. The long tests build the full image on Debian 13.
 """
 
 import json
@@ -19,7 +19,6 @@ from machines import wait_for
 from ordinary import PROJECT, Computer
 from versions.interpreters import debian_root
 
-IS_FULL_RUN = bool(os.environ.get("KNARR_TEST_IMAGE"))
 PROGRAMS = ["python3", "curl", "newuidmap", "newgidmap", "setcap", "chmod", "chown", "mkdir", "sleep"]
 UNCONFINED = [f"--security-opt={option}=unconfined" for option in ("seccomp", "apparmor", "systempaths")]
 README = """
@@ -33,7 +32,6 @@ CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 
 pytestmark = [
     pytest.mark.root,
     pytest.mark.xdist_group("nested"),
-    pytest.mark.timeout(1800 if IS_FULL_RUN else 300),
     pytest.mark.skipif(os.geteuid() != 0 or not all(map(shutil.which, PROGRAMS)), reason=f"needs root and {PROGRAMS}"),
 ]
 
@@ -95,12 +93,18 @@ class Host:
         return {finding["check"]: finding["remedy"] for finding in findings if finding["level"] == "error"}
 
 
-@pytest.fixture(scope="module")
-def host() -> Iterator[Host]:
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param("mounted", marks=pytest.mark.timeout(300)),
+        pytest.param("installed", marks=[pytest.mark.long, pytest.mark.timeout(1800)]),
+    ],
+)
+def host(request: pytest.FixtureRequest) -> Iterator[Host]:
     with Computer() as computer:
         host = Host(computer)
         try:
-            host.build_whole() if IS_FULL_RUN else host.build_with_mounts()
+            host.build_whole() if request.param == "installed" else host.build_with_mounts()
             yield host
         finally:
             host.ctl("down", "--purge")

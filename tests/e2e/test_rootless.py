@@ -1,6 +1,6 @@
 """An unprivileged user follows the README, with subordinate IDs and with a single ID.
 
-By default knarr is already installed. With ``make test-rootless`` the user installs it with pip, on Debian 12 and 13.
+By default knarr is already installed. In the long tests the user installs it with pip, on Debian 12 and 13.
 """
 
 import json
@@ -23,7 +23,7 @@ from ordinary import PROJECT, ROUTER, USER, Computer
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 
-IS_FULL_RUN = bool(os.environ.get("KNARR_TEST_ROOTLESS"))
+HERE = "here"
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
 STATE = ".local/share/knarr"
@@ -32,7 +32,7 @@ TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
-    pytest.mark.timeout(1800 if IS_FULL_RUN else 400),
+    pytest.mark.timeout(900),
     pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
 ]
 
@@ -118,7 +118,7 @@ def following_the_readme(user: User) -> Iterator[User]:
         assert not (user.home / STATE).exists()
 
 
-@pytest.fixture(scope="module", params=DEBIANS if IS_FULL_RUN else ["here"])
+@pytest.fixture(scope="module", params=[HERE, *(pytest.param(name, marks=pytest.mark.long) for name in DEBIANS)])
 def system(request: pytest.FixtureRequest) -> str:
     return request.param
 
@@ -126,14 +126,14 @@ def system(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module")
 def many(system: str) -> Iterator[User]:
     """A user with subordinate ids."""
-    with following_the_readme(OnDebian(system, True) if IS_FULL_RUN else User()) as user:
+    with following_the_readme(User() if system == HERE else OnDebian(system, True)) as user:
         yield user
 
 
 @pytest.fixture(scope="module")
 def one(system: str) -> Iterator[User]:
     """A user without subordinate IDs."""
-    with following_the_readme(OnDebian(system, False) if IS_FULL_RUN else User(has_ids=False)) as user:
+    with following_the_readme(User(has_ids=False) if system == HERE else OnDebian(system, False)) as user:
         yield user
 
 
@@ -251,8 +251,9 @@ def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> No
     assert "You've hit" in many.sh(f"ctl container unpause web; {CURL} localhost:8081; ctl container rm -f web")
 
 
-@pytest.mark.skipif(IS_FULL_RUN or not shutil.which("docker"), reason="needs docker's command")
-def test_docker_runs_a_container(one: User) -> None:
+def test_docker_runs_a_container(one: User, system: str) -> None:
+    if system != HERE or not shutil.which("docker"):
+        pytest.skip("needs docker's command")
     script = """eval "$(ctl env)"; docker -H "${DOCKER_HOST:?}" run --rm -u 33 python:host python3 -c '%s'"""
     assert one.sh(script % "import os; print(os.getuid())").startswith("33\n")
 
@@ -266,7 +267,7 @@ def test_a_container_joins_the_namespaces_of_another(one: User) -> None:
     one.ctl("container", "rm", "-f", "donor")
 
 
-@pytest.mark.skipif(not IS_FULL_RUN, reason="make test-rootless")
+@pytest.mark.long
 def test_the_demo_and_a_python_api_cluster_run_alongside_the_users_cluster(one: User) -> None:
     assert "All 10 steps passed" in one.sh("ctl demo")
     program = "import knarr\nwith knarr.Cluster(nodes=2) as cluster: print(len(cluster.get('nodes')['items']))"
@@ -295,7 +296,6 @@ def test_root_is_refused_access_to_the_users_cluster(one: User) -> None:
     assert result.returncode == 1 and "use it as its user" in result.stderr
 
 
-@pytest.mark.skipif(IS_FULL_RUN, reason="Debian has no knarr for root")
 def test_a_rootless_host_joins_a_rootful_cluster_and_their_pods_reach_each_other() -> None:
     with User() as user:
         other = user.hold(["nsenter", "-t", str(user.world), "-n", "unshare", "--mount"], "mount -t tmpfs run /run")

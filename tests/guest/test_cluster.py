@@ -1,4 +1,4 @@
-"""A guest with a different kernel, Debian's, joins a cluster that runs on the host's kernel: ``make test-kernels``.
+"""A guest with a different kernel, Debian's, joins a cluster that runs on the host's kernel.
 
 The steps build on each other.
 """
@@ -23,7 +23,7 @@ ADDRESS = f"{NETWORK}.30"
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(SECONDS),
-    pytest.mark.skipif("KNARR_TEST_KERNELS" not in os.environ, reason="takes long: make test-kernels"),
+    pytest.mark.long,
 ]
 
 DOCKERFILE = """

@@ -1,10 +1,9 @@
-"""A user's first day on a machine that has Docker, a firewall and systemd-resolved already: ``make test-machine``.
+"""A user's first day on a machine that has Docker, a firewall and systemd-resolved.
 
 The steps build on each other. The machine is linked to the network namespace "world", which acts as another machine
 with a DNS server and a web server.
 """
 
-import os
 import re
 import sys
 from collections.abc import Iterator
@@ -25,7 +24,7 @@ SECONDS = 5400
 pytestmark = [
     pytest.mark.root,
     pytest.mark.timeout(SECONDS),
-    pytest.mark.skipif("KNARR_TEST_MACHINE" not in os.environ, reason="takes long: make test-machine"),
+    pytest.mark.long,
 ]
 
 SERVICE, PUBLISHED = f"{ADDRESS}:30080", f"{ADDRESS}:8088"

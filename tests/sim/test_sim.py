@@ -92,6 +92,8 @@ def test_loss_of_synced_entries_is_detected() -> None:
         world.until(80)
 
 
+@pytest.mark.long
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("mutation", MUTATIONS)
 def test_planted_bug_is_caught(mutation: str) -> None:
     kind, first = MUTATIONS[mutation][3:]

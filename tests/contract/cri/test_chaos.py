@@ -1,6 +1,6 @@
 """SIGKILL at random times under load: afterwards the reported state is accurate and nothing has leaked.
 
-``KNARR_CHAOS_KILLS`` sets the number of kills (1000 in ``make chaos-cri``), ``KNARR_CHAOS_SEED`` the random seed.
+``KNARR_CHAOS_KILLS`` sets the number of kills, and ``KNARR_CHAOS_SEED`` the random seed.
 """
 
 import collections

@@ -2,8 +2,7 @@
 
 Each run uses one seed. IDs are replaced by the names that this test assigns, and timestamps by whether they are set.
 Fields that containerd 1.6 does not support are omitted, and errors are compared only by the codes that CRI clients
-distinguish. A mismatch prints the seed, the call and both responses. For a long run, use ``make differential-cri
-SEEDS=100``.
+distinguish. A mismatch prints the seed, the call and both responses. ``KNARR_CRI_SEEDS`` sets the number of seeds.
 """
 
 import os

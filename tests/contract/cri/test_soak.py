@@ -1,6 +1,6 @@
 """The daemon does not grow under pod churn, or under repeated execs in a long-lived pod.
 
-``KNARR_SOAK_CYCLES`` and ``KNARR_SOAK_EXECS`` set the counts (10,000 and 100,000 in ``make soak``).
+``KNARR_SOAK_CYCLES`` and ``KNARR_SOAK_EXECS`` set the counts (10,000 and 100,000 in ``make test-long K=soak-runtime``).
 """
 
 import gc

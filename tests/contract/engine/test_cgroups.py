@@ -1,4 +1,4 @@
-"""Cgroup namespaces, and containers that create cgroups of their own. Most need cgroup v2: ``make test-guest``."""
+"""Cgroup namespaces, and containers that create cgroups of their own. Most need cgroup v2: see ``tests/guest``."""
 
 import io
 import os
@@ -147,7 +147,7 @@ def test_systemd_in_a_container(client, host_programs, eventually):
 
 
 @needs_v2
-@pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd: make test-machine")
+@pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd: make test-long K=guest-systemd")
 def test_dockerd_in_a_container(client, host_programs, eventually):
     script = """cd /sys/fs/cgroup; mkdir init
         until xargs -rn1 <cgroup.procs >init/cgroup.procs; echo +cpu +memory +pids >cgroup.subtree_control; do :; done

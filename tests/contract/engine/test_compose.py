@@ -3,7 +3,7 @@
 Each file in ``projects/`` holds one project: a description, then its files, each after a line ``-- NAME``. The file
 ``steps`` has shell commands with their expected output. A command after ``~`` is retried until it prints that output.
 
-``make test`` runs a few projects, and ``make test-compose`` runs all of them.
+``make test`` runs a few projects, and ``make test-long`` runs the others.
 """
 
 import json
@@ -27,9 +27,9 @@ import pytest
 PROJECTS = {path.stem: path.read_text() for path in sorted(Path(__file__).with_name("projects").glob("*.txt"))}
 QUICK = {"ctl": ("changes", "secrets", "tests"), "docker": ("networks",)}
 CASES = [
-    (program, name)
+    pytest.param(program, name, marks=() if name in quick else pytest.mark.long)
     for program, quick in QUICK.items()
-    for name in (PROJECTS if os.environ.get("KNARR_TEST_COMPOSE") else quick)
+    for name in PROJECTS
 ]
 POSTGRES = max(Path("/usr/lib/postgresql").glob("*/bin/postgres"), default=Path("/no/bin/postgres")).parents[1]
 IMAGES = {

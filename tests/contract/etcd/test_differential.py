@@ -2,7 +2,7 @@
 
 Each run uses one seed. IDs, terms and remaining TTLs inherently differ and are blanked; everything else is compared,
 including error codes and messages. A mismatch prints the seed, the request and both responses. For a long run, use
-``make differential SEEDS=1000``.
+``make test-long K=differential-store``.
 """
 
 import os

@@ -218,6 +218,7 @@ async def test_guarantee_holds(promise: Promise, start_knarr: Start) -> None:
     ("promise", "bug"),
     [pytest.param(promise, bug, id=bug) for promise, bugs in PROMISES.items() for bug in bugs],
 )
+@pytest.mark.long
 async def test_planted_bug_is_caught(
     promise: Promise, bug: str, start_knarr: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -272,6 +273,7 @@ async def test_a_stalled_old_leader_revokes_nothing(new_cluster: Callable[..., C
     await a_stalled_old_leader_revokes_nothing(new_cluster())
 
 
+@pytest.mark.long
 async def test_planted_bug_is_caught_for_a_stalled_old_leader(new_cluster: Callable[..., Cluster]) -> None:
     with pytest.raises((errors.LeaseNotFound, AssertionError)):
         await a_stalled_old_leader_revokes_nothing(new_cluster(bug="old leader revokes"))
@@ -326,6 +328,7 @@ async def test_watchers_miss_nothing_when_a_snapshot_is_installed(new_cluster: C
     await watchers_miss_nothing_when_a_snapshot_is_installed(new_cluster(bug="short log"))
 
 
+@pytest.mark.long
 async def test_planted_bug_is_caught_for_watchers_and_snapshots(new_cluster: Callable[..., Cluster]) -> None:
     with pytest.raises(TimeoutError):
         await watchers_miss_nothing_when_a_snapshot_is_installed(new_cluster(bug="short log+leave watchers"))

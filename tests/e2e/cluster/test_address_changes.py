@@ -1,9 +1,5 @@
-"""docs/guides/machines.md, step by step, on hosts with two interfaces that change addresses, get lost and are replaced.
+"""docs/guides/machines.md, step by step: hosts with two interfaces change addresses, fail and are replaced."""
 
-It takes minutes, so ``make soak-machines`` runs it.
-"""
-
-import os
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -16,7 +12,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
     pytest.mark.timeout(1200),
-    pytest.mark.skipif(not os.environ.get("KNARR_TEST_CHANGES"), reason="make soak-machines runs it"),
+    pytest.mark.long,
 ]
 
 NODE_ADDRESSES = "jsonpath={range .items[*]}{.metadata.name}={.status.addresses[0].address} {end}"

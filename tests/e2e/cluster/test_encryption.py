@@ -1,4 +1,4 @@
-"""Encryption of pod traffic between hosts. If the kernel has no WireGuard, use ``make test-kernels``."""
+"""Encryption of pod traffic between hosts. If the kernel has no WireGuard, use ``make test-long K=wireguard``."""
 
 import os
 import sys
@@ -14,7 +14,7 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.serial,
     pytest.mark.timeout(600 * TIMEOUT_FACTOR),
-    pytest.mark.skipif(not has_wireguard(), reason="the kernel has no WireGuard: make test-kernels has"),
+    pytest.mark.skipif(not has_wireguard(), reason="the kernel has no WireGuard: see make test-long K=wireguard"),
 ]
 
 WEB = """

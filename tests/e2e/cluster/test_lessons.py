@@ -23,7 +23,7 @@ pytestmark = pytest.mark.timeout(400)
 LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"
 LESSONS = sorted(LEARN.glob("[0-9]*.md"))
 IN_A_LAB = ("14", "15")
-"""These lessons take minutes, so only ``make test-lessons`` runs them."""
+"""These lessons take minutes, so only ``make test-long`` runs them."""
 BLOCK = re.compile(r"(?<=^```console\n).*?(?=^```$)", re.M | re.S)
 WORD = re.compile(r"(?<![\w./:-])[A-Za-z]{3,}(?![\w./-])")
 """A word that stands alone: names, numbers, addresses and times differ each time."""
@@ -106,10 +106,12 @@ def shell() -> Iterator[Shell]:
     shutil.rmtree(directory)
 
 
-@pytest.mark.parametrize("lesson", LESSONS, ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "lesson",
+    [pytest.param(path, marks=pytest.mark.long if path.name.startswith(IN_A_LAB) else ()) for path in LESSONS],
+    ids=lambda path: path.stem,
+)
 def test_a_lesson_does_what_it_shows(shell: Shell, lesson: Path) -> None:
-    if lesson.name.startswith(IN_A_LAB) and not os.environ.get("KNARR_TEST_LESSONS"):
-        pytest.skip("make test-lessons runs it")
     text = lesson.read_text()
     expected = steps(text)
     results = shell.run([step.command for step in expected])

@@ -1,31 +1,30 @@
 """Three control planes and a node of an older version are upgraded in turn, while objects are written and a service is
-used. It takes minutes: ``make test-upgrade OLD=COMMIT`` runs it."""
+used. ``KNARR_OLD`` names the older commit; the default is the last release."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 
 import pytest
+import releases
 from machines import Machine, Machines, wait_for
 from traffic import begin_visits, begin_writing, end_visits, end_writing, stored
 from webpods import start_web
 
-pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.long, pytest.mark.timeout(1800)]
 
-OLD = os.environ.get("KNARR_OLD", "")
-"""A checkout of the older version, with generated code."""
-
-if not OLD:
-    pytest.skip("KNARR_OLD names no checkout of an older version", allow_module_level=True)
-
-
-def old(machine: Machine, *args: str) -> str:
-    """The output of the older version's ``ctl``."""
-    return machine.run("env", f"PYTHONPATH={OLD}", "ctl", *args).stdout
+Ctl = Callable[..., str]
 
 
 @pytest.fixture(scope="module")
-def machines() -> Iterator[list[Machine]]:
+def old(tmp_path_factory: pytest.TempPathFactory) -> Ctl:
+    """Runs the older version's ``ctl`` on a machine, and returns its output."""
+    tree = releases.unpack(os.environ.get("KNARR_OLD", releases.WITH_ENGINE), tmp_path_factory.mktemp("old"))
+    return lambda machine, *args: machine.run("env", f"PYTHONPATH={tree}", "ctl", *args).stdout
+
+
+@pytest.fixture(scope="module")
+def machines(old: Ctl) -> Iterator[list[Machine]]:
     with Machines(4) as group:
         old(group[0], "up")
         for machine in group[1:3]:
@@ -34,7 +33,7 @@ def machines() -> Iterator[list[Machine]]:
         yield group
 
 
-def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None:
+def test_an_upgrade_under_load_fails_no_request(machines: list[Machine], old: Ctl) -> None:
     a = machines[0]
     start_web(a.state_dir, partial(old, a), "hello")
     pods = ("get", "pods", "-l", "app=web", "-o", "jsonpath={.items[*].status.containerStatuses[0].containerID}")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from browser import PROGRAM, Browser
 
-pytestmark = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed: make test-browser installs it")
+pytestmark = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed: make test-long installs it")
 
 SCREENSHOTS = os.environ.get("KNARR_TEST_SCREENSHOTS")
 MARKUP = "<img src=x onerror=window.hacked=1>"
@@ -153,7 +153,7 @@ while True:
 """
 
 
-@pytest.mark.skipif("KNARR_TEST_BROWSER" not in os.environ, reason="takes a minute: make test-browser runs it")
+@pytest.mark.long
 @pytest.mark.timeout(400)
 async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: Any, tmp_path: Path) -> None:
     screenshots = Path(SCREENSHOTS or tmp_path)

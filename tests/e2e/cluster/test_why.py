@@ -1,4 +1,4 @@
-"""``ctl why`` on a cluster with all the failures of ``brokenthings.py`` at once. ``make test-why`` runs it."""
+"""``ctl why`` on a cluster with all the failures of ``brokenthings.py`` at once."""
 
 import json
 import os
@@ -18,7 +18,7 @@ from brokenthings import IMAGE, THINGS, WAIT, Broken
 from ctl.client.context import KUBECONFIG_VARIABLE
 
 pytestmark = [
-    pytest.mark.skipif("KNARR_TEST_WHY" not in os.environ, reason="takes minutes: make test-why runs it"),
+    pytest.mark.long,
     pytest.mark.timeout(900),
 ]
 NODES, REST = 3, True

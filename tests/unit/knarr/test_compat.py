@@ -1,4 +1,4 @@
-"""Fallbacks for features that some Python builds lack. ``make test-versions`` runs the demo with such a build."""
+"""Fallbacks for features that some Python builds lack. ``tests/versions`` runs the demo with such a build."""
 
 import fcntl
 import os

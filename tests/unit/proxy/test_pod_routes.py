@@ -210,7 +210,7 @@ def test_an_unreachable_host_does_not_prevent_routes_to_the_others(hosts: dict[s
 
 def test_all_traffic_between_hosts_is_encrypted(hosts: dict[str, Host], tmp_path: Path) -> None:
     if not has_wireguard():
-        pytest.skip("the kernel has no WireGuard: make test-guest GUEST_TESTS=tests/unit/proxy/test_pod_routes.py has")
+        pytest.skip("the kernel has no WireGuard: run this file with python -m tests.guest")
     a, b, c = all_hosts = tuple(hosts.values())
     for current in all_hosts:
         current.encrypt(tmp_path)

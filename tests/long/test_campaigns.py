@@ -1,0 +1,53 @@
+"""Long runs of the simulator, the fault injectors and the randomized tests, and the tests that need another system.
+
+Each case is a command that can also be run by hand, with other sizes and seeds.
+"""
+
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import surroundings
+
+PROJECT = Path(__file__).parents[2]
+PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+PYTEST = "python -m pytest --timeout 7200"
+KERNEL_TESTS = """
+    tests/unit/cri_runtime/cgroups tests/unit/cri_runtime/linux tests/unit/cri_runtime/pod tests/unit/cri_runtime/shim
+    tests/unit/cri_runtime/network tests/unit/knarr/test_mount.py tests/unit/knarr/test_paths.py
+    tests/unit/knarr/test_trees.py tests/contract/cri tests/contract/engine/test_cgroups.py
+    tests/contract/engine/test_isolation.py
+"""
+CAMPAIGNS = {
+    "sim": "python -m tests.sim --seeds 1000",
+    "differential-store": f"KNARR_ETCD_SEEDS=1000 {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
+    "differential-runtime": f"KNARR_CRI_SEEDS=1000 {PYTEST} tests/contract/cri/test_differential.py",
+    "chaos-store": "python -m tests.chaos --seconds 300",
+    "chaos-runtime": f"KNARR_CHAOS_KILLS=1000 {PYTEST} tests/contract/cri/test_chaos.py",
+    "soak-runtime": f"KNARR_SOAK_CYCLES=10000 KNARR_SOAK_EXECS=100000 {PYTEST} tests/contract/cri/test_soak.py",
+    "soak-pods": "python -m tests.soak.pods 10000",
+    "soak-machines": "python -m tests.soak --seconds 3600",
+    "versions": "python -m tests.versions",
+    "guest-cgroup2": f"python -m tests.guest -- {PYTEST} {KERNEL_TESTS}",
+    "guest-systemd": f"python -m tests.guest --systemd -- {PYTEST} tests/contract/engine/test_cgroups.py",
+    "guest-wireguard": f"python -m tests.guest --seconds 7200 -- {PYTEST} tests/e2e/cluster/test_encryption.py",
+}
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.root,
+    pytest.mark.serial,
+    pytest.mark.timeout(4 * 3600),
+    pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
+]
+
+
+@pytest.mark.parametrize("name", CAMPAIGNS)
+def test_campaign(name: str) -> None:
+    if name.startswith("guest"):  # an emulated CPU would compile the modules for minutes
+        subprocess.run([sys.executable, "-m", "compileall", "-q", *PACKAGES], cwd=PROJECT, check=True)
+    words = [sys.executable if word == "python" else word for word in shlex.split(CAMPAIGNS[name])]
+    assert subprocess.run(["env", *words], cwd=PROJECT, env=surroundings.with_proxies()).returncode == 0
