@@ -16,8 +16,8 @@ from control.api.support.unsupported import GAPS, LIMITS, Gap
 from cri_runtime.engine.build.buildkit import support as buildkit
 from cri_runtime.engine.model import support as containers
 from cri_runtime.engine.networks import definition as networks
-from ctl.compose import supported_keys as compose
-from ctl.compose.project import RESOURCES
+from ctl.client.compose import supported_keys as compose
+from ctl.client.compose.project import RESOURCES
 from ctl.lib.parsing import cli
 from ctl.main import ROOT
 

@@ -1,20 +1,19 @@
 """Finds a project's containers by their labels, and stops and removes them. None of this needs the project's files."""
 
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cache
 from graphlib import TopologicalSorter
 from typing import Any
 
+from ctl.client.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import Project
+from ctl.client.compose.schema import Data
 from ctl.client.docker.container_rows import name_of
 from ctl.client.docker.engine import Client
 from ctl.client.docker.streams import execute
-from ctl.compose.engine_requests import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE, project_of, variables_of
-from ctl.compose.project import Project
-from ctl.compose.schema import Data
+from ctl.compose.engine_requests import project_of, variables_of
 from ctl.lib.errors import CtlError, fail
-from ctl.lib.sanitize import printable
 
 UP = ("running", "paused", "restarting")
 
@@ -39,23 +38,6 @@ def containers_of(client: Client, project: str, service: str = "") -> list[Conta
     labels += [f"{SERVICE}={service}", f"{ONE_OFF}=False"] if service else []
     containers = map(Container, client.get("/containers/json", all=True, filters={"label": labels}))
     return sorted(containers, key=lambda container: (container.service, container.number, container.name))
-
-
-def report_progress(text: str) -> None:
-    """Report progress on stderr. A single write keeps the lines of different threads from interleaving."""
-    sys.stderr.write(f"{printable(text)}\n")
-    sys.stderr.flush()
-
-
-def warn_unsupported_keys(kind: str, name: str, keys: Collection[str]) -> None:
-    """Warn once about the unsupported ``keys`` of a service or resource, if there are any."""
-    if keys:
-        _warn_once(f'{kind} "{name}": ctl compose ignores unsupported keys: {", ".join(keys)}')
-
-
-@cache
-def _warn_once(text: str) -> None:
-    report_progress(f"Warning: {text}")
 
 
 def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:

@@ -9,17 +9,13 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+from ctl.client.compose.labels import DEPENDS_ON, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
+from ctl.client.compose.project import Project
+from ctl.client.compose.schema import Data
+from ctl.client.compose.supported_keys import REFUSED, UP
 from ctl.client.docker.config import BIND_RECURSIVE
-from ctl.compose.project import Project
-from ctl.compose.schema import Data
-from ctl.compose.supported_keys import REFUSED, UP
 from ctl.lib.errors import fail
 from knarr.units import parse_duration
-
-LABEL = "com.docker.compose"
-PROJECT, SERVICE, NUMBER = f"{LABEL}.project", f"{LABEL}.service", f"{LABEL}.container-number"
-HASH, IMAGE, ONE_OFF, DEPENDS_ON = (f"{LABEL}.{name}" for name in ("config-hash", "image", "oneoff", "depends_on"))
-FILES = f"{PROJECT}.config_files"
 
 _UNHASHED = ("build", "pull_policy", "scale", "deploy", "depends_on", "profiles", "develop")
 

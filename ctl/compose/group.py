@@ -7,9 +7,10 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import Project
 from ctl.client.docker.engine import Client, connect
-from ctl.compose.containers import Container, containers_of, report_progress
-from ctl.compose.project import Project
+from ctl.compose.containers import Container, containers_of
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 
@@ -64,7 +65,7 @@ class Session:
 
     def project(self, names: Sequence[str] = ()) -> Project:
         """The project of the files, with all active services and those of ``names``. Raises CtlError."""
-        from ctl.compose.loader import Options, load
+        from ctl.client.compose.loader import Options, load
 
         return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names)
 

@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from ctl.client.compose.labels import FILES, PROJECT
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import RESOURCES
+from ctl.client.compose.schema import Data
 from ctl.client.docker.container_rows import row_of
-from ctl.compose.containers import Container, containers_of, report_progress
-from ctl.compose.engine_requests import FILES, PROJECT
+from ctl.compose.containers import Container, containers_of
 from ctl.compose.group import INDEX, SERVICES, Session, compose_command
 from ctl.compose.logs import Logs
-from ctl.compose.project import RESOURCES
-from ctl.compose.schema import Data
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
@@ -175,7 +176,7 @@ def convert(session: Session, names: Sequence[str], output: Path | None) -> None
     \b
         ctl compose convert -o app.yaml
     """
-    from ctl.compose.convert import Conversion
+    from ctl.client.compose.convert import Conversion
 
     conversion = Conversion(session.project(names).choose(names))
     _write(conversion.text(), output)

@@ -7,10 +7,10 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from ctl.client.compose.labels import PROJECT
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
 from ctl.compose.containers import Container
-from ctl.compose.engine_requests import PROJECT
 from ctl.lib.console.fd_output import write_all
 
 COLORS = (36, 33, 32, 35, 34)

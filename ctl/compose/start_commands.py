@@ -7,6 +7,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from ctl.client.compose import labels
+from ctl.client.compose.build import build as build_images
+from ctl.client.compose.merge import merge
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import Project, check
+from ctl.client.compose.schema import FILE, long_form, unknown_mount_options
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.flags import parse_env
 from ctl.client.docker.streams import attach, console_size, execute, removed_if_interrupted
@@ -14,15 +20,11 @@ from ctl.compose import engine_requests, images
 from ctl.compose.containers import (
     containers_of,
     remove_container,
-    report_progress,
     run_in_reverse_order,
     stop_container,
 )
 from ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
 from ctl.compose.logs import Logs
-from ctl.compose.merge import merge
-from ctl.compose.project import Project, check
-from ctl.compose.schema import FILE, long_form, unknown_mount_options
 from ctl.compose.up import Up
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
@@ -254,7 +256,7 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     slug = os.urandom(32).hex()
     container_name = flags["own"] or f"{project.name}-{name}-run-{slug[:12]}"
     body = steps.body_of(name, service, [container_name, name] if flags["use_aliases"] else [container_name])
-    body["Labels"] |= {engine_requests.ONE_OFF: "True", f"{engine_requests.LABEL}.slug": slug}
+    body["Labels"] |= {labels.ONE_OFF: "True", f"{labels.LABEL}.slug": slug}
     body["HostConfig"] |= {"AutoRemove": flags["rm"], "ConsoleSize": console_size() if tty else None}
     body |= dict.fromkeys(("AttachStdin", "StdinOnce"), flags["interactive"] and not flags["detach"])
     with removed_if_interrupted(session.client, flags["rm"]) as create:
@@ -299,7 +301,7 @@ def build(session: Session, names: Sequence[str], arguments: Sequence[str], **sw
     project = session.project(names).choose(names, with_dependencies=False)
     flags = [f"--{name.replace('_', '-')}" for name, is_set in switches.items() if is_set]
     flags += [f"--build-arg={text}" for text in arguments]
-    images.build(
+    build_images(
         session.context, project, [key for key, service in project.services.items() if "build" in service], flags
     )
 

@@ -2,13 +2,14 @@
 
 from collections.abc import Sequence
 
+from ctl.client.compose.labels import PROJECT
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import Project
 from ctl.client.docker.engine import Client
 from ctl.client.docker.errors import DaemonError
 from ctl.client.docker.prompts import confirm
-from ctl.compose.containers import Container, remove_container, report_progress, run_in_reverse_order, stop_container
-from ctl.compose.engine_requests import PROJECT
+from ctl.compose.containers import Container, remove_container, run_in_reverse_order, stop_container
 from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command
-from ctl.compose.project import Project
 from ctl.lib.parsing import cli
 
 

@@ -8,21 +8,21 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from ctl.client.compose import labels
+from ctl.client.compose.progress import report_progress, warn_unsupported_keys
+from ctl.client.compose.project import RESOURCES, Project, replicas_of
+from ctl.client.compose.schema import Data
 from ctl.client.docker.engine import Client
 from ctl.compose import engine_requests
 from ctl.compose.containers import (
     Container,
     containers_of,
     remove_container,
-    report_progress,
     run_hooks,
     run_in_dependency_order,
     stop_container,
-    warn_unsupported_keys,
 )
 from ctl.compose.images import find
-from ctl.compose.project import RESOURCES, Project, replicas_of
-from ctl.compose.schema import Data
 from ctl.lib.console.text_files import read_text
 from ctl.lib.errors import CtlError, fail
 
@@ -114,16 +114,13 @@ class Up:
         for index, number in enumerate(numbers[:desired]):
             container_name = service.get("container_name") or f"{self._project.name}-{name}-{number}"
             body = self.body_of(name, service, [container_name, name])
-            body["Labels"][engine_requests.NUMBER] = str(number)
+            body["Labels"][labels.NUMBER] = str(number)
             if index >= len(existing):
                 self.create_container(container_name, service, body)
                 report_progress(f"Container {container_name} Created")
                 continue
             old = existing[index]
-            has_changed = any(
-                old.labels.get(label) != body["Labels"][label]
-                for label in (engine_requests.HASH, engine_requests.IMAGE)
-            )
+            has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (labels.HASH, labels.IMAGE))
             if has_changed if recreates is None else recreates:
                 if not renews_volumes:
                     body["HostConfig"]["Mounts"] = _with_volumes_of(old, body)
@@ -170,7 +167,7 @@ class Up:
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
         body = engine_requests.container_body(self._project, name, service, aliases)
         warn_unsupported_keys("service", name, engine_requests.ignored_keys(self._project, service))
-        body["Labels"][engine_requests.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
+        body["Labels"][labels.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
         return body
 
     def _with_profile(self, option: str) -> str:

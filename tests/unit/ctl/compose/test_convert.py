@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from control.api.serialization import yaml_io
 from control.api.serialization.documents import from_yaml_documents
 from control.kubelet.decisions.env import expand
-from ctl.compose.convert import Conversion, validation_errors
+from ctl.client.compose.convert import Conversion, validation_errors
 from ctl.lib.errors import CtlError
 
 SHOP = """

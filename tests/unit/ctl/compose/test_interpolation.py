@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.compose.interpolation import interpolate, parse_env_file
+from ctl.client.compose.interpolation import interpolate, parse_env_file
 
 VARIABLES = {"SET": "x", "EMPTY": ""}
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.compose.loader import Options, load
+from ctl.client.compose.loader import Options, load
 from ctl.lib.errors import CtlError
 
 

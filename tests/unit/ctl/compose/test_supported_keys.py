@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from ctl.compose import convert, images, start_commands, supported_keys, up
+from ctl.client.compose import build, convert, supported_keys
+from ctl.client.compose.project import RESOURCES, replicas_of
+from ctl.client.compose.schema import FILE
+from ctl.compose import images, start_commands, up
 from ctl.compose.containers import run_hooks
 from ctl.compose.engine_requests import HASH, container_body
-from ctl.compose.project import RESOURCES, replicas_of
-from ctl.compose.schema import FILE
 from ctl.lib.errors import CtlError
 
 EVERY_KEY = Path(__file__).with_name("every_key.yaml").read_text()
@@ -72,7 +73,7 @@ def requests_of(project, scratch):
         except CtlError as err:
             engine.sent.append(str(err))
         if "build" in service:
-            engine.sent.append(images._build_args(project, name, service, scratch))
+            engine.sent.append(build._build_args(project, name, service, scratch))
         for kind in ("post_start", "pre_stop"):
             run_hooks(engine, type("Container", (), {"id": kind}), service, kind)
     return engine.sent

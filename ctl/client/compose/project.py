@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
-from ctl.compose.schema import Data
+from ctl.client.compose.schema import Data
 from ctl.lib.errors import fail
 
 RESOURCES = ("networks", "volumes", "secrets", "configs")

@@ -16,10 +16,10 @@ from control.api.serialization.decode import DecodeError
 from control.api.serialization.documents import from_json
 from control.api.validation import validate
 from control.commands.yaml_output import is_plain
-from ctl.compose.project import RESOURCES, Project, replicas_of
-from ctl.compose.schema import Data
-from ctl.compose.security import network_policy, security_context
-from ctl.compose.supported_keys import CONVERT
+from ctl.client.compose.project import RESOURCES, Project, replicas_of
+from ctl.client.compose.schema import Data
+from ctl.client.compose.security import network_policy, security_context
+from ctl.client.compose.supported_keys import CONVERT
 from ctl.lib.errors import fail
 from knarr.units import duration_s, parse_size
 

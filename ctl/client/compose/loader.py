@@ -15,11 +15,11 @@ from typing import Any
 import yaml
 
 from control.api.serialization import yaml_io
-from ctl.compose.interpolation import Warn, interpolate, parse_env_file
-from ctl.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
-from ctl.compose.merge import KeyPath, merge
-from ctl.compose.project import RESOURCES, Project, apply_defaults, check
-from ctl.compose.schema import FILE, Data, long_form, unknown_mount_options
+from ctl.client.compose.interpolation import Warn, interpolate, parse_env_file
+from ctl.client.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
+from ctl.client.compose.merge import KeyPath, merge
+from ctl.client.compose.project import RESOURCES, Project, apply_defaults, check
+from ctl.client.compose.schema import FILE, Data, long_form, unknown_mount_options
 from ctl.lib.console.text_files import read_text, text_of
 from ctl.lib.errors import fail
 

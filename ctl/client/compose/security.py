@@ -7,8 +7,8 @@ rejected, and a service without external access gets a NetworkPolicy.
 import re
 from collections.abc import Callable
 
-from ctl.compose.project import Project
-from ctl.compose.schema import Data
+from ctl.client.compose.project import Project
+from ctl.client.compose.schema import Data
 from ctl.lib.errors import fail
 
 _UNCONFINED = re.compile(r"\w+[=:]unconfined|label[=:](disable|type:(spc|container_runtime|unconfined)_t)")
