@@ -9,13 +9,11 @@ import struct
 import subprocess
 import sys
 import tempfile
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import docker
+from waiting import until
 
 from cri_runtime.shim.supervisor import SPARE
 
@@ -30,14 +28,6 @@ def is_supported() -> bool:
     """Whether this machine can run a :class:`Host`."""
     has_programs = all(map(shutil.which, ("busybox", "mkfs.ext4", "losetup")))
     return os.geteuid() == 0 and has_programs and Path("/dev/loop-control").exists()
-
-
-def wait_until(value: Callable[[], Any], expected: Any, seconds: float = 60) -> None:
-    """Wait until a function returns ``expected``."""
-    deadline = time.monotonic() + seconds
-    while (actual := value()) != expected:
-        assert time.monotonic() < deadline, f"expected {expected}, got {actual}"
-        time.sleep(0.05)
 
 
 class Host:
@@ -96,7 +86,7 @@ class Host:
             assert all(process.poll() is None for process in started), output
             return sum(" serving" in line and "engine" not in line for line in output.splitlines())
 
-        wait_until(count_serving, len(commands))
+        until(lambda: count_serving() == len(commands), "all daemons to serve")
 
     def client(self) -> docker.APIClient:
         """A new client of the engine."""
@@ -117,7 +107,7 @@ class Host:
         for pid in [pid for pid, args in self.processes().items() if module in args]:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-            wait_until(Path(f"/proc/{pid}").exists, False)
+            until(lambda pid=pid: not Path(f"/proc/{pid}").exists())
 
     def cut_power(self) -> None:
         """Discard all data that has not reached the disk, and kill every process."""
@@ -136,7 +126,7 @@ class Host:
         self._init = 0
         while self._children:
             self._children.pop().communicate()
-        wait_until(lambda: subprocess.check_output(["losetup", "-j", self._image]), b"")
+        until(lambda: not subprocess.check_output(["losetup", "-j", self._image]))
 
     def _cgroups(self) -> list[Path]:
         name = f"knarr-{hashlib.sha256(os.fsencode(self.disk / 'root')).hexdigest()[:8]}"

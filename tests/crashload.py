@@ -13,14 +13,15 @@ import subprocess
 import tarfile
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
 
 import grpc
-from crashhost import REGISTRY, Host, wait_until
+from crashhost import REGISTRY, Host
 from docker.errors import NotFound
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -101,7 +102,9 @@ class Workload:
             api.remove_volume(volume["Name"])
         api.prune_networks()
         assert not api.info()["Warnings"]
-        wait_until(self.host.leaks, {}, 30)
+        with suppress(AssertionError):
+            until(lambda: not self.host.leaks(), timeout_s=30)
+        assert self.host.leaks() == {}
 
     # --- facts: None means that the object does not exist
 

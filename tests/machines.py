@@ -6,8 +6,6 @@ They are ``ctl lab`` machines, on a link that the host is not connected to, so t
 import os
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -109,11 +107,3 @@ def has_wireguard() -> bool:
     """Whether the host's kernel supports WireGuard devices."""
     command = ("unshare", "--net", "ip", "link", "add", "probe", "type", "wireguard")
     return os.geteuid() == 0 and subprocess.run(command, capture_output=True).returncode == 0
-
-
-def wait_for(check: Callable[[], bool], seconds: float = 60) -> None:
-    """Wait until ``check`` returns true."""
-    deadline = time.monotonic() + seconds
-    while not check():
-        assert time.monotonic() < deadline, "it does not happen"
-        time.sleep(0.5)

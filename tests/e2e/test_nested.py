@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 import surroundings
-from machines import wait_for
 from ordinary import PROJECT, Computer
 from versions.interpreters import debian_root
+from waiting import until
 
 PROGRAMS = ["python3", "curl", "newuidmap", "newgidmap", "setcap", "chmod", "chown", "mkdir", "sleep"]
 UNCONFINED = [f"--security-opt={option}=unconfined" for option in ("seccomp", "apparmor", "systempaths")]
@@ -132,7 +132,7 @@ def test_a_user_follows_the_readme_in_a_container_without_privileges(host: Host)
 
 def test_a_plain_container_has_images_and_a_control_plane_and_explains_why_nothing_runs(host: Host) -> None:
     with host.container() as printed:
-        wait_for(lambda: "the cluster has no node" in printed + host.ctl("container", "logs", "inner"))
+        until(lambda: "the cluster has no node" in printed + host.ctl("container", "logs", "inner"))
         assert "--privileged" in host.problems()["place-rights"]
         assert "Pending" in host.sh(f"{README}ctl wait --for=jsonpath={{.status.replicas}}=1 rc/kubia; ctl get pods")
         assert "CAP_SYS_ADMIN" in host.sh("! ctl container run --rm kubia:v1")

@@ -18,10 +18,10 @@ from pathlib import Path
 import gatewayapi
 import pytest
 import surroundings
-from machines import wait_for
 from ordinary import PROJECT, ROUTER, USER, Computer
 from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
+from waiting import until
 
 HERE = "here"
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
@@ -112,7 +112,7 @@ def following_the_readme(user: User) -> Iterator[User]:
             user.told = user.sh("\n".join(first))
             yield user
             user.sh(last)
-            wait_for(lambda: not user.processes())
+            until(lambda: not user.processes())
         finally:
             user.ctl("down", "--purge")
         assert not (user.home / STATE).exists()
@@ -181,7 +181,7 @@ def test_a_pod_has_its_user_and_reads_its_volumes(many: User, one: User) -> None
 
 def test_an_unmapped_uid_is_rejected_with_a_remedy(many: User) -> None:
     many.start("beyond", "", securityContext={"runAsUser": 1_000_000})
-    wait_for(lambda: "/etc/subuid" in many.why("beyond"))
+    until(lambda: "/etc/subuid" in many.why("beyond"))
 
 
 def test_a_pod_with_a_user_namespace_gets_a_range_of_subordinate_ids(many: User, one: User) -> None:
@@ -190,7 +190,7 @@ def test_a_pod_with_a_user_namespace_gets_a_range_of_subordinate_ids(many: User,
     assert many.output("first", program, hostUsers=False, securityContext=context) == "0 1 65536"
     assert many.output("second", program, hostUsers=False, securityContext=context) == "0 65537 65536"
     one.start("first", program, hostUsers=False)
-    wait_for(lambda: "/etc/subuid" in one.why("first"))
+    until(lambda: "/etc/subuid" in one.why("first"))
 
 
 def test_a_container_above_its_memory_limit_is_killed(one: User) -> None:
@@ -214,7 +214,7 @@ def test_the_containers_of_a_pod_share_its_memory_limit(one: User) -> None:
 def test_no_process_outlives_a_host_pid_container(one: User) -> None:
     program = "import os, time\nif pid := os.fork(): print(pid)\nelse: os.setsid(); time.sleep(999)"
     orphan = one.output("host", program, hostPID=True, hostNetwork=True)
-    wait_for(lambda: not Path("/proc", orphan).exists())
+    until(lambda: not Path("/proc", orphan).exists())
 
 
 def test_exec_and_debug_work_in_a_host_pid_pod(many: User) -> None:
@@ -224,7 +224,7 @@ def test_exec_and_debug_work_in_a_host_pid_pod(many: User) -> None:
     host_namespace = f"{Path('/proc/self/ns/pid').readlink()}\n"
     assert many.ctl("exec", "shared", *command) == host_namespace
     many.ctl("debug", "shared", "--image=python:host", "--target=c", "-c", "debugger", *command)
-    wait_for(lambda: many.run("ctl", "logs", "shared", "-c", "debugger", check=False).stdout == host_namespace)
+    until(lambda: many.run("ctl", "logs", "shared", "-c", "debugger", check=False).stdout == host_namespace)
 
 
 def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user(many: User, one: User) -> None:
@@ -278,7 +278,7 @@ def test_the_cluster_survives_a_killed_namespace_keeper(one: User) -> None:
     keeper = json.loads((one.home / STATE / "rootless.json").read_text())["pid"]
     assert str(one.home).encode() in Path(f"/proc/{keeper}/cmdline").read_bytes()
     os.kill(keeper, signal.SIGKILL)
-    wait_for(lambda: not any("ctl.outside" in line for line in one.processes()))
+    until(lambda: not any("ctl.outside" in line for line in one.processes()))
     assert "already up" in one.ctl("up")
     assert "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
 
@@ -329,9 +329,9 @@ def test_a_rootless_host_joins_a_rootful_cluster_and_their_pods_reach_each_other
                 address = ctl("get", "pod", server, "-o", "jsonpath={.status.podIP}")
                 get = f"import urllib.request as u; u.urlopen('http://{address}:8000' + u.__file__, timeout=5).read()"
                 call = [*root_ctl, "exec", client, "--", "python3", "-c", get]
-                wait_for(lambda call=call: not subprocess.run(call, check=False).returncode)
+                until(lambda call=call: not subprocess.run(call, check=False).returncode)
             user.ctl("leave")
-            wait_for(lambda: not user.processes())
+            until(lambda: not user.processes())
         finally:
             user.ctl("down", "--purge")
             ctl("down", "--purge")

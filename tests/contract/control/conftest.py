@@ -1,4 +1,4 @@
-"""Fixtures: an API server process with its REST gateway, backed by a real etcd, and kubectl."""
+"""Fixtures: an API server process with its REST gateway, its store, and kubectl."""
 
 import os
 import shutil
@@ -15,6 +15,7 @@ from pathlib import Path
 import preloaded
 import pytest
 from claims import free_port
+from stores import store_command
 
 START_S = 120.0
 
@@ -49,30 +50,8 @@ def certificate() -> Path | None:
 @pytest.fixture(scope="module")
 def addresses(workdir: Path, certificate: Path | None) -> Iterator[tuple[str, str]]:
     """The addresses of the gateway and of the gRPC service."""
-    if shutil.which("etcd") is None:
-        pytest.skip("etcd is not installed (Debian package etcd-server)")
     client, peer, grpc, rest = (free_port() for _ in range(4))
-    etcd = [
-        "etcd",
-        "--name",
-        "default",
-        "--data-dir",
-        str(workdir / "etcd"),
-        "--listen-client-urls",
-        f"http://127.0.0.1:{client}",
-        "--advertise-client-urls",
-        f"http://127.0.0.1:{client}",
-        "--listen-peer-urls",
-        f"http://127.0.0.1:{peer}",
-        "--initial-advertise-peer-urls",
-        f"http://127.0.0.1:{peer}",
-        "--initial-cluster",
-        f"default=http://127.0.0.1:{peer}",
-        "--heartbeat-interval",
-        "10",
-        "--election-timeout",
-        "60",
-    ]
+    store = store_command(workdir / "store", client, peer)
     server = [
         sys.executable,
         "-m",
@@ -92,7 +71,7 @@ def addresses(workdir: Path, certificate: Path | None) -> Iterator[tuple[str, st
         tls.load_cert_chain(certificate)
     processes = []
     try:
-        for name, command in (("etcd", etcd), ("apiserver", server)):
+        for name, command in (("store", store), ("apiserver", server)):
             with (workdir / f"{name}.log").open("wb") as log:
                 processes.append(subprocess.Popen(command, stdout=log, stderr=log))
         _wait_ready(url, workdir, tls)

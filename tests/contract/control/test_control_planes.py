@@ -5,12 +5,12 @@ import socket
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from claims import free_port
+from waiting import until_async
 
 from control.api.codec import from_json
 from control.client import Client, errors
@@ -60,18 +60,6 @@ def planes(tmp_path: Path) -> Iterator[Planes]:
         instance.kill(address)
 
 
-async def until(check: Callable[[], Awaitable[Any]], timeout_s: float = 60) -> Any:
-    """Poll ``check`` until its result is truthy, and return the result."""
-    async with asyncio.timeout(timeout_s):
-        while True:
-            try:
-                if result := await check():
-                    return result
-            except errors.ApiError:
-                pass
-            await asyncio.sleep(0.1)
-
-
 def deployment(replicas: int) -> Deployment:
     template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
     obj: Deployment = from_json(
@@ -102,7 +90,7 @@ async def create_services(server: str, others: list[str], numbers: range) -> lis
 
 async def test_a_cluster_survives_the_loss_of_any_server_or_leader(planes: Planes) -> None:
     async with Client(planes.servers) as client:
-        await until(lambda: client.get(core.Service, "kubernetes", namespace="default"))
+        await until_async(lambda: client.get(core.Service, "kubernetes", namespace="default"), retry_on=errors.ApiError)
         node = await client.create(core.Node(metadata={"name": "n"}))
         node.status.conditions.add(type="Ready", status="True")
         for resource, amount in (("cpu", "8"), ("memory", "8Gi"), ("pods", "100")):
@@ -117,7 +105,7 @@ async def test_a_cluster_survives_the_loss_of_any_server_or_leader(planes: Plane
         async def has(count: int) -> bool:
             return await placed() == count
 
-        await until(lambda: has(2))
+        await until_async(lambda: has(2), retry_on=errors.ApiError)
 
         writers = [
             create_services(server, [other for other in planes.servers if other != server], range(at, 90, 3))
@@ -146,4 +134,6 @@ async def test_a_cluster_survives_the_loss_of_any_server_or_leader(planes: Plane
             holder = (await client.get(Lease, lease, namespace="kube-system")).spec.holderIdentity
             planes.kill(holder.removeprefix(f"{socket.gethostname()}_").rpartition("_")[0])
         await client.patch(Deployment, "web", {"spec": {"replicas": 4}}, namespace="default")
-        await until(lambda: has(4), LEASE_S + 2 * RETRY_S + 40)  # the latter allows for a busy host
+        await until_async(
+            lambda: has(4), timeout_s=LEASE_S + 2 * RETRY_S + 40, retry_on=errors.ApiError
+        )  # the latter allows for a busy host

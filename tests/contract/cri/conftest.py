@@ -25,6 +25,7 @@ import grpc
 import pytest
 from claims import NetworkNumber
 from leftovers import sandboxes_ahead
+from waiting import TIMEOUT_FACTOR, until
 
 from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
 from cri_runtime.shim.supervisor import SPARE
@@ -33,8 +34,6 @@ from protos.cri import runtime_pb2_grpc
 from protos.knarr import images_pb2, images_pb2_grpc
 
 IMAGE = "contract:1"
-PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
-"""How many times slower than real this machine may be: an emulated one is."""
 PROGRAMS = (
     *(
         "sh",
@@ -78,20 +77,9 @@ def cgroup2() -> Path:
     return next(Path(row[1]) for row in rows if row[2] == "cgroup2")
 
 
-def wait_for(condition: Callable[[], Any], what: str, seconds: float = 60) -> Any:
-    """Poll ``condition`` until its result is truthy, and return the result."""
-    deadline = time.monotonic() + seconds * PATIENCE
-    while not (value := condition()):
-        if time.monotonic() > deadline:
-            pytest.fail(f"{what}: not within {seconds} s")
-        time.sleep(0.01)
-    return value
-
-
 class Runtime:
     """A ``python -m cri_runtime`` daemon with private directories. All its processes run in a dedicated cgroup."""
 
-    wait_for = staticmethod(wait_for)
     name = "knarr"
     pause = "pause"
     """How the first process of a pod that shares its processes is called."""
@@ -123,7 +111,7 @@ class Runtime:
             self.process = subprocess.Popen([*join, *command], stderr=log)
         self.connect()
         try:
-            grpc.channel_ready_future(self.channel).result(timeout=60 * PATIENCE)
+            grpc.channel_ready_future(self.channel).result(timeout=60 * TIMEOUT_FACTOR)
         except grpc.FutureTimeoutError:
             pytest.fail(f"the daemon does not serve: {self.log.read_text()[-2000:]}")
 
@@ -149,7 +137,7 @@ class Runtime:
         """Send SIGTERM and return the daemon's exit code."""
         assert self.process
         self.process.terminate()
-        code = self.process.wait(timeout=60 * PATIENCE)
+        code = self.process.wait(timeout=60 * TIMEOUT_FACTOR)
         self.channel.close()
         return code
 
@@ -227,7 +215,7 @@ class Runtime:
         """ContainerStatus.status."""
         return self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container_id)).status
 
-    def exec(self, container_id: str, *command: str, timeout: int = 60 * PATIENCE) -> cri.ExecSyncResponse:
+    def exec(self, container_id: str, *command: str, timeout: int = 60 * TIMEOUT_FACTOR) -> cri.ExecSyncResponse:
         """ExecSync."""
         request = cri.ExecSyncRequest(container_id=container_id, cmd=command, timeout=timeout)
         return self.cri.ExecSync(request)
@@ -241,7 +229,7 @@ class Runtime:
 
     def exited(self, container_id: str) -> cri.ContainerStatus:
         """Wait until the container is EXITED and return its status."""
-        wait_for(lambda: self.status(container_id).state == cri.CONTAINER_EXITED, "container exit")
+        until(lambda: self.status(container_id).state == cri.CONTAINER_EXITED, "container exit")
         return self.status(container_id)
 
     def log_of(self, container_id: str) -> str:
@@ -250,7 +238,7 @@ class Runtime:
 
     def logged(self, container_id: str, text: str) -> None:
         """Wait until the container's log contains ``text``. Fail if the container exits first."""
-        wait_for(lambda: text in self.log_of(container_id) or self.status(container_id).finished_at, text)
+        until(lambda: text in self.log_of(container_id) or self.status(container_id).finished_at, text)
         assert text in self.log_of(container_id)
 
     def remove(self, sandbox_id: str) -> None:
@@ -273,7 +261,7 @@ class Runtime:
 
     def traces(self) -> dict[str, list[str]]:
         """Return the kernel and disk resources that running pods hold. Pooled sandboxes do not count."""
-        wait_for(lambda: not self._has_unnamed(), "a pod's process 1 of its own name")
+        until(lambda: not self._has_unnamed(), "a pod's process 1 of its own name")
         ahead = sandboxes_ahead(self.base / "state")
         mounts = Path("/proc/self/mounts").read_text().splitlines()
         tops = {cgroup2(), *Path("/sys/fs/cgroup").iterdir()}
@@ -299,7 +287,7 @@ class Runtime:
 
     def assert_nothing_new(self, before: dict[str, list[str]]) -> None:
         """Assert that no resources were added. A pooled sandbox looks like a leak while it is being created."""
-        wait_for(lambda: all(set(now) <= set(before[kind]) for kind, now in self.traces().items()), "nothing new")
+        until(lambda: all(set(now) <= set(before[kind]) for kind, now in self.traces().items()), "nothing new")
 
     def _is_daemon(self, pid: int) -> bool:
         """Return the daemon, its zygote, and the idle supervisors with the PID 1 of their pooled sandboxes. The
@@ -337,7 +325,7 @@ class Runtime:
     def assert_clean(self) -> None:
         """Assert that no pod has leaked resources. Devices and processes may take a moment to disappear."""
         empty: dict[str, list[str]] = {name: [] for name in self.traces()}
-        deadline = time.monotonic() + 30 * PATIENCE
+        deadline = time.monotonic() + 30 * TIMEOUT_FACTOR
         while (leaked := self.traces()) != empty and time.monotonic() < deadline:
             time.sleep(0.02)
         assert leaked == empty
@@ -351,7 +339,7 @@ class Runtime:
         for pid in self.pids():
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        wait_for(lambda: not self.pids(), "end of leftover processes")
+        until(lambda: not self.pids(), "end of leftover processes")
         self.cgroup.rmdir()
         for top in {cgroup2(), *Path("/sys/fs/cgroup").iterdir()}:
             _remove_cgroups(top / self.tag)
@@ -378,7 +366,7 @@ def _remove_cgroups(top: Path) -> None:
         if (directory / "cgroup.kill").exists():
             (directory / "cgroup.kill").write_text("1")
         if directory.exists():
-            wait_for(lambda d=directory: not (d / "cgroup.procs").read_text(), "end of leftover containers")
+            until(lambda d=directory: not (d / "cgroup.procs").read_text(), "end of leftover containers")
             directory.rmdir()
 
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -68,7 +69,7 @@ def test_the_default_profile_applies_to_the_first_process_and_to_execs(
 ) -> None:
     script = "cat /proc/self/attr/current; exec sleep 100000"
     container = runtime.run(sandbox, "sh", "-c", script, change=change)
-    runtime.wait_for(lambda: runtime.log_of(container), "output")
+    until(lambda: runtime.log_of(container), "output")
     assert "knarr-default (enforce)" in runtime.log_of(container)
     assert confinement(runtime, container) == "knarr-default (enforce)"
     assert "knarr-default (enforce)" in PROFILES.read_text()

@@ -15,6 +15,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -384,7 +385,7 @@ def test_a_tracing_container_never_meets_a_process_with_more_rights(runtime: Any
     sandbox, security = runtime.run_sandbox(config), {"capabilities": {"add_capabilities": ["SYS_PTRACE"]}}
     (runtime.base / "nodes").touch()
     watcher = start(runtime, sandbox, "python3", "-c", WATCH, f"{runtime.base}/nodes", name="watcher", **security)
-    runtime.wait_for(lambda: "ready" in runtime.log_of(watcher), "the watcher")
+    until(lambda: "ready" in runtime.log_of(watcher), "the watcher")
     for number in range(20):
         if way == "exec":
             assert runtime.exec(watcher, "true").exit_code == 0

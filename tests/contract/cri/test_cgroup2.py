@@ -5,6 +5,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -108,7 +109,7 @@ def test_stats(runtime: Any, sandbox: Any) -> None:
         stats = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
         return stats if stats.memory.rss_bytes.value >= 16 * MIB else None
 
-    stats = runtime.wait_for(measured, "16 MiB in use")
+    stats = until(measured, "16 MiB in use")
     assert stats.cpu.usage_core_nano_seconds.value > 0
     assert 16 * MIB <= stats.memory.working_set_bytes.value <= stats.memory.usage_bytes.value <= 128 * MIB
     assert stats.memory.available_bytes.value == 128 * MIB - stats.memory.working_set_bytes.value
@@ -130,7 +131,7 @@ def test_a_privileged_containers_nested_cgroups_are_removed_with_it(runtime: Any
         "mkdir $inner && echo $$ > $inner/cgroup.procs && echo moved && exec sleep 100000"
     )
     container = runtime.run(sandbox, "sh", "-c", script, change=change)
-    runtime.wait_for(lambda: runtime.log_of(container), "output")
+    until(lambda: runtime.log_of(container), "output")
     assert "moved" in runtime.log_of(container)
     home = TOP / runtime.tag / container
     assert (home / "inner" / "cgroup.procs").read_text() and not (home / "cgroup.procs").read_text()

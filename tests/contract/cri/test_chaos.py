@@ -18,6 +18,7 @@ from typing import Any
 import grpc
 import pytest
 from leftovers import sandboxes_ahead
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -216,7 +217,7 @@ def _round(mortal: Any, dice: random.Random, killed: "collections.Counter[str]",
     for load in loads:
         load.join()
         assert load.surprises == []
-    mortal.wait_for(lambda: not stale_running_containers(mortal), "the truth about containers")
+    until(lambda: not stale_running_containers(mortal), "the truth about containers")
     survivor.check()
     mortal.remove_all()
     mortal.assert_clean()

@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -59,7 +60,7 @@ def trapping(runtime: Any, sandbox: Any, name: str, trap: str, **fields: Any) ->
     """A container that has set this trap."""
     script = f"trap {trap}; echo ready; while :; do sleep 0.05; done"
     container: str = runtime.run(sandbox, "sh", "-c", script, name=name, **fields)
-    runtime.wait_for(lambda: "ready" in runtime.log_of(container), "the trap")
+    until(lambda: "ready" in runtime.log_of(container), "the trap")
     return container
 
 
@@ -192,7 +193,7 @@ def test_exec_sync_times_out_and_kills(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     call = lambda: runtime.exec(container, "sleep", "12345", timeout=1)  # noqa: E731
     runtime.refuses(grpc.StatusCode.DEADLINE_EXCEEDED, call)
-    runtime.wait_for(lambda: "12345" not in processes(runtime, container), "end of the command")
+    until(lambda: "12345" not in processes(runtime, container), "end of the command")
 
 
 def test_exec_sync_that_times_out_kills_children_too(runtime: Any, sandbox: Any) -> None:
@@ -279,7 +280,7 @@ def test_a_container_created_without_a_cpuset_can_be_given_one(runtime: Any, san
         runtime.start_container(container)
     assert runtime.sh(container, allowed).split()[-1] == "1"
     before = len(runtime.log_of(container))
-    runtime.wait_for(lambda: runtime.log_of(container)[before:].count("\n") > 1, "a line by who ran before")
+    until(lambda: runtime.log_of(container)[before:].count("\n") > 1, "a line by who ran before")
     assert runtime.log_of(container).split()[-1] == "1"
 
 
@@ -294,7 +295,7 @@ def test_oom_score(runtime: Any, sandbox: Any) -> None:
 
     script = 'echo "pid $$"; while :; do sleep 1; done'
     raised = runtime.run(sandbox, "sh", "-c", script, name="raised", change=score(500))
-    runtime.wait_for(lambda: "pid " in runtime.log_of(raised), "output")
+    until(lambda: "pid " in runtime.log_of(raised), "output")
     first = runtime.log_of(raised).split()[-1]
     assert runtime.sh(raised, f"cat /proc/{first}/oom_score_adj /proc/self/oom_score_adj") == "500\n500"
     lowered = runtime.run(sandbox, name="lowered", change=score(-900))
@@ -327,7 +328,7 @@ def test_stats(runtime: Any, sandbox: Any) -> None:
         stats = runtime.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container)).stats
         return stats if stats.writable_layer.used_bytes.value >= 300_000 else None
 
-    stats = runtime.wait_for(measured, "a size of the writable layer")  # which may be measured only periodically
+    stats = until(measured, "a size of the writable layer")  # which may be measured only periodically
     assert stats.attributes.id == container and stats.cpu.timestamp > 0 and stats.memory.timestamp > 0
     assert stats.cpu.usage_core_nano_seconds.value > 0 and stats.memory.working_set_bytes.value > 0
     assert stats.writable_layer.inodes_used.value >= 1

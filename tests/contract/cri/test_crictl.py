@@ -20,13 +20,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import TIMEOUT_FACTOR, until
 
 from ctl.lib.errors import report
 from ctl.main import run
 
 pytestmark = pytest.mark.root
 CRICTL = os.environ.get("KNARR_CRICTL") or shutil.which("crictl")
-PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 TRANSCRIPT = Path(__file__).with_name("crictl.txt")
 CLIENTS = {"ctl": [sys.executable, "-m", "ctl", "cri"], **({"crictl": [CRICTL]} if CRICTL else {})}
 DAEMON_SPECIFIC_FIELDS = ("info", "config", "runtimeHandlers", "features", "psi")
@@ -58,7 +58,7 @@ class Talk:
             result = self._in_process(words)
         else:
             result = subprocess.run(
-                [*self.command, *words], input=input, capture_output=True, text=True, timeout=100 * PATIENCE
+                [*self.command, *words], input=input, capture_output=True, text=True, timeout=100 * TIMEOUT_FACTOR
             )
         if names:
             assert result.returncode == 0, result.stderr
@@ -185,7 +185,7 @@ def create_pod_and_container(talk: Talk, knarr: Any, files: Path) -> str:
     pod = talk("runp", f"{files}/web.json", names="POD")
     container = talk("create", pod, f"{files}/main.yaml", f"{files}/web.json", names="CONTAINER")
     talk("start", container)
-    knarr.wait_for(lambda: "oops" in (files / "logs/main.log").read_text(), "its words")
+    until(lambda: "oops" in (files / "logs/main.log").read_text(), "its words")
     return container
 
 
@@ -247,10 +247,10 @@ def streams(talk: Talk, container: str, files: Path) -> None:
         connection.shutdown(socket.SHUT_WR)
         assert connection.recv(10) == b"heard 5"
     forwarding.send_signal(signal.SIGINT)
-    forwarding.communicate(timeout=60 * PATIENCE)
+    forwarding.communicate(timeout=60 * TIMEOUT_FACTOR)
     talk.tell(("port-forward", pod, ":7777"), line, 0)
     talk("port-forward", "no-such-pod", ":7777")
-    serving.communicate(timeout=60 * PATIENCE)
+    serving.communicate(timeout=60 * TIMEOUT_FACTOR)
     talk.tell(("events",), _first_event(talk, files), 0)
 
 
@@ -266,7 +266,7 @@ def _first_event(talk: Talk, files: Path) -> str:
         with contextlib.suppress(BlockingIOError):
             text += os.read(process.stdout.fileno(), 1 << 20).decode()
     process.send_signal(signal.SIGINT)
-    process.communicate(timeout=60 * PATIENCE)
+    process.communicate(timeout=60 * TIMEOUT_FACTOR)
     talk.names[document["containerId"]] = "SEEN"
     return json.dumps(document)
 

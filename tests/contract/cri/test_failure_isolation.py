@@ -13,6 +13,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -66,7 +67,7 @@ def test_a_failed_network_teardown_of_a_dead_pod_does_not_crash_the_daemon(with_
     sandbox, neighbour = with_cni.run_sandbox(), with_cni.run(with_cni.run_sandbox())
     install(plugin, BROKEN)
     os.kill(with_cni.supervisor_of(sandbox[0]), signal.SIGKILL)
-    with_cni.wait_for(lambda: "the agent is away" in with_cni.log.read_text(), "the plugin's refusal")
+    until(lambda: "the agent is away" in with_cni.log.read_text(), "the plugin's refusal")
     stop = cri.StopPodSandboxRequest(pod_sandbox_id=sandbox[0])
     assert "the agent is away" in with_cni.refuses(grpc.StatusCode.UNKNOWN, lambda: with_cni.cri.StopPodSandbox(stop))
     with_cni.kill()
@@ -80,13 +81,13 @@ def test_on_a_full_disk_pods_can_be_stopped_and_names_are_not_reserved(small: An
     greedy, other = small.run_sandbox(), small.run_sandbox()
     filling = "dd if=/dev/zero of=/fill bs=1M; dd if=/dev/zero of=/rest bs=4k; echo full; sleep 1000"
     filler = small.run(greedy, "sh", "-c", filling)
-    small.wait_for(lambda: "full" in small.log_of(filler), "a full disk")
+    until(lambda: "full" in small.log_of(filler), "a full disk")
     config = small.container_config("true")
     for _ in range(2):
         assert "No space" in small.refuses(grpc.StatusCode.INTERNAL, lambda: small.create(other, config))
     os.kill(small.supervisor_of(other[0]), signal.SIGKILL)
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=other[0])
-    small.wait_for(lambda: small.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY, "its pod's end")
+    until(lambda: small.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY, "its pod's end")
     small.kill()
     small.start()
     small.remove(other[0])
@@ -107,7 +108,7 @@ def test_a_cancelled_start_continues_in_the_background(mortal: Any) -> None:
             )
             time.sleep(0.1)  # it would ask the supervisor too, if it did not wait
         assert "RUNNING" in again.result()
-    mortal.wait_for(lambda: mortal.log_of(container), "its output")
+    until(lambda: mortal.log_of(container), "its output")
     assert mortal.log_of(container).count("begun") == 1
 
 

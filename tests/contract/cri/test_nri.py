@@ -11,6 +11,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import nri_pb2 as nri
 from protos.cri import runtime_pb2 as cri
@@ -180,7 +181,7 @@ def settle(runtime: Any, plugin: Plugin) -> None:
         runtime.remove(sandbox_id)
         return bool(plugin.heard)
 
-    runtime.wait_for(asked, "a plugin that is asked")
+    until(asked, "a plugin that is asked")
     plugin.heard.clear()
 
 
@@ -202,10 +203,10 @@ def test_a_plugin_receives_pod_lifecycle_events_in_order(runtime: Any, plug: Any
     container = runtime.create(sandbox, config)
     runtime.start_container(container)
     runtime.exited(container)
-    runtime.wait_for(lambda: "StopContainer" in plugin.methods(container=container), "the end without a request")
+    until(lambda: "StopContainer" in plugin.methods(container=container), "the end without a request")
     runtime.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
     runtime.remove(sandbox[0])
-    runtime.wait_for(lambda: "RemovePodSandbox" in plugin.methods(pod=sandbox[0]), "the end of the pod")
+    until(lambda: "RemovePodSandbox" in plugin.methods(pod=sandbox[0]), "the end of the pod")
     received = [method for method in plugin.methods(pod=sandbox[0]) if not method.startswith("Post")]
     assert received == [
         "RunPodSandbox",
@@ -226,7 +227,7 @@ def test_a_plugin_gets_only_the_events_that_it_subscribed_to(runtime: Any, plug:
     first, other = plug("first", "00"), plug("other", "50", 1 << nri.STOP_POD_SANDBOX - 1)
     sandbox, _ = runtime.run_sandbox()
     runtime.remove(sandbox)
-    runtime.wait_for(lambda: "RemovePodSandbox" in first.methods(pod=sandbox), "the first one")
+    until(lambda: "RemovePodSandbox" in first.methods(pod=sandbox), "the first one")
     assert other.methods(pod=sandbox) == ["StopPodSandbox"]
 
 
@@ -255,7 +256,7 @@ def test_adjustments_are_applied(runtime: Any, plug: Any, tmp_path: Path) -> Non
         config.envs.add(key=key, value=value)
     container = runtime.create(runtime.run_sandbox(), config)
     runtime.start_container(container)
-    runtime.wait_for(lambda: runtime.log_of(container).endswith("F yes new\n"), "its words")
+    until(lambda: runtime.log_of(container).endswith("F yes new\n"), "its words")
     assert runtime.sh(container, "cat /given/file") == "from the node"
     assert runtime.exec(container, "touch", "/given/new").exit_code != 0
     assert runtime.sh(container, "cat /proc/self/oom_score_adj") == "400"
@@ -403,7 +404,7 @@ def test_older_plugins_receive_state_changes(runtime: Any, plug: Any) -> None:
         runtime.remove(sandbox)
         return any(method == "StateChange" for method, _ in plugin.heard)
 
-    runtime.wait_for(heard, "a state change")
+    until(heard, "a state change")
     events = [request.event for method, request in plugin.heard if method == "StateChange"]
     assert events[:2] == [nri.RUN_POD_SANDBOX, nri.STOP_POD_SANDBOX]
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 from knarr.linux.libc import syscall
 from protos.cri import runtime_pb2 as cri
@@ -31,8 +32,8 @@ def test_pods_outlive_the_daemon_and_exits_during_its_downtime_are_reported(mort
     size = log.stat().st_size
     (mortal.base / "state" / "pods" / sandbox[0] / "shared" / "shm" / "end").touch()
     home = mortal.base / "root" / "containers" / ending
-    mortal.wait_for(lambda: '"exited"' in (home / "status.json").read_text(), "exit record")
-    mortal.wait_for(lambda: log.stat().st_size > size, "log growth without the daemon")
+    until(lambda: '"exited"' in (home / "status.json").read_text(), "exit record")
+    until(lambda: log.stat().st_size > size, "log growth without the daemon")
     mortal.start()
     assert mortal.status(ticking) == before
     assert mortal.exited(ending).exit_code == 9
@@ -99,12 +100,12 @@ def test_a_dead_zygote_is_replaced(mortal: Any) -> None:
 
 def test_an_idle_supervisor_may_die_and_exits_with_its_daemon(mortal: Any) -> None:
     mortal.run(mortal.run_sandbox())
-    os.kill(mortal.wait_for(mortal.spares, "a spare supervisor")[0], signal.SIGKILL)
-    mortal.wait_for(lambda: not mortal.spares(), "its end")
+    os.kill(until(mortal.spares, "a spare supervisor")[0], signal.SIGKILL)
+    until(lambda: not mortal.spares(), "its end")
     mortal.run(mortal.run_sandbox())
-    mortal.wait_for(mortal.spares, "another one")
+    until(mortal.spares, "another one")
     mortal.kill()
-    mortal.wait_for(lambda: not mortal.spares(), "its end with the daemon's")
+    until(lambda: not mortal.spares(), "its end with the daemon's")
     mortal.start()
 
 
@@ -167,7 +168,7 @@ def test_a_dead_pause_process_stops_its_pod(mortal: Any) -> None:
     def over() -> bool:
         return bool(mortal.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY)
 
-    mortal.wait_for(over, "end of the pod")
+    until(over, "end of the pod")
 
 
 def created_process_pid(runtime: Any, sandbox_id: str) -> int:
@@ -186,7 +187,7 @@ def created_process_pid(runtime: Any, sandbox_id: str) -> int:
                     pids.append(int(pid))
         return pids
 
-    (pid,) = runtime.wait_for(waiting, "the process that waits")
+    (pid,) = until(waiting, "the process that waits")
     return int(pid)
 
 
@@ -206,7 +207,7 @@ def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel
         ends = [(row.split()[-3], row.split()[-1]) for row in rows]
         return [one for one, other in ends if {f"socket:[{one}]", f"socket:[{other}]"} <= links]
 
-    mortal.wait_for(lambda: not pairs(), "the end of its copy")
+    until(lambda: not pairs(), "the end of its copy")
 
 
 def test_a_container_starts_although_its_waiting_process_was_killed(mortal: Any) -> None:
@@ -214,7 +215,7 @@ def test_a_container_starts_although_its_waiting_process_was_killed(mortal: Any)
     container = mortal.create(sandbox, mortal.container_config("sleep", "1000"))
     pid = created_process_pid(mortal, sandbox[0])
     os.kill(pid, signal.SIGKILL)
-    mortal.wait_for(lambda: not Path(f"/proc/{pid}").exists(), "its end")
+    until(lambda: not Path(f"/proc/{pid}").exists(), "its end")
     mortal.start_container(container)
     assert mortal.exec(container, "true").exit_code == 0
     mortal.remove(sandbox[0])
@@ -261,5 +262,5 @@ def test_a_full_disk_affects_only_the_container_that_filled_it(small: Any) -> No
     assert small.exec(neighbour, "true").exit_code == 0
     small.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=greedy))
     # Directories are removed while other calls proceed.
-    small.wait_for(lambda: shutil.disk_usage(small.base / "root").free > 8 << 20, "room on the disk")
+    until(lambda: shutil.disk_usage(small.base / "root").free > 8 << 20, "room on the disk")
     assert small.exited(small.run(sandbox, "true", name="later")).exit_code == 0

@@ -12,6 +12,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from cri_runtime.pod.metrics import FILES_MAX
 from protos.cri import runtime_pb2 as cri
@@ -67,7 +68,7 @@ def test_forking_without_end_meets_the_limit_and_can_be_stopped(runtime: Any, sa
         "    full = True\n"
     )
     container = runtime.run(sandbox, "python3", "-c", bomb, change=change)
-    runtime.wait_for(lambda: "errno 11" in runtime.log_of(container), "the limit")
+    until(lambda: "errno 11" in runtime.log_of(container), "the limit")
     runtime.cri.StopContainer(cri.StopContainerRequest(container_id=container, timeout=0))
     assert runtime.status(container).exit_code == 137
 
@@ -110,7 +111,7 @@ def test_output_without_a_newline_is_not_kept(runtime: Any, sandbox: Any) -> Non
     container = runtime.run(sandbox, "sh", "-c", "sleep 0.1; head -c 60000000 /dev/zero; exec sleep 1000")
     supervisor = runtime.supervisor_of(sandbox[0])
     log = Path(runtime.status(container).log_path)
-    runtime.wait_for(lambda: log.stat().st_size > 60_000_000, "the output")
+    until(lambda: log.stat().st_size > 60_000_000, "the output")
     assert rss(supervisor) < 32 * MIB
 
 
@@ -120,7 +121,7 @@ def test_trees_of_any_depth_are_removed(runtime: Any, sandbox: Any) -> None:
     assert runtime.exec(container, "python3", "-c", dig).exit_code == 0
     runtime.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
     home = runtime.base / "root" / "containers" / container
-    runtime.wait_for(lambda: not home.exists(), "removal of the tree")
+    until(lambda: not home.exists(), "removal of the tree")
 
 
 # --- the daemon: output of commands, clients that do not read, logs, watches
@@ -218,9 +219,9 @@ def test_a_log_that_became_a_pipe_or_a_link_is_not_opened(runtime: Any, sandbox:
         log.unlink()
     assert victim.read_text() == "kept"
     size = log.with_suffix(".1").stat().st_size
-    runtime.wait_for(lambda: log.with_suffix(".1").stat().st_size > size, "the old log to go on")
+    until(lambda: log.with_suffix(".1").stat().st_size > size, "the old log to go on")
     runtime.cri.ReopenContainerLog(request)
-    runtime.wait_for(lambda: log.stat().st_size > 0, "the new log")
+    until(lambda: log.stat().st_size > 0, "the new log")
 
 
 def test_files_without_number_are_not_counted_to_the_end(runtime: Any, sandbox: Any) -> None:
@@ -230,7 +231,7 @@ def test_files_without_number_are_not_counted_to_the_end(runtime: Any, sandbox: 
         "for _ in range(100): os.fork() or time.sleep(1000)\nprint('open', flush=True); time.sleep(1000)"
     )
     container = runtime.run(sandbox, "python3", "-c", script)
-    runtime.wait_for(lambda: "open" in runtime.log_of(container), "files")
+    until(lambda: "open" in runtime.log_of(container), "files")
     (pod,) = runtime.cri.ListPodSandboxMetrics(cri.ListPodSandboxMetricsRequest()).pod_metrics
     metrics = {metric.name: metric.value.value for metric in pod.container_metrics[0].metrics}
     assert (metrics["container_processes"], metrics["container_file_descriptors"]) == (101, FILES_MAX)

@@ -6,6 +6,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -190,7 +191,7 @@ def test_pid_namespaces(runtime: Any, mode: int, first: str | None) -> None:
         text: str = runtime.sh(container, "cat /proc/1/cmdline; ps ax -o args")
         return text if all(command in text for command in expected) else ""
 
-    seen = runtime.wait_for(look, "both processes")
+    seen = until(look, "both processes")
     assert seen.startswith(runtime.pause if first is None else first)
     assert ("sleep 1002" in seen) == (mode != cri.CONTAINER)
     runtime.cri.StopContainer(cri.StopContainerRequest(container_id=other, timeout=0))
@@ -300,4 +301,4 @@ def test_a_call_cancelled_at_any_time_leaks_nothing(runtime: Any) -> None:
         runtime.remove_all()
         return not any(runtime.traces().values())
 
-    runtime.wait_for(is_clean, "a clean node")
+    until(is_clean, "a clean node")

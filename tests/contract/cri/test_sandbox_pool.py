@@ -5,6 +5,8 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from waiting import until
+
 from protos.cri import runtime_pb2 as cri
 
 AT_ONCE = 3
@@ -12,7 +14,7 @@ AT_ONCE = 3
 
 def test_a_pooled_sandbox_that_dies_leaks_nothing(mortal: Any) -> None:
     mortal.run(mortal.run_sandbox())
-    [spare] = mortal.wait_for(mortal.spares, "a spare supervisor")
+    [spare] = until(mortal.spares, "a spare supervisor")
     mortal.remove_all()
     os.kill(spare, signal.SIGKILL)
     mortal.assert_clean()
@@ -25,7 +27,7 @@ def test_pods_of_another_kind_reclaim_the_addresses_of_pooled_sandboxes(mortal: 
     with ThreadPoolExecutor(AT_ONCE) as clients:
         pods = list(clients.map(lambda _: mortal.run_sandbox(), range(AT_ONCE)))
     mortal.run(pods[0])
-    mortal.wait_for(lambda: len(mortal.spares()) == 5 - AT_ONCE, "sandboxes that have the other addresses")
+    until(lambda: len(mortal.spares()) == 5 - AT_ONCE, "sandboxes that have the other addresses")
     other = mortal.sandbox_config()
     other.linux.security_context.namespace_options.pid = cri.CONTAINER
     mortal.run(mortal.run_sandbox(other))

@@ -11,6 +11,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -243,7 +244,7 @@ def test_the_runtimes_program_cannot_be_written(runtime: Any, sandbox: Any) -> N
         "print(found)\n"
     )
     watcher = runtime.run(sandbox, "python3", "-c", probe, name="watcher")
-    runtime.wait_for(lambda: "set" in runtime.log_of(watcher), "the watcher")
+    until(lambda: "set" in runtime.log_of(watcher), "the watcher")
     for _ in range(20):
         try:
             runtime.exec(watcher, "/trap", timeout=1)
@@ -276,7 +277,7 @@ def test_a_process_waiting_for_the_start_has_only_the_programs_privileges(knarr:
     config = knarr.container_config("sleep", "1000", name="waiting")
     config.linux.security_context.CopyFrom(cri.LinuxContainerSecurityContext(**security))
     waiting = knarr.create(sandbox, config)
-    knarr.wait_for(lambda: process_privileges(waiting) == process_privileges(running), "the same rights")
+    until(lambda: process_privileges(waiting) == process_privileges(running), "the same rights")
     knarr.remove(sandbox[0])
 
 
@@ -298,7 +299,7 @@ def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_po
     sandbox = mortal.run_sandbox(config)
     volume = cri.Mount(container_path="/volume", host_path=str(tmp_path))
     hostile = mortal.run(sandbox, "python3", "-c", STOP_NEW_PROCESSES, name="hostile", mounts=[volume])
-    mortal.wait_for(lambda: "set" in mortal.log_of(hostile), "the hostile container")
+    until(lambda: "set" in mortal.log_of(hostile), "the hostile container")
     for number in range(20):
         container = mortal.create(sandbox, mortal.container_config("sleep", "1000", name=f"c{number}"))
         with contextlib.suppress(grpc.RpcError):  # or its program is stopped, which concerns only the two containers

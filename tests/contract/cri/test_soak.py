@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -84,7 +85,7 @@ def test_the_daemon_does_not_grow(mortal: Any) -> None:
         grew, samples = measure_growth(mortal, work, count)
         print(f"{count} {what}: grew by {grew} KiB; the daemon's memory, KiB: {samples}")
         assert max(grew.values()) < GROWTH_MAX_KIB, (what, samples)
-    mortal.wait_for(lambda: _has_not_grown(resource_counts(mortal), before), f"as few as {before}")
+    until(lambda: _has_not_grown(resource_counts(mortal), before), f"as few as {before}")
     assert mortal.status(staying).state == cri.CONTAINER_RUNNING
 
 

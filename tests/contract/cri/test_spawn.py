@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -40,7 +41,7 @@ def test_failed_starts_leave_the_supervisor_unchanged(runtime: Any, sandbox: Any
             fail(f"program-{number}-{tty}", command="/nothing", tty=tty, stdin=True)
             fail(f"proc-{number}-{tty}", target="/proc/version", tty=tty, stdin=True)
             fail(f"dev-{number}-{tty}", target="/dev", tty=tty, stdin=True)
-    runtime.wait_for(lambda: process_state(supervisor) == before, f"{before} again")
+    until(lambda: process_state(supervisor) == before, f"{before} again")
 
 
 def test_a_terminal_is_the_console_whatever_a_volume_has_there(runtime: Any, sandbox: Any, tmp_path: Path) -> None:

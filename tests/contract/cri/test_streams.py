@@ -12,6 +12,7 @@ from typing import Any
 import aiohttp
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -103,7 +104,7 @@ def test_an_exec_is_terminated_with_the_daemon_that_ran_it(mortal: Any, end: str
     talk(mortal.cri.Exec(cri.ExecRequest(container_id=container, cmd=["sleep", "1234"], stdout=True)).url, script)
     mortal.start()
     assert "Traceback" not in mortal.log.read_text()
-    mortal.wait_for(lambda: not runs(), "the end of the command")
+    until(lambda: not runs(), "the end of the command")
 
 
 def test_stdin_eof_reaches_the_container(runtime: Any, sandbox: Any) -> None:
@@ -151,7 +152,7 @@ def test_a_command_outlives_its_client(runtime: Any, sandbox: Any, tty: bool) ->
 
     talk(runtime.cri.Exec(request).url, script)
     runtime.sh(container, "touch /left")
-    runtime.wait_for(lambda: runtime.sh(container, "ls /").count("finished"), "the command's end")
+    until(lambda: runtime.sh(container, "ls /").count("finished"), "the command's end")
 
 
 def test_attach_streams_new_output_and_supports_stdin_once(runtime: Any, sandbox: Any) -> None:
@@ -172,7 +173,7 @@ def test_attach_streams_new_output_and_supports_stdin_once(runtime: Any, sandbox
 def test_the_stdin_once_client_gets_the_earlier_output(runtime: Any, sandbox: Any) -> None:
     """``run -i`` attaches after the program has started."""
     container = runtime.run(sandbox, "sh", "-c", "echo early; read line; echo $line", stdin=True, stdin_once=True)
-    runtime.wait_for(lambda: "early" in runtime.log_of(container), "the first word")
+    until(lambda: "early" in runtime.log_of(container), "the first word")
 
     async def script(client: Client) -> None:
         await client.send(0, b"late\n")
@@ -256,7 +257,7 @@ def test_a_client_that_disconnects_before_the_start_frees_its_slot(runtime: Any,
         except grpc.RpcError:
             return ""
 
-    talk(runtime.wait_for(room, "the end of the first client"), stay)
+    talk(until(room, "the end of the first client"), stay)
 
 
 def test_a_created_container_takes_no_input(runtime: Any, sandbox: Any) -> None:
@@ -289,7 +290,7 @@ def test_port_forward_reaches_localhost_of_the_pod(runtime: Any, network: int) -
         "while True:\n c,_=s.accept(); c.sendall(b'echo:'+c.recv(100)); c.close()"
     )
     container = runtime.run(sandbox, "python3", "-c", serve)
-    runtime.wait_for(lambda: runtime.log_of(container).strip(), "the server")
+    until(lambda: runtime.log_of(container).strip(), "the server")
     port = int(runtime.log_of(container).split()[3])
     url = runtime.cri.PortForward(cri.PortForwardRequest(pod_sandbox_id=sandbox[0], port=[port])).url
 

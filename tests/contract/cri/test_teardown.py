@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 
@@ -56,7 +57,7 @@ def test_teardown_after_a_kill_stops_pods_and_leaks_nothing(mortal: Any) -> None
 
     _teardown(mortal)
 
-    mortal.wait_for(lambda: _host_state(mortal, parent) == NOTHING, f"a clean node, not {_host_state(mortal, parent)}")
+    until(lambda: _host_state(mortal, parent) == NOTHING, f"a clean node, not {_host_state(mortal, parent)}")
     mortal.start()  # the fixture's own check of its daemon
 
 
@@ -77,7 +78,7 @@ def test_the_daemons_parent_cgroup_is_removed_with_its_last_pod(runtime: Any) ->
     parents = {line.rpartition(":")[2].split("/")[1] for line in lines if container in line}
     (parent,) = parents
     runtime.remove(sandbox)
-    runtime.wait_for(lambda: not _host_state(runtime, parent)["cgroups"], "end of the parent")
+    until(lambda: not _host_state(runtime, parent)["cgroups"], "end of the parent")
 
 
 def _request(config: Any) -> Any:

@@ -6,6 +6,7 @@ from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -133,7 +134,7 @@ def test_a_user_and_a_terminal(runtime: Any, pod: Any) -> None:
         config.tty = True
 
     container = runtime.run(pod, "sh", "-c", "id -u; sleep 1000", change=as_user)
-    runtime.wait_for(lambda: "1000" in runtime.log_of(container), "output")
+    until(lambda: "1000" in runtime.log_of(container), "output")
     assert runtime.sh(container, "id -u") == "1000"
 
 

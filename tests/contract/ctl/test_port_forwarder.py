@@ -15,8 +15,8 @@ from socket import IPPROTO_TCP as TCP
 from socket import IPPROTO_UDP as UDP
 
 import pytest
-from machines import wait_for
 from ordinary import ADDRESS, FAR, ROUTER, USER, Computer
+from waiting import until
 
 from cri_runtime.linux.namespace import setns
 from ctl.local.host.port_forwarder import start
@@ -74,7 +74,7 @@ class Network:
         table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}")
         if address not in (FAR, ROUTER):
             watched = self.machine if side is self.world else side
-            wait_for(lambda: f":{port:04X} 00000000:0000" in watched.call(table.read_text))
+            until(lambda: f":{port:04X} 00000000:0000" in watched.call(table.read_text))
         client = self.stack.enter_context(side.open(protocol))
         os.fchown(client.fileno(), user, user)
         client.settimeout(30)
@@ -107,7 +107,7 @@ def network_with(*programs: str) -> Iterator[Network]:
     with Computer(programs) as computer, ExitStack() as stack:
         network = Network(computer, stack)
         yield network
-    wait_for(lambda: not network.forwarders())  # it exits with the namespace keeper
+    until(lambda: not network.forwarders())  # it exits with the namespace keeper
 
 
 @pytest.fixture(scope="module")
@@ -120,7 +120,7 @@ def each(request: pytest.FixtureRequest) -> Iterator[Network]:
     if request.param and not (shutil.which(request.param) and Path("/dev/net").exists()):
         pytest.skip(f"needs {request.param}")
     for network in network_with(*filter(None, [request.param])):
-        wait_for(lambda: network.report()["program"] == request.param)  # noqa: B023
+        until(lambda: network.report()["program"] == request.param)  # noqa: B023
         yield network
 
 
@@ -151,9 +151,9 @@ def test_the_program_is_restarted_when_it_dies() -> None:
     if not (shutil.which("slirp4netns") and Path("/dev/net").exists()):
         pytest.skip("needs slirp4netns")
     for network in network_with("slirp4netns"):
-        wait_for(lambda: network.report()["program"])  # noqa: B023
+        until(lambda: network.report()["program"])  # noqa: B023
         os.kill(network.report()["uplink"]["pid"], signal.SIGKILL)
-        wait_for(lambda: network.report()["uplink"]["restarts"] == 1 and network.report()["program"])  # noqa: B023
+        until(lambda: network.report()["uplink"]["restarts"] == 1 and network.report()["program"])  # noqa: B023
         assert "SIGKILL" in network.report()["uplink"]["reason"]
         server = network.listen(network.world, TCP, FAR, 443)
         assert talk(network.connect(network.cluster, TCP, FAR, 443), server) == ADDRESS
@@ -190,7 +190,7 @@ def test_a_load_balancer_responds_on_localhost_and_privileged_ports_are_shifted(
     plain.inside("ip route add local 10.98.0.0/24 dev lo")
     server = plain.listen(plain.cluster, TCP, "10.98.0.7", 80)
     for address in ("127.0.0.1", "127.98.0.7"):
-        wait_for(lambda: f"{address}:20080" in str(plain.report()))  # noqa: B023
+        until(lambda: f"{address}:20080" in str(plain.report()))  # noqa: B023
         assert talk(plain.connect(plain.machine, TCP, address, 20080), server)
 
 
@@ -202,7 +202,7 @@ def test_a_published_port_opens_and_closes_with_its_entry(plain: Network) -> Non
     plain.inside(f"nft 'table inet knarr_test {{ {maps}; {chain}; }}'")
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8002), server)
     plain.inside("nft delete table inet knarr_test")
-    wait_for(lambda: ":8002" not in str(plain.report()))
+    until(lambda: ":8002" not in str(plain.report()))
     plain.listen(plain.machine, TCP, "0.0.0.0", 8002)
 
 
@@ -211,7 +211,7 @@ def test_a_host_port_in_use_is_reported_and_opens_when_it_is_free(plain: Network
         other.bind(("127.0.0.1", 8004))
         server = plain.listen(plain.cluster, TCP, "127.0.0.1", 8004)
         taken = {"machine": "127.0.0.1:8004", "cluster": "127.0.0.1:8004", "problem": "Address already in use"}
-        wait_for(lambda: taken in plain.report()["ports"])
+        until(lambda: taken in plain.report()["ports"])
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 8004), server)
 
 
@@ -237,7 +237,7 @@ def test_only_one_forwarder_runs_and_a_new_one_replaces_one_that_was_killed(plai
     plain.ensure()
     assert plain.forwarders() == [first]
     os.kill(first, signal.SIGKILL)
-    wait_for(lambda: plain.forwarders() not in ([], [first]))  # without a command
+    until(lambda: plain.forwarders() not in ([], [first]))  # without a command
     plain.ensure()  # waits until the new one is ready
     history = start.history(plain.holder, plain.computer.home)
     assert (history["restarts"], history["reason"]) == (1, "was killed by signal 9 (SIGKILL)")

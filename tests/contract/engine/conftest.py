@@ -8,20 +8,17 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import claims
 import docker
 import preloaded
 import pytest
 from leftovers import sandboxes_ahead
+from waiting import TIMEOUT_FACTOR, until
 
 IMAGE = "busybox"
-PATIENCE = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
-"""A factor for time limits, for an emulated machine."""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -30,15 +27,6 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.root)
             item.add_marker(pytest.mark.xdist_group(f"engine-{item.path.stem}"))
-
-
-def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
-    """Poll ``condition`` until its result is truthy, and return the result."""
-    deadline = time.monotonic() + seconds * PATIENCE
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "it did not happen"
-        time.sleep(0.02)
-    return value
 
 
 class Node:
@@ -71,26 +59,26 @@ class Node:
         before = self.log.read_text().count("daemon serving") if self.log.exists() else 0
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(self.command, stderr=log)
-        eventually(lambda: self.log.read_text().count("daemon serving") > before or self.process.poll())
+        until(lambda: self.log.read_text().count("daemon serving") > before or self.process.poll())
         assert self.process.poll() is None, self.log.read_text()
 
     def stop(self, number: int = signal.SIGTERM) -> None:
         """Stop the runtime; its containers keep running."""
         engines = self.engine_pids()
         self.process.send_signal(number)
-        self.process.wait(60 * PATIENCE)
-        eventually(lambda: not any(_command_of(pid) for pid in engines))
+        self.process.wait(60 * TIMEOUT_FACTOR)
+        until(lambda: not any(_command_of(pid) for pid in engines))
 
     def ctl(self, *words: str) -> str:
         """Run ``ctl words...``, assert that it succeeds, and return its output."""
         command = ["ctl", "--runtime-endpoint", self.endpoint, "--state-dir", str(self.state_dir), *words]
-        result = preloaded.run(command, timeout=120 * PATIENCE)
+        result = preloaded.run(command, timeout=120 * TIMEOUT_FACTOR)
         assert result.returncode == 0, result.stderr
         return result.stdout
 
     def client(self, version: str = "auto") -> docker.DockerClient:
         """A new client."""
-        return docker.DockerClient(self.host, version=version, timeout=90 * PATIENCE)
+        return docker.DockerClient(self.host, version=version, timeout=90 * TIMEOUT_FACTOR)
 
     def engine_pids(self) -> list[int]:
         """The engine's process, if it runs."""
@@ -101,7 +89,7 @@ class Node:
         """Kill the engine. The next connection starts another."""
         for pid in self.engine_pids():
             os.kill(pid, signal.SIGKILL)
-            eventually(lambda pid=pid: not _command_of(pid))
+            until(lambda pid=pid: not _command_of(pid))
 
     def clear(self) -> None:
         """Remove all containers, volumes and networks, and assert that nothing has leaked."""
@@ -111,12 +99,12 @@ class Node:
                 api.remove_container(container["Id"], force=True, v=True)
             except docker.errors.APIError as err:  # it has removed itself
                 assert err.status_code in (404, 409), err
-        eventually(lambda: not api.containers(all=True))
+        until(lambda: not api.containers(all=True))
         api.prune_networks()
         for volume in api.volumes()["Volumes"]:  # a prune leaves those with options
             api.delete(f"{api.base_url}/volumes/{volume['Name']}")
         api.close()
-        eventually(lambda: not self._traces())
+        until(lambda: not self._traces())
         log_text = self.log.read_text()
         self.log.write_text("")
         assert "Traceback" not in log_text, log_text
@@ -195,8 +183,3 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         threading.Thread(target=process.stderr.read, daemon=True).start()
         yield address
         process.terminate()
-
-
-@pytest.fixture(name="eventually")
-def _eventually() -> Callable[..., Any]:
-    return eventually

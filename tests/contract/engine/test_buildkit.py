@@ -16,6 +16,7 @@ from typing import Any
 
 import docker
 import pytest
+from waiting import until
 
 PLUGINS = "/usr/libexec/docker/cli-plugins:/usr/lib/docker/cli-plugins:/usr/local/lib/docker/cli-plugins"
 BUILDX = shutil.which(
@@ -181,7 +182,7 @@ def test_a_policy_is_not_ignored(buildx: Buildx, folder: Path) -> None:
 
 
 def test_bake_builds_targets_on_targets_and_directories(
-    buildx: Buildx, client: docker.DockerClient, folder: Path, eventually: Callable[..., Any]
+    buildx: Buildx, client: docker.DockerClient, folder: Path
 ) -> None:
     (folder / "more").mkdir()
     (folder / "more/a").write_text("a\n")
@@ -198,7 +199,7 @@ def test_bake_builds_targets_on_targets_and_directories(
     (folder / "docker-bake.json").write_text(json.dumps({"target": targets}))
     assert " has a b c\n" in buildx("bake", "top")
     assert client.images.get("top")
-    eventually(lambda: not client.api.images("build-context"))
+    until(lambda: not client.api.images("build-context"))
 
 
 def test_pushes_and_pulls_use_the_clients_login(

@@ -7,6 +7,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 from cri_runtime.cgroups import detect
 
@@ -77,10 +78,10 @@ def test_cgroup_namespace_modes(client, mode, privileged):
 
 
 @pytest.mark.parametrize("pid_mode", [None, "host"])
-def test_the_lifecycle_covers_nested_cgroups(client, eventually, pid_mode):
+def test_the_lifecycle_covers_nested_cgroups(client, pid_mode):
     options = {"privileged": True, "cgroupns": "private", "network_mode": "none", "pid_mode": pid_mode, "detach": True}
     container = client.containers.run("busybox", ["sh", "-c", NESTING], **options)
-    eventually(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()))
+    until(lambda: any(change["Path"] == "/ready" for change in container.diff() or ()))
     cgroups, path = detect(), cgroup_path(container)
     assert cgroups.children(path) == ["first", "other"]
     assert not [*TOP.glob("first"), *TOP.glob("*/first")]
@@ -92,10 +93,10 @@ def test_the_lifecycle_covers_nested_cgroups(client, eventually, pid_mode):
     container.pause()
     assert cgroups.is_frozen(path)
     if IS_V2:
-        eventually(lambda: "frozen 1" in Path(f"{TOP}{path}/other/deep/cgroup.events").read_text())
+        until(lambda: "frozen 1" in Path(f"{TOP}{path}/other/deep/cgroup.events").read_text())
     container.unpause()
     container.stop(timeout=0)
-    eventually(lambda: not cgroups.pids(path))
+    until(lambda: not cgroups.pids(path))
     container.remove()
     assert not [*TOP.glob(path[1:]), *TOP.glob(f"*{path}")]
 
@@ -131,13 +132,13 @@ def host_programs(client, only_busybox_stays):
 
 @needs_v2
 @pytest.mark.skipif(not Path("/usr/lib/systemd/systemd").exists(), reason="needs systemd")
-def test_systemd_in_a_container(client, host_programs, eventually):
+def test_systemd_in_a_container(client, host_programs):
     unit = "[Unit]\\nDefaultDependencies=no\\n[Service]\\nExecStart=sleep 6000\\nMemoryMax=64M\\n"
     script = f"""mkdir -p /etc/systemd/system; printf '{unit}' >/etc/systemd/system/idle.service
         exec /usr/lib/systemd/systemd --unit=idle.service"""
     is_active = check("systemctl", "is-active", "idle.service")
     container = client.containers.run(command=["sh", "-c", script], healthcheck=is_active, **host_programs)
-    eventually(lambda: health(container) == "healthy")
+    until(lambda: health(container) == "healthy")
     path = cgroup_path(container)
     assert Path(f"{TOP}{path}/system.slice/idle.service/memory.max").read_text() == f"{64 << 20}\n"
     assert output(container, "cat", "/proc/self/cgroup") == "0::/init.scope"
@@ -148,14 +149,14 @@ def test_systemd_in_a_container(client, host_programs, eventually):
 
 @needs_v2
 @pytest.mark.skipif(not shutil.which("dockerd"), reason="needs dockerd: make test-long K=guest-systemd")
-def test_dockerd_in_a_container(client, host_programs, eventually):
+def test_dockerd_in_a_container(client, host_programs):
     script = """cd /sys/fs/cgroup; mkdir init
         until xargs -rn1 <cgroup.procs >init/cgroup.procs; echo +cpu +memory +pids >cgroup.subtree_control; do :; done
         exec dockerd --iptables=false --bridge=none --storage-driver=vfs"""
     container = client.containers.run(
         command=["sh", "-c", script], healthcheck=check("test", "-S", "/var/run/docker.sock"), **host_programs
     )
-    eventually(lambda: health(container) == "healthy")
+    until(lambda: health(container) == "healthy")
     output(container, "sh", "-c", "tar -c /bin /lib /lib64 | docker import - inner")
     flags = [
         "--detach",

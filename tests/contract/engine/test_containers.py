@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from docker.errors import APIError, ImageNotFound, NotFound
 from docker.types import DeviceRequest, Mount
+from waiting import until
 
 SLEEP = ["sleep", "600"]
 
@@ -67,11 +68,11 @@ def test_a_failed_create_leaks_nothing(client):
     assert client.containers.list(all=True) == [] and client.volumes.list() == []
 
 
-def test_stop_sends_the_stop_signal_and_then_kills(client, eventually):
+def test_stop_sends_the_stop_signal_and_then_kills(client):
     script = "trap 'exit 7' USR1; echo ready; while sleep 0.05; do :; done"
     polite = client.containers.run("busybox", ["sh", "-c", script], stop_signal="SIGUSR1", detach=True)
     deaf = client.containers.run("busybox", SLEEP, detach=True)
-    eventually(polite.logs)
+    until(polite.logs)
     polite.pause()
     assert state(polite)["Status"] == "paused"
     polite.stop(timeout=60)
@@ -79,23 +80,23 @@ def test_stop_sends_the_stop_signal_and_then_kills(client, eventually):
     assert (state(polite)["ExitCode"], state(deaf)["ExitCode"]) == (7, 137)
 
 
-def test_a_restart_keeps_an_auto_remove_container(client, eventually):
+def test_a_restart_keeps_an_auto_remove_container(client):
     container = client.containers.run("busybox", SLEEP, auto_remove=True, volumes=["/data"], detach=True)
     first = state(container)["Pid"]
     container.restart(timeout=0)
     assert state(container)["Pid"] not in (0, first)
     container.kill()
-    eventually(lambda: not client.api.containers(all=True) and not client.volumes.list())
+    until(lambda: not client.api.containers(all=True) and not client.volumes.list())
 
 
-def test_a_restart_policy_honors_its_retry_limit_and_a_manual_stop(client, eventually):
+def test_a_restart_policy_honors_its_retry_limit_and_a_manual_stop(client):
     failing = client.containers.run(
         "busybox", "false", restart_policy={"Name": "on-failure", "MaximumRetryCount": 2}, detach=True
     )
     looping = client.containers.run("busybox", "true", restart_policy={"Name": "always"}, detach=True)
-    eventually(lambda: state(failing)["Status"] == "exited")
+    until(lambda: state(failing)["Status"] == "exited")
     assert failing.attrs["RestartCount"] == 2
-    eventually(lambda: state(looping) and looping.attrs["RestartCount"])
+    until(lambda: state(looping) and looping.attrs["RestartCount"])
     looping.stop(timeout=0)
     assert state(looping)["Status"] == "exited"
 
@@ -189,9 +190,9 @@ def test_racing_clients_leave_at_most_one_container(client, node):
     assert client.containers.list(all=True) == []
 
 
-def test_a_container_whose_sandbox_another_client_removes_is_gone(client, node, eventually):
+def test_a_container_whose_sandbox_another_client_removes_is_gone(client, node):
     container = client.containers.run("busybox", SLEEP, detach=True)
     node.ctl("cri", "rmp", "--force", container.attrs["Knarr"]["Sandbox"])
-    eventually(lambda: not client.api.containers(all=True))
+    until(lambda: not client.api.containers(all=True))
     with pytest.raises(NotFound):
         container.reload()

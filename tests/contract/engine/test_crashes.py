@@ -19,8 +19,9 @@ import grpc
 import pytest
 import requests
 import urllib3
-from crashhost import Host, wait_until
+from crashhost import Host
 from crashload import BASE, SCENARIOS, Workload, base_archive
+from waiting import until
 
 CUTS = int(os.environ.get("KNARR_CHAOS_CUTS", "3"))
 KILLS = int(os.environ.get("KNARR_CHAOS_KILLS", "8"))
@@ -124,7 +125,7 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
             ctl("up")
             ctl("image", "import", str(host.base / "base.tar"), BASE)
             ctl("apply", "-f", str(host.base / "objects.json"))
-            wait_until(has_written, True)
+            until(has_written)
             ctl("exec", "writer", "--", "sh", "-c", "echo second | dd of=/data/file conv=fsync status=none")
             kept = {
                 name: host.path(name).read_bytes() for name in ("state/up.json", "state/pki/ca.key", "state/kubeconfig")
@@ -133,7 +134,7 @@ def test_a_new_cluster_comes_back_after_a_power_cut_with_its_objects_and_volumes
             host.boot()
             assert {name: host.path(name).read_bytes() for name in kept} == kept
             ctl("up")
-            wait_until(has_written, True)
+            until(has_written)
             assert ctl("exec", "writer", "--", "cat", "/data/file") == "second\n"
         finally:
             ctl("down", "--purge")

@@ -1,11 +1,11 @@
 """Health checks defined by flags and by images."""
 
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import docker
+from waiting import until
 
 MS, HOUR = 10**6, 3600 * 10**9
 
@@ -23,21 +23,19 @@ def run(client: docker.DockerClient, image: str = "busybox", **check: Any) -> An
     return container
 
 
-def test_the_health_status_follows_the_check_across_engine_restarts(
-    node: Any, client: docker.DockerClient, eventually: Callable[..., Any]
-) -> None:
+def test_the_health_status_follows_the_check_across_engine_restarts(node: Any, client: docker.DockerClient) -> None:
     container = run(
         client, Test=["CMD-SHELL", "cat /ok"], Interval=100 * MS, Retries=2, StartPeriod=HOUR, StartInterval=100 * MS
     )
-    eventually(lambda: len(health(container)["Log"]) > 2)
+    until(lambda: len(health(container)["Log"]) > 2)
     assert (health(container)["Status"], health(container)["FailingStreak"]) == ("starting", 0)
     container.exec_run("sh -c 'echo fine > /ok'")
-    eventually(lambda: health(container)["Status"] == "healthy")
+    until(lambda: health(container)["Status"] == "healthy")
     assert health(container)["Log"][-1]["Output"] == "fine\n"
     node.kill_engine()
     assert client.api.containers(filters={"health": "healthy"})[0]["Status"].endswith("(healthy)")
     container.exec_run("rm /ok")
-    eventually(lambda: health(container)["Status"] == "unhealthy")
+    until(lambda: health(container)["Status"] == "unhealthy")
     filters = {"container": container.id, "event": "health_status"}
     events = client.events(since=1, until=f"{time.time():.6f}", filters=filters, decode=True)
     assert [event["Action"] for event in events] == ["health_status: healthy", "health_status: unhealthy"]
@@ -45,19 +43,17 @@ def test_the_health_status_follows_the_check_across_engine_restarts(
     assert health(container)["Status"] == "starting"
 
 
-def test_a_slow_check_is_killed(client: docker.DockerClient, eventually: Callable[..., Any]) -> None:
+def test_a_slow_check_is_killed(client: docker.DockerClient) -> None:
     container = run(client, Test=["CMD", "sleep", "500"], Timeout=50 * MS, StartPeriod=HOUR, StartInterval=300 * MS)
-    result = eventually(lambda: health(container)["Log"])[0]
+    result = until(lambda: health(container)["Log"])[0]
     assert (result["ExitCode"], result["Output"]) == (-1, "Health check exceeded timeout (50ms)")
-    eventually(lambda: len(container.top()["Processes"]) == 1)
+    until(lambda: len(container.top()["Processes"]) == 1)
 
 
-def test_flags_extend_or_disable_an_images_check(
-    node: Any, client: docker.DockerClient, tmp_path: Path, eventually: Callable[..., Any]
-) -> None:
+def test_flags_extend_or_disable_an_images_check(node: Any, client: docker.DockerClient, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text("FROM busybox\nHEALTHCHECK --interval=1h --retries=1 CMD exit 7\n")
     node.ctl("image", "build", "--tag", "checked", str(tmp_path))
     checked, unchecked = run(client, "checked", Interval=50 * MS), run(client, "checked", Test=["NONE"])
-    eventually(lambda: health(checked)["Status"] == "unhealthy")
+    until(lambda: health(checked)["Status"] == "unhealthy")
     assert health(checked)["Log"][0]["ExitCode"] == 7
     assert "Health" not in client.api.inspect_container(unchecked.id)["State"]

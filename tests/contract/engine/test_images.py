@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 from docker.errors import APIError, ImageLoadError, ImageNotFound, NotFound
+from waiting import until
 
 pytestmark = pytest.mark.usefixtures("only_busybox_stays")
 LOGIN = {"username": "me", "password": "pass:word"}
@@ -107,13 +108,13 @@ def test_prune_spares_tagged_and_used_images(client: DockerClient) -> None:
     assert pruned["ImagesDeleted"] == [{"Untagged": "one:latest"}, {"Deleted": tagged}] and pruned["SpaceReclaimed"]
 
 
-def test_a_commit_has_the_files_and_the_config_of_its_container(client: DockerClient, eventually: Any) -> None:
+def test_a_commit_has_the_files_and_the_config_of_its_container(client: DockerClient) -> None:
     since = time.time()
     script = "echo new >/new; rm /etc/group; echo v >/vol/in; echo ready; exec sleep 600"
     container = client.containers.run(
         "busybox", ["sh", "-c", script], volumes=["/vol"], environment=["A=1"], detach=True
     )
-    eventually(container.logs)
+    until(container.logs)
     command = 'CMD ["sh", "-c", "echo $A $B $C $(cat /new) $(ls /etc/group /vol/in 2>/dev/null)"]'
     image = container.commit(
         "mine", "1", message="why", author="me", changes=[command, "ENV C=${A}2"], conf={"Env": ["B=b"]}

@@ -21,6 +21,7 @@ import pytest
 from dnslib import QTYPE, RCODE, RR, A, DNSRecord
 from docker.errors import APIError
 from docker.types import IPAMConfig, IPAMPool
+from waiting import until
 
 from knarr.linux import resolver
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
@@ -447,16 +448,14 @@ def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_ever
     )
 
 
-def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(
-    node: Any, machine: Place, eventually: Any
-) -> None:
+def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(node: Any, machine: Place) -> None:
     client = node.client()
     client.networks.create("app")
     web, db = Web(client, "web", "app", ports={80: 8000}), Web(client, "db", "app", "bridge", ports={80: 8001})
     gone = Web(client, "gone", "app", ports={80: 8002})
     addresses, pid = (db.ip("app"), gone.ip("app")), gone.it.attrs["State"]["Pid"]
     node.kill_engine()
-    eventually(lambda: db.it.name in web.sh("busybox nslookup -type=a db. 127.0.0.11 | grep Name || true"))  # unasked
+    until(lambda: db.it.name in web.sh("busybox nslookup -type=a db. 127.0.0.11 | grep Name || true"))  # unasked
     assert web.resolve("db") == [addresses[0]]
     node.stop()
     os.kill(pid, signal.SIGKILL)
@@ -465,7 +464,7 @@ def test_a_restarted_engine_serves_dns_again_and_releases_exited_containers(
     machine.sh("ip link add stray0 type bridge")
     node.start()
     client = node.client()
-    eventually(lambda: client.containers.get("gone").status == "exited")
+    until(lambda: client.containers.get("gone").status == "exited")
     assert Web(client, "new", "app", ports={80: 8002}).ip("app") == addresses[1]
     assert [machine.get(MACHINE, port) for port in (8000, 8001, 8002)] == ["web", "db", "new"]
     assert web.resolve("new") == [addresses[1]] and "stray0" not in machine.sh("ip link")
@@ -497,7 +496,7 @@ def test_after_a_teardown_a_network_comes_back_beside_those_of_another_state_dir
     client.api.start("job")
 
 
-def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place, eventually: Any) -> None:
+def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place) -> None:
     def watchers() -> int:
         rows = [line.split() for line in machine.sh("cat /proc/net/netlink").splitlines()[1:]]
         return sum(int(row[1]) == NETLINK_NETFILTER and int(row[3], 16) == NFNLGRP_NFTABLES for row in rows)
@@ -505,7 +504,7 @@ def test_all_networks_share_one_watcher(client: Any, node: Any, machine: Place, 
     tables = [f"knarr_br-{client.networks.create(f'net{number}').id[:12]}" for number in range(4)]
     assert watchers() == 2  # the runtime's and the engine's
     machine.sh("; ".join(f"nft delete table inet {table}" for table in tables))
-    eventually(lambda: set(tables) <= set(machine.sh("nft list tables").split()))
+    until(lambda: set(tables) <= set(machine.sh("nft list tables").split()))
 
 
 def test_ctl_has_dockers_commands_for_networks(client: Any, node: Any) -> None:

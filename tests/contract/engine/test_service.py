@@ -16,6 +16,7 @@ import claims
 import docker
 import pytest
 import requests
+from waiting import until
 
 from cri_runtime.engine import arguments
 from ctl.local.host import docker_socket as dockers
@@ -37,7 +38,7 @@ def test_the_first_connection_starts_the_engine(node):
     assert node.client().ping() and len(node.engine_pids()) == 1
 
 
-def test_an_idle_engine_exits(node, tmp_path, eventually):
+def test_an_idle_engine_exits(node, tmp_path):
     path = node.base / "own.sock"
     command = [sys.executable, *arguments(node.endpoint, node.state_dir), f"--socket={path}", "--idle=1"]
     node.stop()
@@ -45,7 +46,7 @@ def test_an_idle_engine_exits(node, tmp_path, eventually):
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as engine:
         try:
             with socket.socket(socket.AF_UNIX) as idle:
-                eventually(lambda: idle.connect_ex(str(path)) == 0)
+                until(lambda: idle.connect_ex(str(path)) == 0)
                 api = docker.APIClient(f"unix://{path}", version="auto")
                 always = api.create_host_config(restart_policy={"Name": "always"})
                 api.start(container := api.create_container("busybox", SLEEP, host_config=always))
@@ -84,21 +85,21 @@ def test_a_bad_request_gets_a_message(client, method, path, body, status, words)
     assert response.status_code == status and words in response.json()["message"]
 
 
-def test_a_container_exit_starts_the_engine_to_do_pending_work(node, eventually):
+def test_a_container_exit_starts_the_engine_to_do_pending_work(node):
     containers = node.client().containers
     once = containers.run("busybox", UNTIL_SIGNALED, auto_remove=True, detach=True)
     again = containers.run("busybox", UNTIL_SIGNALED, restart_policy={"Name": "on-failure"}, detach=True)
-    eventually(lambda: once.logs() and again.logs())
+    until(lambda: once.logs() and again.logs())
     pids = [containers.get(container.id).attrs["State"]["Pid"] for container in (once, again)]
     [engine] = node.engine_pids()
     os.kill(engine, signal.SIGTERM)
-    eventually(lambda: not node.engine_pids())
+    until(lambda: not node.engine_pids())
     for pid in pids:
         assert b"USR1" in Path(f"/proc/{pid}/cmdline").read_bytes()
         os.kill(pid, signal.SIGUSR1)
-    eventually(lambda: not (node.state_dir / "containers" / once.id).exists())  # before any client has connected
+    until(lambda: not (node.state_dir / "containers" / once.id).exists())  # before any client has connected
     api = node.client().api
-    eventually(lambda: api.inspect_container(again.id)["RestartCount"] == 1)
+    until(lambda: api.inspect_container(again.id)["RestartCount"] == 1)
     past = api.events(since=0, filters={"container": once.id, "event": "die"}, decode=True)
     assert next(past)["Actor"]["Attributes"]["exitCode"] == "3"
     past.close()
@@ -138,7 +139,7 @@ def test_no_kill_of_the_engine_during_a_start_loses_a_containers_files(node):
     assert len(node.ctl("cri", "pods", "-q").split()) == 1
 
 
-def test_a_restarted_runtime_starts_containers_according_to_their_policies(node, eventually):
+def test_a_restarted_runtime_starts_containers_according_to_their_policies(node):
     api = node.client().api
     for name, policy in {"no": "no", "up": "unless-stopped", "down": "unless-stopped", "always": "always"}.items():
         host = api.create_host_config(restart_policy={"Name": policy})
@@ -150,7 +151,7 @@ def test_a_restarted_runtime_starts_containers_according_to_their_policies(node,
     node.stop()
     node.start()
     api = node.client().api
-    eventually(lambda: len(api.containers(filters={"status": "running"})) == 2)
+    until(lambda: len(api.containers(filters={"status": "running"})) == 2)
     assert {row["Names"][0] for row in api.containers()} == {"/up", "/always"}
 
 
@@ -179,7 +180,7 @@ def test_tcp_serves_only_clients_with_a_certificate_of_the_engines_own_ca(node, 
 
 
 @pytest.mark.skipif(not shutil.which("systemd-socket-activate"), reason="needs systemd's programs")
-def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path, eventually):
+def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path):
     for suffix, text in (units := dockers.units(Layout(node.state_dir))).items():
         (tmp_path / f"knarr-docker.{suffix}").write_text(text)
     subprocess.run(["systemd-analyze", "verify", "--man=no", tmp_path / "knarr-docker.socket"], check=True)
@@ -187,7 +188,7 @@ def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path, 
     path = node.base / "systemd.sock"
     with subprocess.Popen(["systemd-socket-activate", "-l", path, *start.split()]) as service:
         try:
-            eventually(path.exists)
+            until(path.exists)
             api = docker.APIClient(f"unix://{path}", version="auto")
             api.start(container := api.create_container("busybox", SLEEP))
             stream = api.exec_start(api.exec_create(container, "wc -c", stdin=True), socket=True)

@@ -14,6 +14,7 @@ import docker
 import pytest
 from docker.errors import APIError
 from docker.utils.socket import frames_iter
+from waiting import until
 
 Eventually = Callable[..., Any]
 
@@ -53,12 +54,12 @@ def actions(client: docker.DockerClient, container: Any) -> list[str]:
 
 
 def test_clients_that_attach_before_the_start_get_every_byte_even_after_the_removal(
-    client: docker.DockerClient, eventually: Eventually
+    client: docker.DockerClient,
 ) -> None:
     container = create(client, "printf first >&2; head -c 900000 /dev/zero; printf last", auto_remove=True)
     both, only_errors = attach(container), attach(container, stdout=0)
     container.start()
-    eventually(lambda: not client.api.containers(all=True))
+    until(lambda: not client.api.containers(all=True))
     assert outputs(both) == (bytes(900000) + b"last", b"first")
     assert outputs(only_errors) == (b"", b"first")
 
@@ -117,9 +118,7 @@ def test_a_terminal_is_resized_and_detached_by_the_detach_keys(client: docker.Do
     assert container.logs() == b"\r\n33 111\r\n"
 
 
-def test_a_client_that_half_closes_and_then_disconnects_is_released(
-    node: Any, client: docker.DockerClient, eventually: Eventually
-) -> None:
+def test_a_client_that_half_closes_and_then_disconnects_is_released(node: Any, client: docker.DockerClient) -> None:
     container = run(client)
     (pid,) = node.engine_pids()
 
@@ -128,9 +127,9 @@ def test_a_client_that_half_closes_and_then_disconnects_is_released(
 
     before, connection = pollers(), attach(container)
     connection._sock.shutdown(socket.SHUT_WR)
-    eventually(lambda: pollers() > before)
+    until(lambda: pollers() > before)
     connection._sock.shutdown(socket.SHUT_RDWR)
-    eventually(lambda: pollers() == before)
+    until(lambda: pollers() == before)
 
 
 def test_a_websocket_carries_input_and_output(node: Any, client: docker.DockerClient) -> None:
@@ -165,9 +164,7 @@ def test_an_exec_has_its_streams_settings_and_exit_code(client: docker.DockerCli
 
 
 @pytest.mark.parametrize("way", ["exec", "attach"])
-def test_the_input_of_a_disconnected_client_is_delivered(
-    client: docker.DockerClient, eventually: Eventually, way: str
-) -> None:
+def test_the_input_of_a_disconnected_client_is_delivered(client: docker.DockerClient, way: str) -> None:
     script = "echo unread; until test -e /left; do sleep 0.05; done; head -c 900000 /dev/zero && wc -c >/size"
     if way == "exec":
         container = run(client)
@@ -183,12 +180,10 @@ def test_the_input_of_a_disconnected_client_is_delivered(
             size += connection._sock.send(bytes(65536))
     connection._sock.shutdown(socket.SHUT_RDWR)
     container.exec_run("touch /left")
-    assert eventually(lambda: container.exec_run("cat /size", stderr=False).output) == b"%d\n" % size
+    assert until(lambda: container.exec_run("cat /size", stderr=False).output) == b"%d\n" % size
 
 
-def test_output_waits_until_the_client_has_read_the_headers(
-    node: Any, client: docker.DockerClient, eventually: Eventually
-) -> None:
+def test_output_waits_until_the_client_has_read_the_headers(node: Any, client: docker.DockerClient) -> None:
     """docker-py reads the headers through a buffer, and the rest from the raw socket."""
     id = client.api.exec_create(run(client).id, "echo quick")["Id"]
     with socket.socket(socket.AF_UNIX) as connection:
@@ -196,7 +191,7 @@ def test_output_waits_until_the_client_has_read_the_headers(
         connection.sendall(
             f"POST /exec/{id}/start HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n".encode()
         )
-        eventually(lambda: client.api.exec_inspect(id)["ExitCode"] == 0)
+        until(lambda: client.api.exec_inspect(id)["ExitCode"] == 0)
         assert connection.recv(4096).endswith(b"\r\n\r\n")
         assert connection.recv(4096).endswith(b"quick\n")
 

@@ -1,11 +1,11 @@
 """The engine's version, info and disk usage endpoints, and unsupported requests."""
 
 import os
-from typing import Any
 
 import pytest
 from docker import DockerClient
 from docker.errors import APIError
+from waiting import until
 
 
 def test_version_and_info_describe_the_host(client: DockerClient) -> None:
@@ -20,7 +20,7 @@ def test_version_and_info_describe_the_host(client: DockerClient) -> None:
     assert info["Swarm"]["LocalNodeState"] == "inactive"
 
 
-def test_disk_usage_counts_a_shared_layer_once(client: DockerClient, eventually: Any) -> None:
+def test_disk_usage_counts_a_shared_layer_once(client: DockerClient) -> None:
     before = client.df()["LayersSize"]
     script = "head -c 65536 /dev/urandom | tee /own >/v/file"
     container = client.containers.run("busybox", ["sh", "-c", script], volumes=["data:/v"], detach=True)
@@ -33,7 +33,7 @@ def test_disk_usage_counts_a_shared_layer_once(client: DockerClient, eventually:
     assert usage["LayersSize"] - before == own["Size"] - own["SharedSize"] >= 65536
     assert (base["Containers"], own["Containers"], own["SharedSize"]) == (1, 0, base["Size"])
     assert [volume["UsageData"] for volume in usage["Volumes"]] == [{"RefCount": 1, "Size": 65536}]
-    eventually(lambda: client.df()["Containers"][0]["SizeRw"] >= 65536)
+    until(lambda: client.df()["Containers"][0]["SizeRw"] >= 65536)
 
 
 def test_swarm_and_plugins_are_rejected_with_dockers_messages(client: DockerClient) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 from docker.errors import APIError, NotFound
+from waiting import until
 
 
 def run(client: DockerClient, volume: str, script: str) -> str:
@@ -74,7 +75,7 @@ def test_bad_requests_create_no_volume(client: DockerClient) -> None:
     assert names(client) == []
 
 
-def test_a_tmpfs_lasts_while_a_container_runs_on_it(node: Any, client: DockerClient, eventually: Any) -> None:
+def test_a_tmpfs_lasts_while_a_container_runs_on_it(node: Any, client: DockerClient) -> None:
     options = {"type": "tmpfs", "device": "tmpfs", "o": "size=1m,uid=7,noexec"}
     volume = client.volumes.create("memory", driver_opts=options)
     holder = client.containers.run("busybox", ["sleep", "600"], volumes=["memory:/v"], detach=True)
@@ -84,7 +85,7 @@ def test_a_tmpfs_lasts_while_a_container_runs_on_it(node: Any, client: DockerCli
     assert run(client, "memory", "cat /v/file") == run(client, "memory", "cat /v/file") == "shared\n"
     assert holder.exec_run("cat /v/file").output == b"shared\n"
     holder.kill()
-    eventually(lambda: not Path(volume.attrs["Mountpoint"]).is_mount())
+    until(lambda: not Path(volume.attrs["Mountpoint"]).is_mount())
     assert run(client, "memory", "ls /v") == ""
     holder.remove()
     volume.remove()

@@ -1,12 +1,11 @@
 """Store members as processes that can be killed and restarted, alone and in clusters."""
 
-import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import grpc
 from preloaded import Program
+from waiting import until
 
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
@@ -20,15 +19,6 @@ PATIENT = ("--command-timeout", "20s", "--dial-timeout", "10s")
 def program(bug: str = "") -> list[str]:
     """The command with which ``Program`` starts our store, optionally with a planted bug."""
     return ["etcd_planted", bug] if bug else ["raftstore"]
-
-
-def eventually(what: Callable[[], Any], meaning: str) -> Any:
-    """Poll ``what`` until its result is truthy, and return the result."""
-    deadline = time.monotonic() + DEADLINE_S
-    while not (result := what()):
-        assert time.monotonic() < deadline, f"never: {meaning}"
-        time.sleep(0.1)
-    return result
 
 
 class Process:
@@ -123,7 +113,7 @@ class Cluster:
 
     def await_leader(self) -> Process:
         """Return a leader on which all running members agree."""
-        return eventually(self._agreed_leader, "all know one leader")
+        return until(self._agreed_leader, "all know one leader")
 
     def _agreed_leader(self) -> Process | None:
         statuses = {member.name: member.status() for member in self.alive()}
@@ -155,4 +145,4 @@ class Cluster:
                     hashes.add((response.hash, response.hash_revision))
             return len(hashes) == 1
 
-        eventually(equal, "hashes agree")
+        until(equal, "hashes agree")

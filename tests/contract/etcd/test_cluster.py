@@ -13,7 +13,8 @@ from typing import IO, Any
 import grpc
 import lmdb
 import pytest
-from etcd_members import DEADLINE_S, Cluster, Process, eventually
+from etcd_members import DEADLINE_S, Cluster, Process
+from waiting import until
 
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
@@ -28,7 +29,7 @@ def test_every_member_accepts_and_serves_writes(cluster: Cluster, ctl: Callable[
     for member in cluster.members.values():
         assert ctl(member.address, "get", "--prefix", "--keys-only", "at/").split() == ["at/m1", "at/m2", "at/m3"]
     expected = [f"started, {name}, {member.peer_url}" for name, member in cluster.members.items()]
-    eventually(
+    until(
         lambda: all(expected_line in ctl(cluster.endpoints, "member", "list") for expected_line in expected),
         "all have told their names",
     )
@@ -48,7 +49,7 @@ def test_a_killed_leader_is_replaced_and_rejoins(cluster: Cluster, ctl: Callable
     ctl(other.address, "put", "after", "2")
     assert ctl(other.address, "get", "before", "--print-value-only").strip() == "1"
     leader.start(cluster.initial)
-    eventually(leader.status, "the old leader serves again")
+    until(leader.status, "the old leader serves again")
     assert ctl(leader.address, "get", "after", "--print-value-only").strip() == "2"
     cluster.await_equal()
 
@@ -73,7 +74,7 @@ def test_a_leader_with_a_lease_serves_reads_without_contacting_peers(new_cluster
                 for other in others:
                     other.send_signal(signal.SIGCONT)
 
-        eventually(reads_alone, "the leader reads alone")
+        until(reads_alone, "the leader reads alone")
 
 
 def test_a_cluster_of_five_tolerates_the_loss_of_two(
@@ -99,7 +100,7 @@ def test_without_a_quorum_only_serializable_reads_are_served(cluster: Cluster, c
         if member is not survivor:
             member.kill()
     assert ctl(survivor.address, "get", "key", "--consistency", "s", "--print-value-only").strip() == "value"
-    eventually(lambda: (status := survivor.status()) and not status.leader, "the survivor knows of no leader")
+    until(lambda: (status := survivor.status()) and not status.leader, "the survivor knows of no leader")
     assert "etcdserver: no leader" in survivor.status().errors  # type: ignore[union-attr]
     assert "timed out" in ctl(survivor.address, "put", "key", "other", ok=False)
 
@@ -149,7 +150,7 @@ def test_leadership_is_transferred_on_request(cluster: Cluster, ctl: Callable[..
 
 
 def member_id(member: Process) -> str:
-    status = eventually(member.status, f"{member.name} answers")
+    status = until(member.status, f"{member.name} answers")
     return f"{status.header.member_id:x}"
 
 
@@ -178,7 +179,7 @@ def test_a_member_joins_and_leaves(cluster: Cluster, ctl: Callable[..., str]) ->
     )
     assert f"unstarted, , {late.peer_url}" in ctl(follower.address, "member", "list")
     late.start(cluster.initial, "existing")
-    eventually(late.status, "the new member serves")
+    until(late.status, "the new member serves")
     assert ctl(late.address, "get", "key", "--print-value-only").strip() == "value"
     ctl(late.address, "put", "from the new", "1")
     cluster.await_equal()
@@ -200,7 +201,7 @@ def test_a_cluster_grows_from_one_member_and_shrinks_again(new_cluster: Callable
             request = pb.MemberAddRequest(peerURLs=[member.peer_url])
             rpc.ClusterStub(channel).MemberAdd(request, timeout=20)
         member.start(cluster.initial, "existing")
-        eventually(member.status, f"{name} serves")
+        until(member.status, f"{name} serves")
         fill(member.address, 3)
     cluster.await_equal()
     for name in ("m3", "m2"):
@@ -234,13 +235,13 @@ def test_a_learner_is_promoted_once_it_has_the_log(cluster: Cluster, ctl: Callab
         follower.address, "member", "add", "x", "--learner", "--peer-urls=http://[::1]:1", ok=False
     )
     learner.start(cluster.initial, "existing")
-    status = eventually(learner.status, "the learner serves")
+    status = until(learner.status, "the learner serves")
     assert status.isLearner
     assert "rpc not supported for learner" in ctl(learner.address, "put", "a", "b", ok=False)
     assert "rpc not supported for learner" in ctl(learner.address, "get", "a", ok=False)
     ctl(learner.address, "get", "a", "--consistency", "s")
-    eventually(lambda: "promoted" in try_promote(follower, int(id, 16)), "the learner catches up")
-    eventually(lambda: (status := learner.status()) and not status.isLearner, "it has heard of that")
+    until(lambda: "promoted" in try_promote(follower, int(id, 16)), "the learner catches up")
+    until(lambda: (status := learner.status()) and not status.isLearner, "it has heard of that")
     ctl(learner.address, "put", "a", "b")
     assert "can only promote a learner" in ctl(follower.address, "member", "promote", id, ok=False)
 
@@ -259,7 +260,7 @@ async def test_programs_manage_members_over_their_peer_urls(
         await members.promote(id, DEADLINE_S)
         # A member publishes its name after it has joined, so it may be promoted before.
         await asyncio.to_thread(
-            eventually, lambda: "started, m2," in ctl(first.address, "member", "list"), "it has told its name"
+            until, lambda: "started, m2," in ctl(first.address, "member", "list"), "it has told its name"
         )
         reports = await members.reports()
         assert [(report.member.name, report.url, report.leads) for report in reports] == [
@@ -297,13 +298,13 @@ def test_a_wiped_member_is_replaced_through_a_snapshot(cluster: Cluster, ctl: Ca
     ctl(leader.address, "member", "remove", gone)
     ctl(leader.address, "member", "add", victim.name, f"--peer-urls={victim.peer_url}")
     victim.start(cluster.initial, "existing")
-    eventually(victim.status, "it serves")
+    until(victim.status, "it serves")
     assert len(ctl(victim.address, "get", "--prefix", "--keys-only", "fill/").split()) == 6000
     assert "installed a snapshot" in victim.log
     cluster.await_equal()
     victim.kill()
     victim.start(cluster.initial)
-    eventually(victim.status, "it serves again")
+    until(victim.status, "it serves again")
     cluster.await_equal()
 
 
@@ -316,12 +317,12 @@ def test_a_member_that_was_down_too_long_gets_a_snapshot_and_a_new_log(
     fill(leader.address, 6000, 2000)
     compact_logs(cluster)
     late.start(cluster.initial)
-    eventually(lambda: "installed a snapshot" in late.log, "a snapshot is installed")
+    until(lambda: "installed a snapshot" in late.log, "a snapshot is installed")
     cluster.await_equal()
     ctl(late.address, "put", "after", "1")
     late.kill()
     late.start(cluster.initial)
-    eventually(late.status, "it serves again")
+    until(late.status, "it serves again")
     cluster.await_equal()
 
 
@@ -341,7 +342,7 @@ def test_a_member_that_was_down_follows_a_leader_it_does_not_know(new_cluster: C
     with grpc.insecure_channel(cluster.await_leader().address) as channel:
         rpc.MaintenanceStub(channel).MoveLeader(pb.MoveLeaderRequest(targetID=id), timeout=20)
     late.start(cluster.initial)
-    eventually(late.status, "it serves")
+    until(late.status, "it serves")
     assert cluster.await_leader() is added
     cluster.await_equal()
 
@@ -355,7 +356,7 @@ def test_a_member_changes_its_peer_url(
     ctl(cluster.await_leader().address, "member", "update", id, f"--peer-urls={moving.peer_url}")
     moving.kill()
     moving.start(initial)
-    eventually(moving.status, "it serves")
+    until(moving.status, "it serves")
     ctl(moving.address, "put", "key", "value")
     cluster.await_equal()
 
@@ -383,9 +384,9 @@ def test_clusters_never_mix(cluster: Cluster, new_cluster: Callable[..., Cluster
     stranger = new_cluster("--initial-cluster-token", "other").add("m1")
     stranger.peer_url = victim.peer_url
     stranger.start(f"m1={stranger.peer_url}")
-    eventually(stranger.status, "the stranger serves")
+    until(stranger.status, "the stranger serves")
     leader = cluster.await_leader()
-    eventually(lambda: "cluster ID mismatch" in leader.log, "the leader says why it does not talk to the stranger")
+    until(lambda: "cluster ID mismatch" in leader.log, "the leader says why it does not talk to the stranger")
     status = stranger.status()
     assert status is not None and status.leader == status.header.member_id
 
@@ -475,7 +476,7 @@ def test_a_member_with_inconsistent_data_is_detected(
     flip_a_record(victim.directory)
     victim.start(cluster.initial)
     leader = cluster.await_leader()
-    alarms = eventually(lambda: ctl(leader.address, "alarm", "list"), "an alarm is raised")
+    alarms = until(lambda: ctl(leader.address, "alarm", "list"), "an alarm is raised")
     assert f"memberID:{int(id, 16)} alarm:CORRUPT" in alarms
     assert "corrupt cluster" in ctl(leader.address, "put", "key", "other", ok=False)
     assert ctl(leader.address, "get", "key", "--print-value-only").strip() == "value"
@@ -491,7 +492,7 @@ def test_a_member_with_inconsistent_data_does_not_start_if_the_initial_check_is_
     victim.kill()
     check = "--experimental-initial-corrupt-check"
     victim.start(cluster.initial, "new", check)
-    eventually(victim.status, "with the right data it serves")
+    until(victim.status, "with the right data it serves")
     cluster.await_equal()
     victim.kill()
     flip_a_record(victim.directory)
@@ -499,7 +500,7 @@ def test_a_member_with_inconsistent_data_does_not_start_if_the_initial_check_is_
     assert victim.process is not None and victim.process.wait(DEADLINE_S) == 1
     assert "the data differ from those of the other members" in victim.log
     victim.start(cluster.initial, "new", f"{check}=false")
-    eventually(victim.status, "untold it serves")
+    until(victim.status, "untold it serves")
 
 
 def flip_a_record(directory: Path) -> None:
@@ -557,7 +558,7 @@ async def test_members_that_have_all_moved_recover_once_given_the_new_addresses(
         member.peer_url = f"http://127.0.0.1:{cluster._free_port()}"
     for member in cluster.members.values():
         member.start(cluster.initial)
-        await asyncio.to_thread(eventually, member.status, "it answers")
+        await asyncio.to_thread(until, member.status, "it answers")
     urls = [member.peer_url for member in cluster.members.values()]
     async with Members(urls, None) as members:
         await members.introduce(await members.reports())

@@ -6,7 +6,8 @@ from itertools import groupby
 
 import grpc
 import pytest
-from etcd_members import Cluster, Process, eventually
+from etcd_members import Cluster, Process
+from waiting import until
 
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
@@ -23,7 +24,7 @@ def fetch_metrics(url: str) -> dict[str, float]:
 
 
 def member_id(member: Process) -> str:
-    status = eventually(member.status, f"{member.name} answers")
+    status = until(member.status, f"{member.name} answers")
     return f"{status.header.member_id:x}"
 
 
@@ -70,7 +71,7 @@ def test_users_and_roles_apply_on_every_member(cluster: Cluster, ctl: Callable[.
     assert "permission denied" in ctl(other.address, *as_ann, "get", "other", ok=False)
     ctl(other.address, *as_root, "user", "revoke-role", "ann", "notes")
     leader.start(cluster.initial)
-    eventually(lambda: refuses(leader), "it serves again")
+    until(lambda: refuses(leader), "it serves again")
     assert "permission denied" in ctl(leader.address, *as_ann, "get", "notes/1", ok=False)
     ctl(leader.address, *as_root, "auth", "disable")
     assert ctl(one, "get", "notes/2", "--print-value-only").strip() == "after"
@@ -87,7 +88,7 @@ def test_a_token_from_one_member_is_valid_on_the_others(cluster: Cluster, ctl: C
     for member in others:
         with grpc.insecure_channel(member.address) as channel:
             put = pb.PutRequest(key=b"at", value=member.name.encode())
-            eventually(lambda: is_known(channel, token), "the login is applied there too")
+            until(lambda: is_known(channel, token), "the login is applied there too")
             rpc.KVStub(channel).Put(put, metadata=[("token", token)], timeout=20)
             with pytest.raises(grpc.RpcError, match="invalid auth token"):
                 rpc.KVStub(channel).Put(put, metadata=[("token", "made.up")], timeout=20)
@@ -123,4 +124,4 @@ def test_metrics_report_leader_and_peers(new_cluster: Callable[..., Cluster], st
     gone = next(name for name in cluster.members if name != leader.name)
     cluster.members[gone].kill()
     lost = f'etcd_network_active_peers{{Local="{ids[leader.name]}",Remote="{ids[gone]}"}}'
-    eventually(lambda: fetch_metrics(urls[leader.name])[lost] == 0, "the leader tells that a member is away")
+    until(lambda: fetch_metrics(urls[leader.name])[lost] == 0, "the leader tells that a member is away")

@@ -13,7 +13,7 @@ from typing import Any
 
 import grpc
 import pytest
-from etcd_members import eventually
+from waiting import until
 
 from knarr.rpc.http2 import Server
 from knarr.rpc.serving import open_channel
@@ -235,7 +235,7 @@ def cluster_led_from_a_small_disk(new_cluster: Any) -> Iterator[Any]:
         with grpc.insecure_channel(leader.address) as channel:
             rpc.ClusterStub(channel).MemberAdd(pb.MemberAddRequest(peerURLs=[added.peer_url]), timeout=20)
         added.start(cluster.initial, "existing")
-        eventually(added.status, f"{name} serves")
+        until(added.status, f"{name} serves")
     assert cluster.await_leader() is leader
     yield cluster
     leader.kill()

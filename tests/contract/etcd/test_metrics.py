@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from conftest import ServerProcess
-from etcd_members import eventually
+from waiting import until
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -67,14 +67,12 @@ def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[
         command = [any_etcdctl, "--endpoints", server.address, "watch", "a"]
         watch = subprocess.Popen(command, env={**os.environ, "ETCDCTL_API": "3"})
         try:
-            eventually(lambda: f"grpc_server_started_total{{{WATCH}" in count_calls(server), "it watches")
+            until(lambda: f"grpc_server_started_total{{{WATCH}" in count_calls(server), "it watches")
             assert not [series for series in count_calls(server) if "handled" in series and WATCH in series]
         finally:
             watch.kill()
             watch.wait()
-        eventually(
-            lambda: f'grpc_server_handled_total{{grpc_code="Canceled",{WATCH}' in count_calls(server), "it ended"
-        )
+        until(lambda: f'grpc_server_handled_total{{grpc_code="Canceled",{WATCH}' in count_calls(server), "it ended")
 
     return call
 

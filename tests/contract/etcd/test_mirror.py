@@ -1,13 +1,12 @@
 """Live migration from etcd to the store and back, with etcdctl make-mirror."""
 
 import subprocess
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
+from waiting import until
 
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
@@ -17,13 +16,6 @@ def contents(address: str) -> dict[bytes, bytes]:
     with grpc.insecure_channel(address) as channel:
         response = rpc.KVStub(channel).Range(pb.RangeRequest(key=b"\0", range_end=b"\0"))
         return {kv.key: kv.value for kv in response.kvs}
-
-
-def until(holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 30
-    while not holds():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @pytest.mark.parametrize("direction", ["from etcd", "to etcd"])

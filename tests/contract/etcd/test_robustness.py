@@ -17,7 +17,8 @@ from typing import Any
 import etcd_planted
 import grpc
 import pytest
-from etcd_members import Cluster, Process, eventually
+from etcd_members import Cluster, Process
+from waiting import until
 
 from protos.etcd import rpc_pb2, rpc_pb2_grpc
 from raftstore import snapshot
@@ -257,7 +258,7 @@ async def a_stalled_old_leader_revokes_nothing(cluster: Cluster) -> None:
                 await asyncio.sleep(0.5)
         finally:
             old.process.send_signal(signal.SIGCONT)
-        await asyncio.to_thread(eventually, lambda: follows(old), "the old leader follows")
+        await asyncio.to_thread(until, lambda: follows(old), "the old leader follows")
         for _ in range(6):
             await client.lease_keep_alive_once(lease)
             await asyncio.sleep(0.5)
@@ -319,7 +320,7 @@ async def watchers_miss_nothing_when_a_snapshot_is_installed(cluster: Cluster) -
             await fall_behind(cluster, behind, b"k")
         finally:
             behind.process.send_signal(signal.SIGCONT)
-        await asyncio.to_thread(eventually, lambda: "installed a snapshot" in behind.log, "a snapshot is installed")
+        await asyncio.to_thread(until, lambda: "installed a snapshot" in behind.log, "a snapshot is installed")
         await asyncio.wait_for(following, 20)
     assert received == list(range(1, WRITES + 1))
 
@@ -348,12 +349,12 @@ async def test_a_crash_around_the_installation_of_a_snapshot_loses_nothing(
         assert await asyncio.to_thread(behind.process.wait, 60) == 9, "it got no snapshot"
     await fall_behind(cluster, behind, b"l", 20)  # the cluster keeps working meanwhile
     behind.start(cluster.initial)
-    await asyncio.to_thread(eventually, behind.status, "it serves")
+    await asyncio.to_thread(until, behind.status, "it serves")
     await asyncio.to_thread(cluster.await_equal)
     async with Client([f"http://{behind.address}"]) as client:
         assert (await client.range(b"k")).kvs[0].version == WRITES
         assert (await client.put(b"k", b"after", prev_kv=True)).prev_kv.version == WRITES
     behind.kill()
     behind.start(cluster.initial)
-    await asyncio.to_thread(eventually, behind.status, "it serves again")
+    await asyncio.to_thread(until, behind.status, "it serves again")
     await asyncio.to_thread(cluster.await_equal)

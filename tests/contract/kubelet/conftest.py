@@ -1,4 +1,4 @@
-"""Fixtures: an in-process control plane on stock etcd, and a kubelet on a real CRI runtime, in temporary directories.
+"""Fixtures: an in-process control plane, and a kubelet on a real CRI runtime, in temporary directories.
 
 The same tests run on Debian's containerd and on cri_runtime, so they test CRI behavior and not one runtime.
 """
@@ -24,6 +24,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 from claims import NetworkNumber, free_port
+from stores import store_command
 
 import control.controllers.main as controllers
 import control.kubelet.main as kubelet
@@ -334,20 +335,11 @@ class Plane:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def whole(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
-    """etcd, apiserver, scheduler, controllers and a kubelet on ``runtime``."""
-    if not shutil.which("etcd"):
-        pytest.skip("etcd is not installed (Debian package etcd-server)")
+    """Store, API server, scheduler, controllers and a kubelet on ``runtime``."""
     workdir = runtime.socket.parent
-    data = tempfile.TemporaryDirectory(prefix="kt-", dir="/tmp")  # a test may fill the node's disk, and etcd would end
+    data = tempfile.TemporaryDirectory(prefix="kt-", dir="/tmp")  # a test may fill the node's disk
     client_port, peer_port, api_port = free_port(), free_port(), free_port()
-    urls = f"http://127.0.0.1:{client_port}", f"http://127.0.0.1:{peer_port}"
-    command = [
-        "etcd", "--data-dir", data.name, "--log-level", "error",
-        "--listen-client-urls", urls[0], "--advertise-client-urls", urls[0],
-        "--listen-peer-urls", urls[1], "--initial-advertise-peer-urls", urls[1],
-        "--initial-cluster", f"default={urls[1]}",
-    ]  # fmt: skip
-    etcd = _spawn(command, workdir / "etcd.log")
+    store = _spawn(store_command(Path(data.name), client_port, peer_port), workdir / "store.log")
     server = f"127.0.0.1:{api_port}"
     where = ("--server", server)
     node = (
@@ -356,7 +348,7 @@ async def whole(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
     )  # fmt: skip
     housekeeping = list(NO_HOUSEKEEPING)
     services = {
-        "apiserver": Service(lambda: serve_options(Options((urls[0],), listen=server))),
+        "apiserver": Service(lambda: serve_options(Options((f"http://127.0.0.1:{client_port}",), listen=server))),
         "scheduler": Service(lambda: scheduler.serve(_args(scheduler, *where, "--listen", "127.0.0.1:0"))),
         "controllers": Service(lambda: controllers.serve(_args(controllers, *where, "--listen", "127.0.0.1:0"))),
         "kubelet": Service(lambda: kubelet.serve(_args(kubelet, *where, *node, *housekeeping))),
@@ -371,8 +363,8 @@ async def whole(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
     finally:
         for service in reversed(services.values()):
             await service.stop()
-        etcd.terminate()
-        etcd.wait()
+        store.terminate()
+        store.wait()
         data.cleanup()
 
 

@@ -6,11 +6,10 @@ import select
 import shutil
 import signal
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, chdir
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import preloaded
 import pytest
@@ -58,21 +57,6 @@ class Cluster(lab.Cluster):
         for pidfd in pidfds:
             select.select([pidfd], [], [])
             os.close(pidfd)
-
-
-def until(look: Callable[[], T | None], what: str, deadline_s: float = 60) -> T:
-    """Poll until ``look`` returns a value other than None."""
-    deadline = time.monotonic() + deadline_s
-    while (result := look()) is None:
-        assert time.monotonic() < deadline, f"not within {deadline_s} s: {what}"
-        time.sleep(0.2)
-    return result
-
-
-@pytest.fixture(scope="session")
-def eventually() -> Callable[..., Any]:
-    """``until``, for tests."""
-    return until
 
 
 @pytest.fixture(scope="session")

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from machines import NETWORK, Machine, Machines, wait_for
+from machines import NETWORK, Machine, Machines
 from traffic import begin_writing, end_writing, stored
+from waiting import until
 from webpods import start_web
 
 pytestmark = [
@@ -44,11 +45,11 @@ def wait_until_healthy(*hosts: Machine) -> None:
     """Wait until every host sees all nodes at their addresses and reaches their pods. The first is a control plane."""
     first, addresses = hosts[0], {f"{machine.name}={machine.address}" for machine in hosts}
     for machine in hosts:
-        wait_for(
+        until(
             lambda machine=machine: (
                 {*output(machine, "ctl", "get", "nodes", "-o", NODE_ADDRESSES).split()} == addresses
             ),
-            180,
+            timeout_s=180,
         )
 
     def responses(machine: Machine) -> list[str]:
@@ -57,8 +58,10 @@ def wait_until_healthy(*hosts: Machine) -> None:
         return [*sorted(fetch(machine, address) for _, address, _ in pods), output(first, *execute, "exec")]
 
     for machine in hosts:
-        wait_for(lambda machine=machine: responses(machine) == [*sorted(host.name for host in hosts), "exec"], 180)
-        wait_for(lambda machine=machine: "no response" not in output(machine, "ctl", "status"), 180)
+        until(
+            lambda machine=machine: responses(machine) == [*sorted(host.name for host in hosts), "exec"], timeout_s=180
+        )
+        until(lambda machine=machine: "no response" not in output(machine, "ctl", "status"), timeout_s=180)
 
 
 def restart(machine: Machine, host: int) -> None:
@@ -152,10 +155,10 @@ def test_a_range_for_load_balancers_is_set_later(machines: list[Machine]) -> Non
     assert "set it on a control plane" in b.refused("up", "--load-balancer-range", f"{NETWORK}.240/28")
     c.ctl("up", "--load-balancer-range", f"{NETWORK}.240/28")
     get_address = ("ctl", "get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
-    wait_for(lambda: output(a, *get_address) == f"{NETWORK}.241", 120)
+    until(lambda: output(a, *get_address) == f"{NETWORK}.241", timeout_s=120)
     for machine in machines:
-        wait_for(lambda machine=machine: f"{NETWORK}.240/28" in (machine.state_dir / "up.json").read_text(), 120)
-    wait_for(lambda: fetch(a.outside, f"{NETWORK}.241") in ("a", "b", "c", "d"), 120)
+        until(lambda machine=machine: f"{NETWORK}.240/28" in (machine.state_dir / "up.json").read_text(), timeout_s=120)
+    until(lambda: fetch(a.outside, f"{NETWORK}.241") in ("a", "b", "c", "d"), timeout_s=120)
     d.ctl("up")
     assert output(a, *get_address) == f"{NETWORK}.241"
 
@@ -163,7 +166,7 @@ def test_a_range_for_load_balancers_is_set_later(machines: list[Machine]) -> Non
 def test_a_control_plane_is_lost_and_returns(machines: list[Machine]) -> None:
     a, b, c, d = machines
     restart(d, 83)
-    wait_for(lambda: "run 'ctl delete node d'" in output(a, "ctl", "status"))
+    until(lambda: "run 'ctl delete node d'" in output(a, "ctl", "status"))
     d.ctl("up")
     wait_until_healthy(a, b, c, d)
 
@@ -192,7 +195,7 @@ def test_a_deleted_node_comes_back_with_a_new_range(machines: list[Machine]) -> 
     d.revive()
     d.ctl("up")
     pod = ("ctl", "get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=late", "-o", "jsonpath={..podIP}")
-    wait_for(lambda: any(fetch(a, address) == "late" for address in output(a, *pod).split()), 180)
+    until(lambda: any(fetch(a, address) == "late" for address in output(a, *pod).split()), timeout_s=180)
 
 
 def test_a_replaced_node_leaves_its_name_to_the_replacement(machines: list[Machine]) -> None:

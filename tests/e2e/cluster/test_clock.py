@@ -13,7 +13,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from machines import Machine, Machines, wait_for
+from machines import Machine, Machines
+from waiting import until
 from webpods import start_web
 
 FAKETIME = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
@@ -81,12 +82,12 @@ class Site:
         return "system:serviceaccount:default:default" in self.kubectl(*as_pod, f"--token={token}", "auth", "whoami")
 
     def wait_until_all_works(self) -> None:
-        wait_for(self.serves_valid_certificates, 120)
-        wait_for(lambda: bool(self.kubectl("get", "nodes")))
+        until(self.serves_valid_certificates, timeout_s=120)
+        until(lambda: bool(self.kubectl("get", "nodes")))
         pods = self.kubectl("get", "pods", "-o", "name").split()
         assert len(pods) == 2
         for pod in pods:
-            wait_for(lambda: self.has_fresh_token(pod), 120)  # noqa: B023
+            until(lambda: self.has_fresh_token(pod), timeout_s=120)  # noqa: B023
             assert self.kubectl("logs", pod, "--limit-bytes=5") == "ready"
 
 
@@ -128,7 +129,7 @@ def test_certificates_are_renewed_before_they_expire(site: Site) -> None:
     site.set_clock(START + 340)
 
     unchanged = {"ca.crt", "store-ca.crt", "user-bob.crt"}
-    wait_for(lambda: {file.name for file in files if file.read_bytes() == before[file]} == unchanged, 120)
+    until(lambda: {file.name for file in files if file.read_bytes() == before[file]} == unchanged, timeout_s=120)
 
 
 def test_the_cluster_recovers_from_a_jump_past_the_expiry(site: Site) -> None:
@@ -143,7 +144,7 @@ def test_a_worker_recovers_after_its_kubelet_was_suspended_past_the_expiry(site:
     admin = site.plane.state_dir / "pki" / "admin.crt"
     before = admin.read_bytes()
     site.set_clock(30)
-    wait_for(lambda: admin.read_bytes() != before)
+    until(lambda: admin.read_bytes() != before)
     kill(site.worker, "kubelet")
     kill(site.plane, "apiserver")  # all other clients have to connect again, with their new files
     site.wait_until_all_works()
@@ -153,14 +154,14 @@ def test_the_cluster_recovers_when_the_clock_is_set_back(site: Site) -> None:
     site.set_clock(0)
     site.wait_until_all_works()
     for host in (site.plane, site.worker):
-        wait_for(lambda: host.run("ctl", "status", check=False).returncode == 0)  # noqa: B023
+        until(lambda: host.run("ctl", "status", check=False).returncode == 0)  # noqa: B023
 
 
 def test_a_renewal_that_fails_is_reported(site: Site) -> None:
     key = site.plane.state_dir / "pki" / "ca.key"
     key.rename(key.with_suffix(".away"))
     site.set_clock(350)
-    wait_for(lambda: "ca.key or ca.crt is missing" in site.plane.run("ctl", "status", check=False).stdout)
+    until(lambda: "ca.key or ca.crt is missing" in site.plane.run("ctl", "status", check=False).stdout)
     assert "the certificate served at 127.0.0.1:7443 expires on" in site.plane.run("ctl", "status", check=False).stdout
     assert "certificates cannot be renewed" in site.plane.run("ctl", "doctor", check=False).stdout
 

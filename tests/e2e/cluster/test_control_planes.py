@@ -5,8 +5,9 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from machines import Machine, Machines, wait_for
+from machines import Machine, Machines
 from traffic import begin_writing, end_writing, stored
+from waiting import until
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
 
@@ -84,7 +85,7 @@ def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list
     assert time.monotonic() - started < 60
     c.heal()
     _, written = end_writing(a, writer)
-    wait_for(lambda: {*written} <= {*stored(c)})
+    until(lambda: {*written} <= {*stored(c)})
     c.run("ctl", "create", "configmap", "minority", check=False)  # the failed write may still have been in flight
     for machine in machines:
         assert stored(machine).count("minority") == 1
@@ -102,7 +103,7 @@ def test_a_killed_leader_costs_no_acknowledged_write_and_its_pods_run_elsewhere(
     a.cut(b, c)  # a host that loses power does not close its connections
     a.kill()
     ready = ("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName!=a", "--no-headers")
-    wait_for(lambda: b.ctl(*ready).count("1/1") == 3, 120)
+    until(lambda: b.ctl(*ready).count("1/1") == 3, timeout_s=120)
     for machine, writer in writers:
         longest, written = end_writing(machine, writer)
         assert longest < 10, "3 s are the aim, on a machine that is not busy"
@@ -155,7 +156,7 @@ def test_a_revoked_node_rejoins_and_a_survivor_recovers_in_place(machines: list[
     assert "the store has a leader" in survivor.refused("recover")
     lost.ctl("create", "configmap", "last")
     lost.ctl("down")
-    wait_for(lambda: "'ctl recover' on" in survivor.run("ctl", "status", check=False).stdout, 60)
+    until(lambda: "'ctl recover' on" in survivor.run("ctl", "status", check=False).stdout, timeout_s=60)
     (survivor.state_dir / "volumes" / "kept").touch()
     assert "deleted the nodes old" in survivor.ctl("recover")
     survivor.ctl("delete", "configmap", "last")

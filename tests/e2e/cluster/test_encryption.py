@@ -1,14 +1,11 @@
 """Encryption of pod traffic between hosts. If the kernel has no WireGuard, use ``make test-long K=wireguard``."""
 
-import os
 import sys
 from collections.abc import Iterator
 
 import pytest
-from machines import Machine, Machines, has_wireguard, wait_for
-
-TIMEOUT_FACTOR = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
-"""The factor by which timeouts are extended on an emulated machine."""
+from machines import Machine, Machines, has_wireguard
+from waiting import TIMEOUT_FACTOR, until
 
 pytestmark = [
     pytest.mark.root,
@@ -81,7 +78,7 @@ def fetch_from_pod(machine: Machine, pod: str, page: str) -> str:
 
 def test_traffic_between_pods_on_different_hosts_is_encrypted(machines: list[Machine]) -> None:
     a, b = machines
-    wait_for(lambda: fetch_from_pod(a, "a", "b") == "page of b", 60 * TIMEOUT_FACTOR)
+    until(lambda: fetch_from_pod(a, "a", "b") == "page of b", timeout_s=60 * TIMEOUT_FACTOR)
     with b.start(sys.executable, "-c", LISTEN) as listener:
         assert listener.stdout is not None and listener.stdout.readline() == "ready\n", listener.communicate()
         assert fetch_from_pod(a, "a", "b") == "page of b"
@@ -94,9 +91,9 @@ def test_traffic_between_pods_on_different_hosts_is_encrypted(machines: list[Mac
 def test_network_policies_apply_to_encrypted_traffic(machines: list[Machine]) -> None:
     a, _ = machines
     a.ctl("apply", "-f", str(a.state_dir / "policy.yaml"))
-    wait_for(lambda: fetch_from_pod(a, "a", "b") == "", 60 * TIMEOUT_FACTOR)
+    until(lambda: fetch_from_pod(a, "a", "b") == "", timeout_s=60 * TIMEOUT_FACTOR)
     a.ctl("label", "pod", "a", "is=friend")
-    wait_for(lambda: fetch_from_pod(a, "a", "b") == "page of b", 60 * TIMEOUT_FACTOR)
+    until(lambda: fetch_from_pod(a, "a", "b") == "page of b", timeout_s=60 * TIMEOUT_FACTOR)
 
 
 def test_a_rebooted_host_reconnects(machines: list[Machine]) -> None:
@@ -104,7 +101,7 @@ def test_a_rebooted_host_reconnects(machines: list[Machine]) -> None:
     b.kill()
     b.revive()
     b.ctl("up")
-    wait_for(
+    until(
         lambda: fetch_from_pod(a, "a", "b") == "page of b" and fetch_from_pod(a, "b", "a") == "page of a",
-        60 * TIMEOUT_FACTOR,
+        timeout_s=60 * TIMEOUT_FACTOR,
     )

@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import tempfile
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +16,7 @@ import grpc
 import preloaded
 import pytest
 from claims import free_port
+from waiting import until
 
 from ctl.client.context import KUBECONFIG_VARIABLE
 from ctl.lab.cluster import Cluster
@@ -287,9 +288,7 @@ def test_a_backup_is_restored_to_another_prefix_or_store(grown: OnEngines, etcd:
     grown.ctl(f"--state-dir={own}", "down", "--purge")
 
 
-def test_the_steps_of_the_demo_work_on_containerd(
-    grown: OnEngines, containerd: Containerd, tmp_path: Path, eventually: Callable[..., Any]
-) -> None:
+def test_the_steps_of_the_demo_work_on_containerd(grown: OnEngines, containerd: Containerd, tmp_path: Path) -> None:
     assert re.search(r"^runtime +Healthy .*containerd", grown.ctl("status"), re.M)
     grown.ctl("image", "from-host", "busybox", "--tag", "busybox:host")
     (tmp_path / "Dockerfile").write_text(DOCKERFILE)
@@ -297,11 +296,11 @@ def test_the_steps_of_the_demo_work_on_containerd(
     grown.ctl("image", "build", "-t", "web:v1", str(tmp_path))
     grown.ctl("run", "web", "--image=web:v1", "--port=8080", "--replicas=2")
     grown.ctl("expose", "rc", "web", "--type=LoadBalancer", "--name=web")
-    eventually(lambda: len(grown.get("pods")["items"]) == 2, "both pods")
+    until(lambda: len(grown.get("pods")["items"]) == 2, "both pods")
     first = grown.get("pods")["items"][0]
     grown.ctl("wait", "--for=condition=Ready", "pods", "--all", "--timeout=120s")
     address = grown.get("service", "web")["status"]["loadBalancer"]["ingress"][0]["ip"]
-    assert eventually(lambda: fetch(f"http://{address}:8080/"), "the service has its pods") == b"hello"
+    assert until(lambda: fetch(f"http://{address}:8080/"), "the service has its pods") == b"hello"
     name = first["metadata"]["name"]
     assert grown.ctl("exec", name, "--", "busybox", "cat", "/www/index.html") == "hello"
     assert name in grown.ctl("cri", "pods") and "theirs" in grown.ctl("cri", "pods")
@@ -310,30 +309,26 @@ def test_the_steps_of_the_demo_work_on_containerd(
     assert name not in containerd.pods().values() and containerd.foreign in containerd.pods()
 
 
-def test_pods_outlive_containerd_and_status_reports_it_as_unhealthy(
-    grown: OnEngines, containerd: Containerd, eventually: Callable[..., Any]
-) -> None:
+def test_pods_outlive_containerd_and_status_reports_it_as_unhealthy(grown: OnEngines, containerd: Containerd) -> None:
     before = containerd.pods()
     containerd.kill()
     assert re.search(r"^runtime +Unhealthy .*start it", grown.run("status").stdout, re.M)
     assert "no runtime responds at" in refused(grown, "up")
     containerd.start()
-    eventually(lambda: grown.run("status").returncode == 0 or None, "all healthy again")
+    until(lambda: grown.run("status").returncode == 0, "all healthy again")
     assert containerd.pods() == before
 
 
-def test_the_cluster_works_while_etcd_has_quorum(grown: OnEngines, etcd: Etcd, eventually: Callable[..., Any]) -> None:
+def test_the_cluster_works_while_etcd_has_quorum(grown: OnEngines, etcd: Etcd) -> None:
     etcd.kill("m1")
-    eventually(lambda: grown.run("create", "configmap", "two").returncode == 0 or None, "a write without one member")
+    until(lambda: grown.run("create", "configmap", "two").returncode == 0, "a write without one member")
     assert f"no response from {etcd.clients['m1']}" in grown.ctl("status")
     etcd.kill("m2")
     settings = read_settings(grown.layout)
-    eventually(
-        lambda: None if asyncio.run(health(LocalCluster(grown.layout, settings)))[0] else True, "etcd has no leader"
-    )
+    until(lambda: None if asyncio.run(health(LocalCluster(grown.layout, settings)))[0] else True, "etcd has no leader")
     assert "has no leader: more than half of its members must run" in refused(grown, "up")
     etcd.start("m1", "m2")
-    eventually(lambda: grown.run("create", "configmap", "three").returncode == 0 or None, "a write after that")
+    until(lambda: grown.run("create", "configmap", "three").returncode == 0, "a write after that")
 
 
 def test_down_keeps_the_pods_of_other_clients(grown: OnEngines, containerd: Containerd) -> None:

@@ -21,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from waiting import until
 
 from knarr.streams.spdy import handshake as spdy
 from knarr.streams.websocket import handshake as websocket
@@ -384,9 +385,7 @@ async def send_and_leave(cluster: Any, transport: str, pod: str, command: list[s
 
 
 @pytest.mark.parametrize("transport", ["websocket", "spdy", "grpc"])
-def test_exec_delivers_the_input_of_a_disconnected_client(
-    populated: Any, transport: str, eventually: Callable[..., Any]
-) -> None:
+def test_exec_delivers_the_input_of_a_disconnected_client(populated: Any, transport: str) -> None:
     """The commands write more than a pipe holds, and only then read their input."""
     pod = populated.ctl("get", "pods", "-l", "run=web", "-o", "name").split()[0].removeprefix("pod/")
     sizes, directory = [1, 300_000, 1_500_000], f"/dev/shm/{transport}"
@@ -405,7 +404,7 @@ open(f"{directory}/{{len(sys.stdin.buffer.read())}}", "w")"""
         return sorted(map(int, names)) if len(names) == len(sizes) else None
 
     asyncio.run(send_all())
-    assert eventually(received, "the end of the commands") == sizes
+    assert until(received, "the end of the commands") == sizes
 
 
 def test_kubelet_endpoints_are_proxied_by_the_api_server(populated: Any, kubectl: Callable[..., Any]) -> None:

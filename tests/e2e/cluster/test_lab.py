@@ -4,6 +4,7 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
+from waiting import until
 
 from ctl.lab.cluster import Cluster
 from protos.k8s import core_v1_pb2 as core
@@ -28,12 +29,11 @@ def test_kubectl_on_the_host_uses_the_cluster(machines: Cluster) -> None:
     assert result.stdout.split() == ["node/a", "node/b"], result.stderr
 
 
-def test_a_killed_machine_rejoins_and_the_cluster_records_the_event(machines: Cluster, eventually: object) -> None:
-    assert callable(eventually)
+def test_a_killed_machine_rejoins_and_the_cluster_records_the_event(machines: Cluster) -> None:
     machines.kill("b")
     machines.start("b")
     assert "Healthy" in machines.ctl("status", machine="b")
-    events = eventually(lambda: machines.ctl("get", "events") if _has_event(machines) else None, "an event")
+    events = until(lambda: machines.ctl("get", "events") if _has_event(machines) else None, "an event")
     assert "machine b was killed" in events
     assert "machine b was killed" in machines.ctl("history")
     assert "machine b was killed" in machines.ctl("history", "node/b")

@@ -2,11 +2,11 @@
 
 import json
 import subprocess
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 from ctl.local.state.settings import read_settings
 
@@ -24,19 +24,16 @@ def test_up_restarts_only_the_killed_component(cluster: Any, component: str) -> 
     assert cluster.run("status").returncode == 0
 
 
-def test_a_killed_component_restarts_and_the_reason_is_reported(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_a_killed_component_restarts_and_the_reason_is_reported(cluster: Any) -> None:
     assert "already up" in cluster.ctl("up", "--restart")
     before = {name: cluster.pid(name) for name in COMPONENTS}
     cluster.kill(*COMPONENTS)
-    eventually(lambda: cluster.run("status").returncode == 0 or None, "all are healthy again")
+    until(lambda: cluster.run("status").returncode == 0, "all are healthy again")
     assert not set(before.values()) & {cluster.pid(name) for name in COMPONENTS}
     assert cluster.ctl("status").count("was killed by signal 9 (SIGKILL)") == len(COMPONENTS)
     message = "scheduler was killed by signal 9 (SIGKILL), and was restarted"
-    eventually(
-        lambda: (
-            message in cluster.ctl("events", "--for=node/" + cluster.get("nodes")["items"][0]["metadata"]["name"])
-            or None
-        ),
+    until(
+        lambda: message in cluster.ctl("events", "--for=node/" + cluster.get("nodes")["items"][0]["metadata"]["name"]),
         message,
     )
     assert "already up" in cluster.ctl("up", "--no-restart")
@@ -51,7 +48,7 @@ def test_the_supervisor_may_be_killed_too(cluster: Any) -> None:
     assert cluster.run("status").returncode == 0
 
 
-def test_everything_killed_at_once_comes_back_with_its_pods(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_everything_killed_at_once_comes_back_with_its_pods(cluster: Any) -> None:
     sleep = "import signal; signal.signal(15, lambda *a: exit()); signal.pause()"
     cluster.ctl(
         "run", "keep", "--image=python:host", "--image-pull-policy=Never", "--command", "--", "python3", "-c", sleep

@@ -8,8 +8,9 @@ from ipaddress import IPv4Network
 
 import gatewayapi
 import pytest
-from machines import NETWORK, Machine, Machines, wait_for
+from machines import NETWORK, Machine, Machines
 from routing import certificate
+from waiting import until
 from webpods import start_web
 
 from proxy.lan import owner_of
@@ -139,7 +140,7 @@ def test_each_host_serves_a_route_with_https(machines: list[Machine]) -> None:
     port = a.ctl("get", "service", "main-knarr", "-o", "jsonpath={.spec.ports[0].nodePort}")
     for host in machines:  # a node port is served by the proxy of its own host
         curl = ("curl", *options, "--resolve", f"shop.test:{port}:{host.address}", f"https://shop.test:{port}")
-        wait_for(lambda curl=curl: a.run(*curl, check=False).stdout.strip() in ("a", "b"))
+        until(lambda curl=curl: a.run(*curl, check=False).stdout.strip() in ("a", "b"))
     assert "Service web sends requests to 2 pods" in a.ctl("why", "httproute/shop")
     a.ctl("delete", "--ignore-not-found", "gateway/main", "service/main-knarr")
 
@@ -162,10 +163,10 @@ def test_a_host_follows_an_address_change_while_its_pods_run(machines: list[Mach
     pod = a.ctl("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=b", "-o", "name").strip()
     address = a.ctl("get", pod, "-o", "jsonpath={.status.podIP}")
     b.move(21)
-    wait_for(lambda: b.address in a.ctl("get", "node", "b", "-o", "wide"), 120)
+    until(lambda: b.address in a.ctl("get", "node", "b", "-o", "wide"), timeout_s=120)
     for machine in machines:
-        wait_for(lambda machine=machine: machine.run(*fetch(address), check=False).stdout.strip() == "b")
-    wait_for(lambda: a.run("ctl", "exec", pod, "--", "busybox", "true", check=False).returncode == 0)
+        until(lambda machine=machine: machine.run(*fetch(address), check=False).stdout.strip() == "b")
+    until(lambda: a.run("ctl", "exec", pod, "--", "busybox", "true", check=False).returncode == 0)
 
 
 def test_a_node_may_not_touch_the_objects_of_another(machines: list[Machine]) -> None:
@@ -195,7 +196,7 @@ def test_a_host_that_leaves_is_cleaned_up(machines: list[Machine]) -> None:
     a, b = machines
     (a.state_dir / "claim.yaml").write_text(CLAIM)
     a.ctl("apply", "-f", str(a.state_dir / "claim.yaml"))
-    wait_for(lambda: "Bound" in a.ctl("get", "pvc", "data"))
+    until(lambda: "Bound" in a.ctl("get", "pvc", "data"))
     for flags in ((), ("--force",)):
         assert "claim default/data in " in b.refused("leave", *flags)
     assert "SchedulingDisabled" not in a.ctl("get", "nodes")
@@ -217,7 +218,7 @@ def moving(machines: list[Machine]) -> str:
     spec = f'{{"type": "LoadBalancer", "loadBalancerIP": "{chosen}", "externalTrafficPolicy": "Local"}}'
     a.ctl("patch", "service", "web", "-p", f'{{"spec": {spec}}}')
     get_address = ("get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
-    wait_for(lambda: a.ctl(*get_address) == chosen)
+    until(lambda: a.ctl(*get_address) == chosen)
     return chosen
 
 
@@ -232,17 +233,17 @@ def test_local_traffic_policy_preserves_the_client_ip_and_uses_only_the_pods_hos
     def responds(node: Machine) -> bool:
         return neighbour.run(*fetch(moving), check=False).stdout.strip() == node.name
 
-    wait_for(lambda: responds(b))
+    until(lambda: responds(b))
     assert neighbour.address in neighbour.run(*fetch(moving, "cgi-bin/client")).stdout
     pod = a.ctl("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName=a", "-o", "name").strip()
     a.ctl("label", pod, "only=a")
     a.ctl("patch", "service", "web", "-p", '{"spec": {"selector": {"only": "a"}}}')
-    wait_for(lambda: responds(a))
+    until(lambda: responds(a))
     assert '"localEndpoints": 1' in neighbour.run(*fetch(f"{a.address}:{port}")).stdout
     assert "503" in neighbour.run(*fetch(f"{b.address}:{port}"), check=False).stderr
     assert b.run(*fetch(moving)).stdout.strip() == "a"
     a.ctl("patch", "service", "web", "-p", '{"spec": {"selector": {"only": null}}}')
-    wait_for(lambda: responds(b))
+    until(lambda: responds(b))
 
 
 def test_a_host_on_another_link_owns_no_address(machines: list[Machine], moving: str) -> None:
@@ -257,7 +258,7 @@ def test_a_host_on_another_link_owns_no_address(machines: list[Machine], moving:
     a.ctl("patch", "node", "far", "--subresource=status", "-p", ready)
     neighbour = a.outside
     assert neighbour is not None
-    wait_for(lambda: neighbour.run(*fetch(remote_owned), check=False).stdout.strip() in ("a", "b"))
+    until(lambda: neighbour.run(*fetch(remote_owned), check=False).stdout.strip() in ("a", "b"))
     assert " Ready " in a.ctl("get", "node", "far")
     a.ctl("delete", "-f", str(a.state_dir / "far.yaml"))
 
@@ -266,8 +267,8 @@ def test_a_lan_address_fails_over_when_its_host_dies(machines: list[Machine], mo
     a, b = machines
     neighbour = a.outside
     assert neighbour is not None
-    wait_for(lambda: neighbour.run(*fetch(moving), check=False).stdout.strip() == "b")
+    until(lambda: neighbour.run(*fetch(moving), check=False).stdout.strip() == "b")
     assert moving in b.run("ip", "route", "show", "table", "local").stdout
     b.kill()
-    wait_for(lambda: neighbour.run(*fetch(moving), check=False).stdout.strip() == "a", 30)
+    until(lambda: neighbour.run(*fetch(moving), check=False).stdout.strip() == "a", timeout_s=30)
     assert moving in a.run("ip", "route", "show", "table", "local").stdout

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from machines import wait_for
+from waiting import until
 
 from ctl.lab.cluster import Cluster
 from ctl.local.host import processes
@@ -87,10 +87,10 @@ def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> 
     def check_from_the_host() -> None:
         for pod in (first, second):
             assert pod["status"]["podIP"] == pod["status"]["hostIP"]
-            wait_for(lambda pod=pod: fetch(f"{pod['status']['hostIP']}:{host_port}") == pod["spec"]["nodeName"])
+            until(lambda pod=pod: fetch(f"{pod['status']['hostIP']}:{host_port}") == pod["spec"]["nodeName"])
         assert fetch(f"{first['status']['hostIP']}:{public}") not in ("", name)
         assert fetch(f"{address}:{public}") == name
-        wait_for(lambda: fetch(f"{address}:{node_port}"))
+        until(lambda: fetch(f"{address}:{node_port}"))
 
     check_from_the_host()
     settings = read_settings(cluster.layout)
@@ -100,7 +100,7 @@ def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> 
         if component.name == "cri_runtime-2"
     )
     os.kill(processes.find(runtime, cluster.layout).pid, signal.SIGKILL)
-    wait_for(lambda: not processes.find(runtime, cluster.layout))
+    until(lambda: not processes.find(runtime, cluster.layout))
     cluster.up()
     check_from_the_host()
 

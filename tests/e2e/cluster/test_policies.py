@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from waiting import until
 
 from ctl.local.state.settings import read_settings
 
@@ -97,16 +98,16 @@ def pods(cluster: Any) -> dict[str, str]:
 
 
 @pytest.fixture
-def opens(cluster: Any, pods: dict[str, str], eventually: Callable[..., Any]) -> Callable[..., None]:
+def opens(cluster: Any, pods: dict[str, str]) -> Callable[..., None]:
     """Wait until exactly these targets respond to a client."""
 
     def check(client: str, *names: str) -> None:
-        def matches() -> bool | None:
+        def matches() -> bool:
             results = cluster.ctl("exec", client, "--", "python3", "-c", PROBE, *pods.values()).split()
             reached = {name for name, result in zip(pods, results, strict=True) if result == "True"}
-            return True if reached == set(names) else None
+            return reached == set(names)
 
-        eventually(matches, f"{client} reaches {names}")
+        until(matches, f"{client} reaches {names}")
 
     return check
 
@@ -152,9 +153,9 @@ def test_policies_decide_which_pods_reach_each_other(
     assert not table_exists(cluster)
 
 
-def test_a_stopped_cluster_leaves_no_table(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_a_stopped_cluster_leaves_no_table(cluster: Any) -> None:
     cluster.ctl("apply", "-f", "-", stdin=json.dumps(policy("deny", "web")))
-    eventually(lambda: table_exists(cluster) or None, "the policy is kept")
+    until(lambda: table_exists(cluster), "the policy is kept")
     cluster.kill("proxy")
     cluster.ctl("down")
     assert not table_exists(cluster)

@@ -5,7 +5,8 @@ from functools import partial
 
 import pytest
 import releases
-from machines import Machines, wait_for
+from machines import Machines
+from waiting import until
 from webpods import start_web
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(600)]
@@ -62,7 +63,7 @@ def ctl_of(release, host, *args):
 def wait_for_starts(host, count):
     """Wait until the container web has started ``count`` times with all its data, and serves its port."""
     page = ("curl", "--silent", "--max-time", "2", "127.0.0.1:8080/f")
-    wait_for(lambda: host.run(*page, check=False).stdout == "v\n" * count, 60)
+    until(lambda: host.run(*page, check=False).stdout == "v\n" * count, timeout_s=60)
 
 
 def test_a_cluster_is_upgraded_and_rolled_back(host, with_engine):

@@ -7,8 +7,9 @@ from functools import partial
 
 import pytest
 import releases
-from machines import Machine, Machines, wait_for
+from machines import Machine, Machines
 from traffic import begin_visits, begin_writing, end_visits, end_writing, stored
+from waiting import until
 from webpods import start_web
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.long, pytest.mark.timeout(1800)]
@@ -49,7 +50,7 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine], old: Ct
     )
     assert "saved the cluster" in a.ctl("backup", "create")  # by the new version, from the old store
     first = a.start("ctl", "upgrade")
-    wait_for(lambda: "knarr-upgrade" in machines[1].ctl("get", "leases", "-n", "kube-system", "-o", "name"), 120)
+    until(lambda: "knarr-upgrade" in machines[1].ctl("get", "leases", "-n", "kube-system", "-o", "name"), timeout_s=120)
     assert "cannot be upgraded now: a has been upgrading" in machines[1].refused("upgrade")
     print(a.name, *first.communicate())
     for machine in machines[1:]:

@@ -9,13 +9,14 @@ import signal
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
 import gatewayapi
 import pytest
+from waiting import until
 
 from ctl.local.host import supervisor_client
 from ctl.local.state.cluster import LocalCluster
@@ -51,11 +52,11 @@ def test_every_component_and_the_supervisor_are_healthy(cluster: Any) -> None:
     assert {"store", "apiserver", "scheduler", "controllers", "kubelet"} <= {*expected}
 
 
-def test_every_component_responds_to_liveness_probes(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_every_component_responds_to_liveness_probes(cluster: Any) -> None:
     for component in components(LocalCluster.load(cluster.layout)):
         part = ComponentSpec(supervisor_client.part_of(component, cluster.layout, {}))
         probe = LivenessProbe(part, cluster.pid(component.name))
-        eventually(lambda probe=probe: probe.has_response() or None, f"{component.name} responds")
+        until(lambda probe=probe: probe.has_response(), f"{component.name} responds")
 
 
 def test_the_components_have_the_metrics_that_the_dashboard_shows(cluster: Any, web: str) -> None:
@@ -127,15 +128,13 @@ def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
     cluster.ctl("delete", "pod", "talk")
 
 
-def test_a_workload_name_resolves_to_its_diagnosis_logs_and_history(
-    cluster: Any, eventually: Callable[..., Any]
-) -> None:
+def test_a_workload_name_resolves_to_its_diagnosis_logs_and_history(cluster: Any) -> None:
     crash = ("sh", "-c", "echo password is hunter2; exit 3")
     cluster.ctl("create", "deployment", "bill", "--image=python:host", "--", *crash)
-    eventually(lambda: "Last log line: password is hunter2" in cluster.ctl("why") or None, "the last line")
+    until(lambda: "Last log line: password is hunter2" in cluster.ctl("why"), "the last line")
     assert re.search("^deployment/bill +has 0 of 1 pod ready", cluster.ctl("why"), re.MULTILINE)
     for verb in ("why", "logs"):
-        result = eventually(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
+        result = until(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
         assert result.stderr == "No pod is named bill: using deployment/bill\n"
     assert "using deployment/bill" in cluster.run("exec", "bill", "--", "true").stderr
     assert "using" not in cluster.run("logs", "pod/bill").stderr
@@ -210,11 +209,11 @@ def test_port_forward_reaches_the_pod(cluster: Any, web: str) -> None:
     assert forward.returncode == 130
 
 
-def test_an_image_that_does_not_exist_is_reported(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_an_image_that_does_not_exist_is_reported(cluster: Any) -> None:
     name = f"127.0.0.1:{5000 + cluster.port_offset}/no-such-image"
     cluster.ctl("run", "lost", f"--image={name}", "--restart=Never")
     waiting = ("ErrImagePull", "ImagePullBackOff")
-    eventually(lambda: any(w in cluster.ctl("get", "pod", "lost") for w in waiting) or None, "the pod waits")
+    until(lambda: any(w in cluster.ctl("get", "pod", "lost") for w in waiting), "the pod waits")
     assert "no-such-image" in cluster.ctl("describe", "pod", "lost")
     cluster.ctl("delete", "pod", "lost", "--now")
 
@@ -239,12 +238,12 @@ def test_watch_shows_changes_as_they_come(cluster: Any) -> None:
     cluster.ctl("delete", "configmap", "first")
 
 
-def test_cordon_keeps_pods_off_the_node(cluster: Any, eventually: Callable[..., Any]) -> None:
+def test_cordon_keeps_pods_off_the_node(cluster: Any) -> None:
     node = cluster.get("nodes")["items"][0]["metadata"]["name"]
     assert cluster.ctl("cordon", node) == f"node/{node} cordoned\n"
     assert "SchedulingDisabled" in cluster.ctl("get", "nodes")
     cluster.ctl("run", "waits", "--image=python:host", "--image-pull-policy=Never", "--restart=Never")
-    eventually(lambda: "FailedScheduling" in cluster.ctl("events", "--for", "pod/waits") or None, "an event says why")
+    until(lambda: "FailedScheduling" in cluster.ctl("events", "--for", "pod/waits"), "an event says why")
     cluster.ctl("uncordon", node)
     scheduled = "--for=condition=PodScheduled"
     cluster.ctl("wait", "pod/waits", scheduled, "--timeout=30s")
@@ -279,7 +278,7 @@ def test_a_new_user_may_do_what_a_role_allows(cluster: Any) -> None:
     cluster.ctl("delete", "clusterrolebinding", "staff")
 
 
-def test_an_ingress_routes_to_services(cluster: Any, web: str, eventually: Callable[..., Any]) -> None:
+def test_an_ingress_routes_to_services(cluster: Any, web: str) -> None:
     cluster.ctl("expose", "pod", web, "--name=shop", "--port=80", "--target-port=8000")
     cluster.ctl("create", "ingress", "shop", "--rule=shop.test/etc*=shop:80")
     query = "jsonpath={.status.loadBalancer.ingress[0].ip}"
@@ -296,10 +295,10 @@ def test_an_ingress_routes_to_services(cluster: Any, web: str, eventually: Calla
         finally:
             connection.close()
 
-    assert eventually(lambda: status_of("/etc/hostname"), "the address answers") == 200
+    assert until(lambda: status_of("/etc/hostname"), "the address answers") == 200
     assert (status_of("/proc"), status_of("/etc/hostname", "other.test")) == (404, 404)
     cluster.ctl("delete", "ingress,service", "shop")
-    eventually(lambda: status_of("/") is None or None, "nobody answers any more")
+    until(lambda: status_of("/") is None, "nobody answers any more")
 
 
 def test_a_route_divides_requests_by_weight(cluster: Any, web: str) -> None:
@@ -408,7 +407,7 @@ configs:
 """
 
 
-def test_a_converted_compose_project_runs(cluster: Any, eventually: Callable[..., Any], tmp_path: Path) -> None:
+def test_a_converted_compose_project_runs(cluster: Any, tmp_path: Path) -> None:
     for name, text in {"compose.yaml": COMPOSE_FILE, "page.txt": "page\n", "key.txt": "key\n"}.items():
         (tmp_path / name).write_text(text)
     cluster.ctl("compose", "--project-directory", str(tmp_path), "convert", "-o", str(tmp_path / "app.yaml"))
@@ -416,6 +415,6 @@ def test_a_converted_compose_project_runs(cluster: Any, eventually: Callable[...
     try:
         cluster.ctl("-n", "converted", "apply", "-f", str(tmp_path / "app.yaml"))
         logs = ("-n", "converted", "logs", "deployment/visitor")
-        eventually(lambda: "seeded page key" in cluster.run(*logs).stdout or None, "the visitor's line", 120)
+        until(lambda: "seeded page key" in cluster.run(*logs).stdout, "the visitor's line", 120)
     finally:
         cluster.ctl("delete", "namespace", "converted")

@@ -22,6 +22,7 @@ import grpc
 import preloaded
 import pytest
 from leftovers import sandboxes_ahead
+from waiting import until
 
 from cri_runtime.network import BridgeNetwork
 from cri_runtime.registry.users import crypt
@@ -207,7 +208,7 @@ def _registry(root: Path, *flags: str) -> Iterator[str]:
     command = [sys.executable, "-m", "cri_runtime.registry", "--root", str(root), "--listen", f"127.0.0.1:{port}"]
     process = subprocess.Popen([*command, *flags], stderr=subprocess.DEVNULL)
     try:
-        eventually(lambda: _connects(port))
+        until(lambda: _connects(port))
         yield f"localhost:{port}"
     finally:
         process.terminate()
@@ -217,20 +218,6 @@ def _registry(root: Path, *flags: str) -> Iterator[str]:
 def _connects(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-def eventually(condition: Callable[[], Any], seconds: float = 60) -> Any:
-    """The result of ``condition`` once it is true."""
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        assert time.monotonic() < deadline, "it did not happen"
-        time.sleep(0.02)
-    return value
-
-
-@pytest.fixture(name="eventually")
-def _eventually() -> Callable[..., Any]:
-    return eventually
 
 
 class Terminal:

@@ -7,11 +7,11 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 
 def write(directory: Path, text: str, **files: str) -> str:
@@ -47,9 +47,7 @@ def test_a_shell_needs_a_terminal(node: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("moment", ["Step 2/2", "begun\n"], ids=["while it starts", "while it runs"])
-def test_ctrl_c_leaves_the_store_as_it_was(
-    node: Any, tmp_path: Path, eventually: Callable[..., Any], moment: str
-) -> None:
+def test_ctrl_c_leaves_the_store_as_it_was(node: Any, tmp_path: Path, moment: str) -> None:
     node.ctl("image", "build", "-q", "-t", "kept", write(tmp_path / "a", "FROM busybox\nLABEL of=before\n"))
     before = node.ctl("image", "ls", "-q", "--no-trunc"), node.ctl("image", "inspect", "kept")
     context = write(tmp_path / "b", "FROM busybox\nRUN echo begun; busybox sleep 1000\n")
@@ -61,9 +59,9 @@ def test_ctrl_c_leaves_the_store_as_it_was(
     process.send_signal(signal.SIGINT)
     assert process.wait(20) == 130
     process.stdout.close()
-    eventually(lambda: node.traces() == [])  # neither pod nor mount; the client does not wait for that
+    until(lambda: node.traces() == [])  # neither pod nor mount; the client does not wait for that
     assert (node.ctl("image", "ls", "-q", "--no-trunc"), node.ctl("image", "inspect", "kept")) == before
-    eventually(lambda: not any((node.base / "root/images/ingest").iterdir()))
+    until(lambda: not any((node.base / "root/images/ingest").iterdir()))
 
 
 def test_two_builds_of_one_tag_at_once(node: Any, tmp_path: Path) -> None:

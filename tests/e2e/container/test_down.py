@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 Ctl = Callable[..., str]
 SERVE = "trap 'exit 5' TERM; echo run >>/runs; echo ready; while :; do busybox sleep 0.05; done"
@@ -49,16 +50,14 @@ def runtime_cgroups(pid: str) -> list[Path]:
     return [top / name for top in tops for name in names if (top / name).is_dir()]
 
 
-def test_containers_keep_their_state_across_ctl_down(
-    ctl: Ctl, short_tmp: Path, eventually: Callable[..., object]
-) -> None:
+def test_containers_keep_their_state_across_ctl_down(ctl: Ctl, short_tmp: Path) -> None:
     ctl("image", "from-host", "busybox", "--tag", "busybox")
     shell = ("busybox", "busybox", "sh", "-c")
     ctl("container", "run", "-d", "--name", "web", "--restart", "unless-stopped", "-v", "data:/data", *shell, SERVE)
     ctl("container", "run", "-d", "--name", "job", *shell, SERVE)
     ctl("container", "run", "-d", "--name", "brief", "--rm", *shell, SERVE)
     for name in ("web", "job"):
-        eventually(lambda name=name: "ready" in ctl("container", "logs", name))
+        until(lambda name=name: "ready" in ctl("container", "logs", name))
     cgroups = runtime_cgroups(ctl("container", "inspect", "-f", "{{.State.Pid}}", "web").strip())
     assert cgroups or os.geteuid() != 0
 
@@ -71,7 +70,7 @@ def test_containers_keep_their_state_across_ctl_down(
     shutil.rmtree(debris.parent)
     assert mounts_below(short_tmp) == []
     assert [cgroup for cgroup in cgroups if cgroup.exists()] == []
-    eventually(lambda: ctl("container", "ps", "--format", "{{.Names}} {{.State}}") == "web running\n")
+    until(lambda: ctl("container", "ps", "--format", "{{.Names}} {{.State}}") == "web running\n")
     assert ctl("container", "ps", "-a", "--format", "{{.Names}}").split() == ["job", "web"]
     assert ctl("container", "inspect", "-f", "{{.State.Status}} {{.State.ExitCode}}", "job") == "exited 5\n"
     assert ctl("container", "wait", "job") == "5\n" and ctl("container", "logs", "job") == "ready\n"
@@ -79,7 +78,7 @@ def test_containers_keep_their_state_across_ctl_down(
     ctl("container", "cp", "job:/runs", str(short_tmp / "runs"))
     assert (short_tmp / "runs").read_text() == "run\n"
     ctl("container", "start", "job")
-    eventually(lambda: ctl("container", "exec", "job", "busybox", "cat", "/runs") == "run\nrun\n")
+    until(lambda: ctl("container", "exec", "job", "busybox", "cat", "/runs") == "run\nrun\n")
     assert ctl("container", "exec", "web", "busybox", "cat", "/runs") == "run\nrun\n"
     assert "with 2 containers and 1 volume of 'ctl container'" in ctl("down", "--purge")
     assert not (short_tmp / "x").exists()

@@ -3,19 +3,20 @@
 import json
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from waiting import until
 
-def test_events_are_streamed(node: Any, eventually: Callable[..., Any], tmp_path: Path) -> None:
+
+def test_events_are_streamed(node: Any, tmp_path: Path) -> None:
     output_file = tmp_path / "events"
     command = [sys.executable, "-m", "ctl", *node.flags, "container", "events", "--format", "json"]
     with output_file.open("w") as file, subprocess.Popen(command, stdout=file) as watching:
         try:
             # The first containers may exit before the watch has started, or while it is starting.
-            eventually(lambda: _run(node) and '"die"' in output_file.read_text())
-            eventually(lambda: '"destroy"' in output_file.read_text())
+            until(lambda: _run(node) and '"die"' in output_file.read_text())
+            until(lambda: '"destroy"' in output_file.read_text())
         finally:
             watching.terminate()
     events = [json.loads(line) for line in output_file.read_text().splitlines()]

@@ -1,20 +1,21 @@
 """The flags for health checks, networks, limits, logs and volumes take effect."""
 
 import json
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from waiting import until
 
 BUSYBOX = ("busybox", "busybox")
 SLEEP = (*BUSYBOX, "sleep", "1000")
 
 
-def test_a_health_check_follows_its_command(node: Any, eventually: Callable[..., Any]) -> None:
+def test_a_health_check_follows_its_command(node: Any) -> None:
     check = ("--health-cmd", "test -e /well", "--health-interval", "50ms", "--health-retries", "1")
     node.container("run", "-d", "--name", "box", *check, "python:host", *SLEEP[1:])
-    eventually(lambda: "(unhealthy)" in node.container("ps"))
+    until(lambda: "(unhealthy)" in node.container("ps"))
     node.container("exec", "box", "busybox", "touch", "/well")
-    eventually(lambda: node.container("ps", "-f", "health=healthy", "--format", "{{.Names}}") == "box\n")
+    until(lambda: node.container("ps", "-f", "health=healthy", "--format", "{{.Names}}") == "box\n")
     node.container("create", "--name", "plain", *SLEEP)
     form = "{{if .State.Health}}{{.State.Health.Status}}{{else}}none{{end}}"
     assert node.container("inspect", "-f", form, "box", "plain") == "healthy\nnone\n"

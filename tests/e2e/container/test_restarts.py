@@ -2,10 +2,10 @@
 
 import json
 import signal
-from collections.abc import Callable
 from typing import Any
 
 import pytest
+from waiting import until
 
 BUSYBOX_SH = ("busybox", "busybox", "sh", "-c")
 TICK = "trap 'exit 0' TERM; echo run >>/runs; while [ ! -e /end ]; do busybox sleep 0.05; done; rm /end; exit 3"
@@ -21,17 +21,17 @@ def runs(node: Any, name: str) -> int:
     return len(result.stdout.split()) if result.returncode == 0 else 0
 
 
-def test_policies_restart_with_the_layer_until_the_user_stops(node: Any, eventually: Callable[..., Any]) -> None:
+def test_policies_restart_with_the_layer_until_the_user_stops(node: Any) -> None:
     node.container("run", "-d", "--name", "web", "--restart", "always", *BUSYBOX_SH, TICK)
     node.container("run", "-d", "--name", "twice", "--restart", "on-failure:2", *BUSYBOX_SH, "echo x; exit 4")
     node.container("run", "-d", "--name", "brief", "--rm", *BUSYBOX_SH, "exit 0")
-    eventually(lambda: runs(node, "web") == 1)
+    until(lambda: runs(node, "web") == 1)
     node.container("exec", "web", "busybox", "touch", "/end")
-    eventually(lambda: runs(node, "web") == 2)
+    until(lambda: runs(node, "web") == 2)
     assert state(node, "web")["RestartCount"] == 1
-    eventually(lambda: state(node, "twice")["Status"] == "exited")
+    until(lambda: state(node, "twice")["Status"] == "exited")
     assert state(node, "twice")["RestartCount"] == 2 and node.container("logs", "twice") == "x\n" * 3
-    eventually(lambda: "brief" not in (path.name for path in (node.base / "x/containers").glob("*/name")))
+    until(lambda: "brief" not in (path.name for path in (node.base / "x/containers").glob("*/name")))
     node.container("stop", "web")
     assert state(node, "web")["Status"] == "exited" and state(node, "web")["ExitCode"] == 0
     assert node.container("ps", "-q") == ""
@@ -40,17 +40,15 @@ def test_policies_restart_with_the_layer_until_the_user_stops(node: Any, eventua
 
 
 @pytest.mark.parametrize("killed", [signal.SIGKILL, signal.SIGTERM])
-def test_a_new_runtime_starts_the_containers_that_had_run(
-    node: Any, eventually: Callable[..., Any], killed: signal.Signals
-) -> None:
+def test_a_new_runtime_starts_the_containers_that_had_run(node: Any, killed: signal.Signals) -> None:
     for name, policy in (("al", "always"), ("un", "unless-stopped"), ("no", "no")):
         node.container("run", "-d", "--name", name, "--restart", policy, *BUSYBOX_SH, TICK)
     node.container("stop", "al", "un")  # a manual stop persists only for 'unless-stopped'
-    eventually(lambda: runs(node, "no") == 1)
+    until(lambda: runs(node, "no") == 1)
     node.process.send_signal(killed)
     node.process.wait(20)
     node.start()
     node.wait_ready()
-    eventually(lambda: runs(node, "al") == 2)
+    until(lambda: runs(node, "al") == 2)
     assert state(node, "un")["Status"] == "exited"
     assert runs(node, "no") == 1  # it kept running

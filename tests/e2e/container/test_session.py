@@ -3,9 +3,10 @@
 import json
 import shutil
 import urllib.request
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from waiting import until
 
 KUBIA = Path(__file__).parents[3] / "examples" / "kubia"
 
@@ -25,7 +26,6 @@ def test_the_session(
     free_port: int,
     tmp_path: Path,
     terminal: Any,
-    eventually: Callable[..., Any],
 ) -> None:
     assert node.container("run", "busybox", "echo", "hello world") == "hello world\n"
 
@@ -35,7 +35,7 @@ def test_the_session(
     assert "ENTRYPOINT" in history and "app.py" in history
 
     container_id = node.container("run", "--name", "kubia", "-p", f"{free_port}:8080", "-d", "kubia").strip()
-    assert eventually(lambda: get(free_port)) == f"You've hit {container_id[:12]}\n"
+    assert until(lambda: get(free_port)) == f"You've hit {container_id[:12]}\n"
 
     header, row, *rest = node.container("ps").splitlines()
     assert header.split() == ["CONTAINER", "ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAMES"]
@@ -69,5 +69,5 @@ def test_the_session(
     moved = other_node.run("container", "run", "-p", f"{free_port}:8080", "-d", pushed)
     assert moved.returncode == 0, moved.stderr
     assert f"Unable to find image '{pushed}" in moved.stderr
-    assert eventually(lambda: get(free_port)) == f"You've hit {moved.stdout[:12]}\n"
+    assert until(lambda: get(free_port)) == f"You've hit {moved.stdout[:12]}\n"
     assert other_node.run("container", "create", "-q", "--pull", "always", pushed).stderr == ""

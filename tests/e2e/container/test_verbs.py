@@ -7,11 +7,11 @@ import signal
 import subprocess
 import sys
 import tarfile
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until
 
 B = ("busybox", "busybox")
 SLEEP = (*B, "sleep", "1000")
@@ -89,7 +89,7 @@ def test_a_terminal_and_the_detach_keys(node: Any, terminal: Any) -> None:
     assert node.container("ps", "--format", "{{.Names}} {{.State}}") == "term running\n"
 
 
-def test_signals_are_forwarded(node: Any, eventually: Callable[..., Any]) -> None:
+def test_signals_are_forwarded(node: Any) -> None:
     script = "trap 'echo got it; exit 5' TERM; echo ready; while :; do busybox sleep 0.05; done"
     command = [sys.executable, "-m", "ctl", *node.flags, "container", "run", "--rm", *B, "sh", "-c", script]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True)
@@ -229,9 +229,9 @@ def test_cp_as_an_archive(node: Any, tmp_path: Path) -> None:
     assert {"etc/app.conf", "proc", "sys", "dev"} <= {*names} and not any(name.startswith("proc/") for name in names)
 
 
-def test_a_detached_container_with_rm_is_removed_when_it_exits(node: Any, eventually: Callable[..., Any]) -> None:
+def test_a_detached_container_with_rm_is_removed_when_it_exits(node: Any) -> None:
     node.container("run", "-d", "--rm", "--name", "gone", *B, "true")
-    eventually(lambda: node.container("ps", "-aq") == "")
+    until(lambda: node.container("ps", "-aq") == "")
 
 
 def test_new_volumes_are_populated_from_the_image(node: Any, tmp_path: Path) -> None:
@@ -327,14 +327,14 @@ i=0; while [ $i -lt 40 ]; do busybox sleep 5 & i=$((i+1)); done"""
     assert lines["db"] == "1.2.3.4" and lines["host.docker.internal"] == gateway
 
 
-def test_an_init_reaps_zombies_and_forwards_signals(node: Any, eventually: Callable[..., Any]) -> None:
+def test_an_init_reaps_zombies_and_forwards_signals(node: Any) -> None:
     script = "trap 'echo got it; exit 5' TERM; (busybox true &); echo ready; while :; do busybox sleep 0.05; done"
     node.container("run", "-d", "--init", "--name", "box", *B, "sh", "-c", script)
     while "ready" not in node.container("logs", "box"):
         pass
     assert node.container("exec", "box", "busybox", "cat", "/proc/1/cmdline").startswith("init\0--\0busybox")
     states = ("exec", "box", "busybox", "ps", "-o", "stat,args")
-    eventually(lambda: not re.search("^Z", node.container(*states), re.M))
+    until(lambda: not re.search("^Z", node.container(*states), re.M))
     node.container("stop", "box")
     assert node.container("logs", "box") == "ready\ngot it\n"
     assert node.container("inspect", "-f", "{{.State.ExitCode}}", "box") == "5\n"
@@ -388,7 +388,7 @@ def test_a_users_first_command_knows_the_terminals_size_and_opens_its_streams(no
     assert node.container("exec", "-u", "1000", "box", "busybox", "sh", "-c", "echo x > /dev/stdout") == "x\n"
 
 
-def test_exec_in_the_background_as_another_user(node: Any, eventually: Callable[..., Any]) -> None:
+def test_exec_in_the_background_as_another_user(node: Any) -> None:
     node.container("run", "-d", "--name", "box", "--user", "7", *SLEEP)
     node.container("exec", "-d", "-u", "0", "box", "busybox", "sh", "-c", "busybox id -u >/made")
-    eventually(lambda: node.run("container", "exec", "box", "busybox", "cat", "/made").stdout == "0\n")
+    until(lambda: node.run("container", "exec", "box", "busybox", "cat", "/made").stdout == "0\n")

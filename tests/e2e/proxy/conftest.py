@@ -10,7 +10,6 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -258,16 +257,3 @@ def service() -> Callable[..., dict[str, Any]]:
 def slices() -> Callable[..., dict[str, Any]]:
     """See make_slice."""
     return make_slice
-
-
-@pytest.fixture
-def eventually() -> Callable[[Callable[[], Awaitable[bool]]], Awaitable[None]]:
-    """Wait until a condition holds; fail after 20 s."""
-
-    async def wait(condition: Callable[[], Awaitable[bool]]) -> None:
-        deadline = time.monotonic() + 20
-        while not await condition():
-            assert time.monotonic() < deadline, "it did not come true"
-            await asyncio.sleep(0.02)
-
-    return wait

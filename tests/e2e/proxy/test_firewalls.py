@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from tests.firewalls import load, saved
 
@@ -41,7 +42,7 @@ async def try_request(client: Any, address: str, port: int) -> bytes:
 
 
 async def test_a_third_party_firewall_is_opened_only_for_services(
-    ns: Any, neighbour: Any, pods: Any, start_proxy: Any, service: Any, slices: Any, eventually: Any
+    ns: Any, neighbour: Any, pods: Any, start_proxy: Any, service: Any, slices: Any
 ) -> None:
     await pods("10.244.0.2", respond)
     web = service(type="NodePort", ports=[{"port": 80, "targetPort": 8080, "nodePort": 30080}])
@@ -54,7 +55,7 @@ async def test_a_third_party_firewall_is_opened_only_for_services(
     for name in ("ufw", "firewalld", "nftables"):
         ns.run("nft", "flush", "ruleset")  # with the proxy's own table
         ns.call(load, name)
-        await eventually(responds)
+        await until_async(responds)
         for address in (NODE, VIP):
             with pytest.raises(OSError), neighbour.call(socket.create_connection, (address, 5432), 0.1):
                 pass

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import yaml
 from podservers import VIP
+from waiting import until_async
 
 pytestmark = pytest.mark.root
 
@@ -73,7 +74,7 @@ def rewrite(proxy: Any, *objects: dict[str, Any]) -> None:
 
 
 async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
-    ns: Any, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any, eventually: Any
+    ns: Any, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
 ) -> None:
     client, *pods = (node(f"10.244.0.{number}") for number in (2, 3, 4))
     for pod, address in zip(pods, ("10.244.0.3", "10.244.0.4"), strict=True):
@@ -96,7 +97,7 @@ async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
     async def follows() -> bool:
         return bool(await client.ask(VIP, 80) == b"10.244.0.3 10.244.0.1")
 
-    await eventually(follows)
+    await until_async(follows)
     ns.run("nft", "list", "ruleset")  # the administrator's tool understands it
     proxy.terminate()
     assert await proxy.wait() == 0
@@ -166,9 +167,7 @@ async def test_an_unresponsive_pod_is_skipped(
     assert [response.split()[0] for response in responses] == [b"10.244.0.3"] * 4
 
 
-async def test_a_udp_flow_moves_to_a_live_pod(
-    ns: Any, node: Any, start_proxy: Any, service: Any, slices: Any, eventually: Any
-) -> None:
+async def test_a_udp_flow_moves_to_a_live_pod(ns: Any, node: Any, start_proxy: Any, service: Any, slices: Any) -> None:
     """A client that keeps its source port would otherwise stay with the same pod."""
 
     def objects(*addresses: str) -> tuple[Any, Any]:
@@ -192,11 +191,11 @@ async def test_a_udp_flow_moves_to_a_live_pod(
         return False
 
     for sock in clients:  # one of them gets the pod that has closed the port
-        await eventually(lambda sock=sock: responds(sock, "10.244.0.3"))
+        await until_async(lambda sock=sock: responds(sock, "10.244.0.3"))
     servers["10.244.0.4"] = other.datagram_socket("10.244.0.4", 8080)
     rewrite(proxy, *objects("10.244.0.4"))
     for sock in clients:
-        await eventually(lambda sock=sock: responds(sock, "10.244.0.4"))
+        await until_async(lambda sock=sock: responds(sock, "10.244.0.4"))
 
     proxy.process.kill()  # its successor learns of the change
     await proxy.wait()
@@ -204,6 +203,6 @@ async def test_a_udp_flow_moves_to_a_live_pod(
     assert await responds(clients[-1], "10.244.0.4"), "the kernel goes on"
     await start_proxy(*objects("10.244.0.3"), flags=FLAGS)
     for sock in clients:
-        await eventually(lambda sock=sock: responds(sock, "10.244.0.3"))
+        await until_async(lambda sock=sock: responds(sock, "10.244.0.3"))
     for opened in (*servers.values(), *clients):
         opened.close()

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import uvloop
-from machines import wait_for
+from waiting import until
 
 from proxy.lan import LanAddresses, owner_of
 from proxy.nodes import is_local
@@ -70,7 +70,7 @@ class Link:
             self.switch.run("ip", "link", "set", f"to-{name}", "master", "br0")
             ns.run("sysctl", "-qw", "net.ipv4.conf.all.arp_ignore=1", "net.ipv4.ip_nonlocal_bind=1")
             self.machines.append(Machine(ns, {name: HOST_IPS[name] for name in names}))
-        wait_for(lambda: all(len(machine.heard()) == len(names) - 1 for machine in self.machines))
+        until(lambda: all(len(machine.heard()) == len(names) - 1 for machine in self.machines))
         return self.machines
 
     def cut(self, match: str) -> None:
@@ -97,21 +97,21 @@ def test_a_partitioned_host_takes_over_only_unclaimed_addresses(link: Link) -> N
     a, b, c = machines = link.start("a", "b", "c")
     assert a.ns.call(own_addresses) == ["127.0.0.1", HOST_IPS["a"]]
     own = [ADDRESS_OF[host_ip] for host_ip in HOST_IPS.values()]
-    wait_for(lambda: all(link.serves(machine, address) for machine, address in zip(machines, own, strict=True)))
+    until(lambda: all(link.serves(machine, address) for machine, address in zip(machines, own, strict=True)))
     link.cut('iifname "to-c"')
     link.cut('oifname "to-c"')
-    wait_for(lambda: c.addresses.silent == {"a", "b", HOST_IPS["a"], HOST_IPS["b"]})
-    wait_for(lambda: a.addresses.silent == {"c", HOST_IPS["c"]} and own[2] in a.held() | b.held())
+    until(lambda: c.addresses.silent == {"a", "b", HOST_IPS["a"], HOST_IPS["b"]})
+    until(lambda: a.addresses.silent == {"c", HOST_IPS["c"]} and own[2] in a.held() | b.held())
     assert c.held() == {own[2]}
     assert link.serves(a, own[0]) and link.serves(b, own[1])
 
     link.switch.run("sh", "-ec", "ip link set to-a down; ip link set to-b down; ip neighbour flush all")
-    wait_for(lambda: link.serves(c, own[0]))  # now the others really have failed
+    until(lambda: link.serves(c, own[0]))  # now the others really have failed
 
 
 def test_clients_stay_with_the_host_that_still_receives_packets(link: Link) -> None:
     a, b = link.start("a", "b")
     link.cut('iifname "to-a"')
-    wait_for(lambda: a.held() == b.held() == {*ADDRESS_OF.values()} and "b" in a.addresses.silent)
+    until(lambda: a.held() == b.held() == {*ADDRESS_OF.values()} and "b" in a.addresses.silent)
     for address in ADDRESS_OF.values():
-        wait_for(lambda address=address: link.serves(a, address), 20)
+        until(lambda address=address: link.serves(a, address), timeout_s=20)

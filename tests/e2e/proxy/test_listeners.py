@@ -6,6 +6,7 @@ import contextlib
 import pytest
 import yaml
 from podservers import VIP, echo, named
+from waiting import until_async
 
 pytestmark = pytest.mark.root
 
@@ -81,7 +82,7 @@ async def test_a_pod_that_dies_is_replaced_for_new_connections(ns, pods, start_p
     assert {await ns.ask(VIP, 80) for _ in range(6)} == {b"second"}
 
 
-async def test_live_connections_outlive_endpoint_changes(ns, pods, start_proxy, service, slices, eventually):
+async def test_live_connections_outlive_endpoint_changes(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", echo)
     await pods("10.244.0.3", named("new"))
     proxy = await start_proxy(service(), slices("10.244.0.2"))
@@ -97,7 +98,7 @@ async def test_live_connections_outlive_endpoint_changes(ns, pods, start_proxy, 
         return await backends() == {"10.244.0.2:8080": (False, 1), "10.244.0.3:8080": (True, 0)}
 
     rewrite(proxy, service(), slices("10.244.0.3"))
-    await eventually(is_draining)
+    await until_async(is_draining)
     assert {await ns.ask(VIP, 80) for _ in range(4)} == {b"new"}
     writer.write(b"two")
     assert await reader.readexactly(3) == b"two"
@@ -107,14 +108,14 @@ async def test_live_connections_outlive_endpoint_changes(ns, pods, start_proxy, 
     async def is_gone():
         return await refused(ns, VIP, 80)
 
-    await eventually(is_gone)
+    await until_async(is_gone)
     writer.write(b"three")
     writer.write_eof()
     assert await reader.read() == b"three"
     writer.close()
 
 
-async def test_listeners_come_and_go_with_their_services(ns, pods, start_proxy, service, slices, eventually):
+async def test_listeners_come_and_go_with_their_services(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", named("pod"))
     proxy = await start_proxy()
     names = [f"s{number}" for number in range(100)]
@@ -130,14 +131,12 @@ async def test_listeners_come_and_go_with_their_services(ns, pods, start_proxy, 
         async def is_applied(chosen=chosen):
             return {listener.service for listener in await proxy.listeners()} == set(chosen)
 
-        await eventually(is_applied)
+        await until_async(is_applied)
         for name in names[:10]:
             assert await refused(ns, f"10.96.1.{name[1:]}", 80) == (name not in chosen)
 
 
-async def test_an_address_in_use_is_retried_and_does_not_affect_other_listeners(
-    ns, pods, start_proxy, service, slices, eventually
-):
+async def test_an_address_in_use_is_retried_and_does_not_affect_other_listeners(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", named("pod"))
     holder = ns.listen("0.0.0.0", 30080)
     blocked = service("blocked", type="NodePort", clusterIP="10.96.0.11")
@@ -152,7 +151,7 @@ async def test_an_address_in_use_is_retried_and_does_not_affect_other_listeners(
     async def is_open():
         return not any(listener.error for listener in await proxy.listeners())
 
-    await eventually(is_open)
+    await until_async(is_open)
     assert await ns.ask("127.0.0.1", 30080) == b"pod"
 
 
@@ -170,7 +169,7 @@ async def test_source_ranges_reject_other_clients(ns, pods, start_proxy, service
         await ns.ask("10.98.0.1", 80, source="127.0.0.9")
 
 
-async def test_terminating_pods_serve_only_when_there_is_no_other(ns, pods, start_proxy, service, slices, eventually):
+async def test_terminating_pods_serve_only_when_there_is_no_other(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", named("leaving"))
     await pods("10.244.0.3", named("ready"))
     leaving = slices("10.244.0.2", ready=False, serving=True, terminating=True)
@@ -183,10 +182,10 @@ async def test_terminating_pods_serve_only_when_there_is_no_other(ns, pods, star
     async def falls_back():
         return await ns.ask(VIP, 80) == b"leaving"
 
-    await eventually(falls_back)
+    await until_async(falls_back)
 
 
-async def test_an_unusable_file_leaves_the_last_state_in_force(ns, pods, start_proxy, service, slices, eventually):
+async def test_an_unusable_file_leaves_the_last_state_in_force(ns, pods, start_proxy, service, slices):
     await pods("10.244.0.2", named("pod"))
     proxy = await start_proxy(service(), slices("10.244.0.2"))
     broken = service()
@@ -196,7 +195,7 @@ async def test_an_unusable_file_leaves_the_last_state_in_force(ns, pods, start_p
     async def error_is_logged():
         return "spec.prots" in proxy.output()
 
-    await eventually(error_is_logged)
+    await until_async(error_is_logged)
     assert await ns.ask(VIP, 80) == b"pod"
 
 
@@ -228,7 +227,7 @@ async def test_a_taken_status_port_is_an_error_and_leaves_no_route(ns, start_pro
 
 
 async def test_sigterm_stops_accepting_lets_connections_finish_and_removes_the_routes(
-    ns, pods, start_proxy, service, slices, eventually
+    ns, pods, start_proxy, service, slices
 ):
     await pods("10.244.0.2", echo)
     proxy = await start_proxy(service(externalIPs=["192.0.2.7"]), slices("10.244.0.2"), flags=("--drain-seconds", "20"))
@@ -242,7 +241,7 @@ async def test_sigterm_stops_accepting_lets_connections_finish_and_removes_the_r
     async def closed():
         return await refused(ns, VIP, 80)
 
-    await eventually(closed)
+    await until_async(closed)
     writer.write(b"two")
     assert await reader.readexactly(3) == b"two"
     writer.write_eof()
@@ -265,7 +264,7 @@ async def test_drain_ends_with_its_grace_period(ns, pods, start_proxy, service, 
 
 
 async def test_connections_survive_a_killed_control_process_and_its_successor_takes_over(
-    ns, pods, start_proxy, service, slices, eventually
+    ns, pods, start_proxy, service, slices
 ):
     await pods("10.244.0.2", echo)
     first = await start_proxy(service(), slices("10.244.0.2"))
@@ -279,7 +278,7 @@ async def test_connections_survive_a_killed_control_process_and_its_successor_ta
     async def is_open():
         return not any(listener.error for listener in await second.listeners())
 
-    await eventually(is_open)
+    await until_async(is_open)
     assert await ns.ask(VIP, 80, b"new") == b"new"
     writer.write(b"two")
     writer.write_eof()
@@ -290,7 +289,7 @@ async def test_connections_survive_a_killed_control_process_and_its_successor_ta
     assert "10.96" not in ns.run("ip", "route", "show", "table", "local")
 
 
-async def test_dead_data_plane_is_replaced(ns, pods, start_proxy, service, slices, eventually):
+async def test_dead_data_plane_is_replaced(ns, pods, start_proxy, service, slices):
     import os
     import signal
 
@@ -304,7 +303,7 @@ async def test_dead_data_plane_is_replaced(ns, pods, start_proxy, service, slice
             return await ns.ask(VIP, 80, b"back") == b"back"
         return False
 
-    await eventually(responds)
+    await until_async(responds)
 
 
 async def test_many_clients_while_endpoints_change_lose_nothing(ns, pods, start_proxy, service, slices):

@@ -6,6 +6,7 @@ import threading
 
 import pytest
 import yaml
+from waiting import until_async
 
 pytestmark = pytest.mark.root
 VIP = "10.96.0.53"
@@ -96,7 +97,7 @@ async def test_a_client_keeps_its_pod_and_clients_are_spread(ns, start_pod, star
     assert [backend.connections_open for backend in listener.backends] == [2, 2]
 
 
-async def test_flow_to_a_removed_pod_moves_to_another_at_once(ns, start_pod, start_proxy, dns, eventually):
+async def test_flow_to_a_removed_pod_moves_to_another_at_once(ns, start_pod, start_proxy, dns):
     """This proxy does not have the problem of stale conntrack entries."""
     start_pod("10.244.0.2")
     start_pod("10.244.0.3")
@@ -113,10 +114,10 @@ async def test_flow_to_a_removed_pod_moves_to_another_at_once(ns, start_pod, sta
                 return (await ask(client, (VIP, 53), b"x"))[0] == b"10.244.0.3 x"
             return False
 
-        await eventually(moved)
+        await until_async(moved)
 
 
-async def test_flow_to_a_dead_pod_moves_to_another(ns, start_pod, start_proxy, dns, eventually):
+async def test_flow_to_a_dead_pod_moves_to_another(ns, start_pod, start_proxy, dns):
     pods = {address.encode(): start_pod(address) for address in ("10.244.0.2", "10.244.0.3")}
     await start_proxy(*dns("10.244.0.2", "10.244.0.3"))
     with contextlib.closing(ns.datagram_socket()) as client:
@@ -129,7 +130,7 @@ async def test_flow_to_a_dead_pod_moves_to_another(ns, start_pod, start_proxy, d
                 return (await ask(client, (VIP, 53), b"x"))[0].split()[0] != first
             return False
 
-        await eventually(moved)
+        await until_async(moved)
 
 
 async def test_the_same_port_serves_udp_and_tcp(ns, pods, start_pod, start_proxy, dns):

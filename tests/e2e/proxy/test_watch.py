@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import shutil
 import socket
 import subprocess
 import sys
@@ -14,6 +13,8 @@ import pytest
 from claims import free_port
 from dnslib import DNSRecord
 from podservers import named
+from stores import store_command
+from waiting import until_async
 
 from control.api.networking.ingress import CONTROLLER
 from control.client import Client, errors
@@ -26,16 +27,15 @@ pytestmark = pytest.mark.root
 
 
 class Apiserver:
-    """``python -m control apiserver`` on a stock etcd, on a unix socket."""
+    """``python -m control apiserver`` with its store, on a unix socket."""
 
     def __init__(self, folder):
-        client, peer = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
+        port = free_port()
+        client = f"http://127.0.0.1:{port}"
         self.address = f"unix://{folder}/api.sock"
         self._log = (folder / "control-plane.log").open("ab")
-        etcd = ["etcd", "--data-dir", f"{folder}/etcd", "--log-level", "error", "--listen-client-urls", client]
-        etcd += ["--advertise-client-urls", client, "--listen-peer-urls", peer]
-        etcd += ["--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
-        self._etcd = subprocess.Popen(etcd, stdout=self._log, stderr=self._log)
+        command = store_command(folder / "store", port, free_port())
+        self._store = subprocess.Popen(command, stdout=self._log, stderr=self._log)
         self._command = [sys.executable, "-m", "control", "apiserver", "--store-endpoints", client]
         self._command += ["--listen", f"127.0.0.1:{free_port()}", "--insecure-listen", self.address]
         self.start()
@@ -48,7 +48,7 @@ class Apiserver:
         self.process.wait()
 
     def close(self):
-        for process in (self.process, self._etcd):
+        for process in (self.process, self._store):
             process.terminate()
             process.wait(15)
         self._log.close()
@@ -56,8 +56,6 @@ class Apiserver:
 
 @pytest.fixture
 def apiserver():
-    if shutil.which("etcd") is None:
-        pytest.skip("etcd is not installed")
     with tempfile.TemporaryDirectory(prefix="knarr-proxy-api-") as path:
         server = Apiserver(Path(path))
         yield server
@@ -65,7 +63,7 @@ def apiserver():
 
 
 @pytest.fixture
-async def client(apiserver, eventually):
+async def client(apiserver):
     async with Client(apiserver.address) as client:
 
         async def is_up():
@@ -74,7 +72,7 @@ async def client(apiserver, eventually):
                 return True
             return False
 
-        await eventually(is_up)
+        await until_async(is_up)
         yield client
 
 
@@ -104,9 +102,7 @@ async def add_nodes(client, *names):
         await client.update_status(node)
 
 
-async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(
-    ns, pods, start_proxy, apiserver, client, eventually
-):
+async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(ns, pods, start_proxy, apiserver, client):
     await pods("10.244.0.2", named("first"))
     await pods("10.244.0.3", named("second"))
     service = await client.create(web_service())
@@ -120,7 +116,7 @@ async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(
     async def follows():
         return await ns.ask(vip, 80) == b"second"
 
-    await eventually(follows)
+    await until_async(follows)
     apiserver.kill()
     assert await ns.ask(vip, 80) == b"second"
     apiserver.start()
@@ -131,7 +127,7 @@ async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(
             return True
         return False
 
-    await eventually(is_back)
+    await until_async(is_back)
 
     async def is_refused():
         try:
@@ -142,12 +138,10 @@ async def test_the_proxy_follows_the_apiserver_and_keeps_serving_without_it(
             return False
         return False
 
-    await eventually(is_refused)
+    await until_async(is_refused)
 
 
-async def test_dns_pods_replace_the_built_in_dns_while_they_exist(
-    ns, pods, start_proxy, apiserver, client, eventually, tmp_path
-):
+async def test_dns_pods_replace_the_built_in_dns_while_they_exist(ns, pods, start_proxy, apiserver, client, tmp_path):
     await pods("10.244.0.2", named("pod"))
     service, slice_ = web_service(), web_slice()
     service.spec.ports[0].port = 53
@@ -173,17 +167,17 @@ async def test_dns_pods_replace_the_built_in_dns_while_they_exist(
             return False
         return vip in str(DNSRecord.parse(reply))
 
-    await eventually(proxy_responds)
+    await until_async(proxy_responds)
     await client.create(web_slice("10.244.0.2"))  # for a service without a selector
     assert await proxy_responds()
     service.spec.selector["app"] = "dns"
     await client.update(service)
-    await eventually(pod_responds)
+    await until_async(pod_responds)
     await client.update(slice_)
-    await eventually(proxy_responds)
+    await until_async(proxy_responds)
 
 
-async def test_policies_are_kept_while_the_proxy_is_restarted(ns, start_proxy, apiserver, client, eventually):
+async def test_policies_are_kept_while_the_proxy_is_restarted(ns, start_proxy, apiserver, client):
     def table_exists():
         return "table inet knarr_policy_" in ns.run("nft", "list", "tables")
 
@@ -200,7 +194,7 @@ async def test_policies_are_kept_while_the_proxy_is_restarted(ns, start_proxy, a
     assert not table_exists()
 
 
-async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy, apiserver, client, eventually):
+async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy, apiserver, client):
     """Another process owns the table at first."""
     owner = ns.call(subprocess.Popen, ["nft", "-i"], stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
     print("add table inet knarr_policy_10_96_0_0 { flags owner; }", file=owner.stdin, flush=True)
@@ -208,7 +202,7 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
     async def is_owned():
         return "knarr_policy_10_96_0_0" in ns.run("nft", "list", "tables")
 
-    await eventually(is_owned)
+    await until_async(is_owned)
     policy = NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}})
     await client.create(policy)
     proxy = await start_proxy(flags=("--server", apiserver.address))
@@ -219,10 +213,10 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
     async def is_enforced():
         return "chain forward" in ns.run("nft", "list", "ruleset")
 
-    await eventually(is_enforced)
+    await until_async(is_enforced)
 
 
-async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, apiserver, client, eventually):
+async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, apiserver, client):
     """The node ``here`` has an address that the host has lost."""
     await add_nodes(client, "here", "there")
     await client.create(NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}}))
@@ -246,12 +240,10 @@ async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, a
     ):
         ns.run("sh", "-ec", damage)
         async with asyncio.timeout(10):
-            await eventually(is_repaired)
+            await until_async(is_repaired)
 
 
-async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(
-    ns, pods, start_proxy, apiserver, client, eventually
-):
+async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(ns, pods, start_proxy, apiserver, client):
     async def page(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nweb")
@@ -265,7 +257,7 @@ async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(
                     return expected in await reader.read()
             return False
 
-        return eventually(check)
+        return until_async(check)
 
     await pods("10.244.0.2", page)
     ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.1/24 dev eth0")
@@ -295,7 +287,7 @@ async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(
     await responds("198.51.100.1", "/alias", b"200 OK")
 
 
-async def test_pods_of_an_unreachable_host_are_not_backends(ns, start_proxy, apiserver, client, eventually):
+async def test_pods_of_an_unreachable_host_are_not_backends(ns, start_proxy, apiserver, client):
     await add_nodes(client, "here", "there")
     await client.create(web_service())
     pods = web_slice("10.1.1.2", "10.1.2.2")
@@ -312,5 +304,5 @@ async def test_pods_of_an_unreachable_host_are_not_backends(ns, start_proxy, api
                 ns.call(link.sendto, message, ("far", heartbeats.ETHERTYPE, 0, 0, arp.BROADCAST))
         return [len(listener.backends) for listener in await proxy.listeners() if listener.service == "web"] == [count]
 
-    await eventually(lambda: has_backends(1, says=[]))  # the other host receives no heartbeats
-    await eventually(lambda: has_backends(2, says=["192.0.2.1"]))
+    await until_async(lambda: has_backends(1, says=[]))  # the other host receives no heartbeats
+    await until_async(lambda: has_backends(2, says=["192.0.2.1"]))

@@ -7,7 +7,6 @@ import ipaddress
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -19,6 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from stores import store_command
 
 from control.apiserver.main import Options, serve_options
 from control.client import Client
@@ -32,28 +32,6 @@ def workdir() -> Iterator[Path]:
     path = Path(tempfile.mkdtemp(prefix="kcp-", dir="/tmp"))
     yield path
     shutil.rmtree(path, ignore_errors=True)
-
-
-def store_command(kind: str, data: Path, client: int, peer: int) -> list[str]:
-    program = ["etcd"] if kind == "etcd" else [sys.executable, "-m", "raftstore"]
-    return [
-        *program,
-        "--name",
-        "default",
-        "--data-dir",
-        str(data),
-        "--listen-client-urls",
-        f"http://127.0.0.1:{client}",
-        "--advertise-client-urls",
-        f"http://127.0.0.1:{client}",
-        "--listen-peer-urls",
-        f"http://127.0.0.1:{peer}",
-        "--initial-advertise-peer-urls",
-        f"http://127.0.0.1:{peer}",
-        "--initial-cluster",
-        f"default=http://127.0.0.1:{peer}",
-        *("--heartbeat-interval", "10", "--election-timeout", "60"),
-    ]
 
 
 class Store:
@@ -70,7 +48,7 @@ class Store:
             pytest.skip("etcd is not installed (Debian package etcd-server)")
         if self._process is not None and self._process.poll() is None:
             return
-        command = store_command(self.kind, self.data, self.client, self.peer)
+        command = store_command(self.data, self.client, self.peer, self.kind)
         with (self.data.parent / f"{self.data.name}.log").open("ab") as log:
             self._process = subprocess.Popen(command, stdout=log, stderr=log)
 

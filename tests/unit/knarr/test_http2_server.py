@@ -2,13 +2,14 @@
 
 import asyncio
 import struct
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
 
 import grpc
 import hpack
 import pytest
+from waiting import until_async
 
 from knarr.rpc.http2 import Server, UnaryCall, connection, core, fast_path, frames
 from knarr.rpc.http2.frames import ErrorCode, frame
@@ -209,14 +210,6 @@ async def test_a_reset_cancels_a_call_without_a_response(server: Server, method:
     assert not next(iter(server.connections)).calls
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    for _ in range(2_000):
-        if condition():
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("it does not come to be")
-
-
 @pytest.mark.parametrize("method", ["Echo", "Prompt"])
 async def test_every_call_is_counted_once_however_it_ends(server: Server, method: str) -> None:
     client, path = await Client.open(server), f"/test/{method}"
@@ -225,11 +218,11 @@ async def test_every_call_is_counted_once_however_it_ends(server: Server, method
     client.send(call(11, method, b"wait"), frames.reset(11, ErrorCode.CANCEL), call(13, method, b"wait"))
     ended = {grpc.StatusCode.OK: 2, grpc.StatusCode.CANCELLED: 1}  # a large response counts as OK while blocked
     ended |= {grpc.StatusCode[name]: 1 for name in ("UNKNOWN", "DEADLINE_EXCEEDED", "NOT_FOUND")}
-    await eventually(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
+    await until_async(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
     assert server.in_flight() == {path: 1}
     client.writer.close()
     ended[grpc.StatusCode.CANCELLED] += 1
-    await eventually(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
+    await until_async(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
     assert not server.in_flight()
 
 
@@ -241,7 +234,7 @@ async def test_traffic_is_counted_from_flow_control_windows(server: Server) -> N
         await client.answer(stream)
     assert server.traffic() == (200 * 50_005, 200 * 50_005)
     client.writer.close()
-    await eventually(lambda: not server.connections)
+    await until_async(lambda: not server.connections)
     assert server.traffic() == (200 * 50_005, 200 * 50_005)
 
 

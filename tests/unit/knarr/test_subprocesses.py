@@ -3,11 +3,11 @@
 import asyncio
 import os
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 import uvloop
+from waiting import until_async
 
 from knarr.subprocesses import run, start, wait_for_exit
 
@@ -26,22 +26,15 @@ async def test_a_missing_program_raises_file_not_found() -> None:
         await run(["/nowhere/at/all"])
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Return once ``condition`` is true."""
-    async with asyncio.timeout(20):
-        while not condition():  # noqa: ASYNC110 (there is no event to wait for)
-            await asyncio.sleep(0.01)
-
-
 async def test_cancelling_kills_the_process_and_its_children(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     task = asyncio.create_task(run(["sh", "-c", f"sleep 1000 & echo $! $$ >{pids}; wait"]))
-    await eventually(lambda: pids.exists() and pids.read_text().endswith("\n"))
+    await until_async(lambda: pids.exists() and pids.read_text().endswith("\n"))
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
     for pid in pids.read_text().split():
-        await eventually(
+        await until_async(
             lambda stat=Path("/proc", pid, "stat"): not stat.exists() or stat.read_text().split()[2] == "Z"
         )
 

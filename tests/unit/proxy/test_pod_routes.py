@@ -13,6 +13,7 @@ import pyroute2  # noqa: F401  the forked children use it
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from machines import has_wireguard
+from waiting import TIMEOUT_FACTOR
 
 from control.api.cluster.nodes import MACHINE
 from cri_runtime.linux.namespace import setns
@@ -27,8 +28,6 @@ from tests.forked import in_child
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="makes network namespaces: run it as root")
 
-TIMEOUT_FACTOR = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
-"""The factor by which timeouts are extended under emulation."""
 CONNECT = """
 import socket, sys
 try:

@@ -32,7 +32,7 @@ PODS = "/api/v1/namespaces/default/pods"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from raftstore.client import Client as Etcd
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 def pod(name: str, **spec: Any) -> Any:

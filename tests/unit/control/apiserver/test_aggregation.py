@@ -34,7 +34,7 @@ NAME = "v1alpha1.wardle.example.com"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 class ExtensionServer(NamedTuple):

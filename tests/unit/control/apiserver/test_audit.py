@@ -31,7 +31,7 @@ rules:
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture(params=["gRPC", "HTTP"])

@@ -21,7 +21,7 @@ KEY = b"/registry/stable.example.com/proxies/default/"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture(autouse=True)

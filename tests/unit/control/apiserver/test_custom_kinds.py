@@ -32,7 +32,7 @@ NAME = "crontabs.stable.example.com"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 def version(name: str = "v1", storage: bool = True, **spec: Any) -> dict[str, Any]:

@@ -28,7 +28,7 @@ YAML, JSON_PATCH, STRATEGIC = "yaml", "json-patch+json", "strategic-merge-patch+
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

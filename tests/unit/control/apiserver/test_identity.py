@@ -20,7 +20,7 @@ GROUP = "rbac.authorization.k8s.io"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

@@ -42,7 +42,7 @@ def certificate_request(*groups: str) -> str:
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ RULE = {"operations": ["CREATE", "UPDATE"], "apiGroups": ["apps"], "apiVersions"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 async def put(client: Client, kind: str, name: str, **spec: Any) -> Any:

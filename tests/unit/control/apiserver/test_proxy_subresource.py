@@ -15,7 +15,7 @@ DEFAULT_NAMESPACE = "/api/v1/namespaces/default"
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

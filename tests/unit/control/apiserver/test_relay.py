@@ -61,7 +61,7 @@ class Kubelet(node_pb2_grpc.NodeServicer):
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

@@ -122,7 +122,7 @@ metadata: {name: good}
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 def pod(name: str, **labels: str) -> core.Pod:

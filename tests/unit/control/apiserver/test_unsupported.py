@@ -27,7 +27,7 @@ class Cluster(NamedTuple):
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ Responder = Callable[[dict[str, Any]], dict[str, Any]]
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 class Hook:

@@ -1,4 +1,4 @@
-"""Informers and leader election against a real apiserver on etcd, including across apiserver restarts."""
+"""Informers and leader election against a real API server, also across its restarts."""
 
 import asyncio
 import contextlib
@@ -17,7 +17,7 @@ from protos.k8s import core_v1_pb2 as core
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 def config_map(name: str, **labels: str) -> core.ConfigMap:

@@ -42,7 +42,7 @@ DEPLOYMENT = {
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 async def test_a_deployment_becomes_pods_on_nodes(store: Any, make_server: Any, free_port: int, tmp_path: Path) -> None:

@@ -1,19 +1,14 @@
-"""Concise object builders, and a real in-process apiserver backed by a real etcd."""
+"""Concise object builders, and all controllers on an API server in this process."""
 
 import asyncio
 import contextlib
-import shutil
-import subprocess
 from collections.abc import AsyncIterator, Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
-from claims import free_port
 
 from control.api.codec import from_json
-from control.apiserver.main import Options, serve_options
-from control.client import Client, errors
+from control.client import Client
 from control.controllers.autoscaling.autoscaler import AutoscalerController
 from control.controllers.cleanup.garbage_collector import GarbageCollector
 from control.controllers.cleanup.pod_gc import PodGCController
@@ -121,35 +116,9 @@ def service() -> Callable[..., core.Service]:
     return build
 
 
-def _etcd(directory: Path) -> tuple["subprocess.Popen[bytes]", str]:
-    client, peer = f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}"
-    command = [
-        "etcd", "--data-dir", str(directory), "--log-level", "error",
-        "--listen-client-urls", client, "--advertise-client-urls", client,
-        "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}",
-    ]  # fmt: skip
-    return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL), client
-
-
 @pytest.fixture
-async def client(tmp_path: Path) -> AsyncIterator[Client]:
-    """A client of a fresh apiserver."""
-    if not shutil.which("etcd"):
-        pytest.skip("etcd is not installed (Debian package etcd-server)")
-    etcd, url = _etcd(tmp_path / "etcd")
-    server = f"127.0.0.1:{free_port()}"
-    ready = asyncio.Event()
-    serving = asyncio.create_task(serve_options(Options((url,), listen=server), ready))
-    try:
-        await ready.wait()
-        async with Client(server) as connected:
-            yield connected
-    finally:
-        serving.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await serving
-        etcd.terminate()
-        etcd.wait()
+def store_kind() -> str:
+    return "raftstore"
 
 
 @pytest.fixture
@@ -183,18 +152,3 @@ async def controllers(client: Client) -> AsyncIterator[Environment]:
         for task in tasks:
             with contextlib.suppress(asyncio.CancelledError):
                 await task
-
-
-@pytest.fixture
-def until() -> Callable[..., Any]:
-    """``await until(lambda: check())`` returns the check's first truthy result. NotFound is retried."""
-
-    async def wait(check: Callable[[], Any], timeout_s: float = 60.0) -> Any:
-        async with asyncio.timeout(timeout_s):
-            while True:
-                with contextlib.suppress(errors.NotFound):
-                    if result := await check():
-                        return result
-                await asyncio.sleep(0.02)
-
-    return wait

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from storagedriver import NAME, ZONE, HostPath, Sidecars
+from waiting import until_async
 
 from control.api import meta
 from control.api.codec import from_json
@@ -144,7 +145,7 @@ async def driver(client: Client, tmp_path: Path) -> AsyncIterator[HostPath]:
 
 
 async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
-    client: Client, driver: HostPath, tmp_path: Path, until: Until
+    client: Client, driver: HostPath, tmp_path: Path
 ) -> None:
     driver_spec = {"podInfoOnMount": True, "fsGroupPolicy": "File", "requiresRepublish": True}
     await client.create(CSIDriver(metadata={"name": NAME}, spec=driver_spec))
@@ -166,7 +167,7 @@ async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
     async def attached() -> list[str]:
         return [item.name for item in (await client.get(core.Node, "n2")).status.volumesAttached]
 
-    (name,) = await until(attached)
+    (name,) = await until_async(attached, retry_on=errors.NotFound)
     pod, volume = await client.get(core.Pod, "web", "default"), (await client.list(core.PersistentVolume)).items[0]
     assert pod.spec.nodeName == "n2"
     assert name == name_on_node(NAME, volume.spec.persistentVolumeSource.csi.volumeHandle)
@@ -192,7 +193,7 @@ async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
         pending = meta.condition_is(current.status.conditions, "FileSystemResizePending")
         return await client.get(core.PersistentVolume, volume.metadata.name) if pending else None
 
-    await mounter.mount(pod, {"data": await until(expanded)})
+    await mounter.mount(pod, {"data": await until_async(expanded, retry_on=errors.NotFound)})
     assert driver.calls()[-2:] == ["publish", "expand"]  # the driver sets requiresRepublish
     assert driver.received[-1][1].capacity_range.required_bytes == 3 << 30
     status = (await client.get(core.PersistentVolumeClaim, "data", "default")).status
@@ -202,10 +203,10 @@ async def test_a_volume_is_provisioned_attached_mounted_expanded_and_detached(
         await client.patch(core.PersistentVolumeClaim, "data", request, namespace="default")
 
     await client.delete(core.Pod, "web", "default", grace_period_seconds=0)
-    await until(lambda: _none_left(client, core.Pod))
+    await until_async(lambda: _none_left(client, core.Pod), retry_on=errors.NotFound)
     assert (await client.list(VolumeAttachment)).items  # the node has it mounted
     await mounter.release(pod.metadata.uid)
-    await until(lambda: _none_left(client, VolumeAttachment))
+    await until_async(lambda: _none_left(client, VolumeAttachment), retry_on=errors.NotFound)
     assert not await attached()
     reporting.cancel()
 
@@ -214,9 +215,7 @@ async def _none_left(client: Client, cls: Any) -> bool:
     return not (await client.list(cls)).items
 
 
-async def test_claims_expand_only_if_their_storage_class_allows_it(
-    client: Client, driver: HostPath, until: Until
-) -> None:
+async def test_claims_expand_only_if_their_storage_class_allows_it(client: Client, driver: HostPath) -> None:
     await client.create(StorageClass(metadata={"name": "rigid"}, provisioner=claims.NO_PROVISIONER))
     body = {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/v"}}
     head = {"apiVersion": "v1", "metadata": {"name": "disk"}}
@@ -229,7 +228,7 @@ async def test_claims_expand_only_if_their_storage_class_allows_it(
     async def bound() -> bool:
         return (await client.get(core.PersistentVolumeClaim, "disk", "default")).status.phase == "Bound"
 
-    await until(bound)
+    await until_async(bound, retry_on=errors.NotFound)
     request = {"spec": {"resources": {"requests": {"storage": "3Gi"}}}}
     with pytest.raises(errors.Forbidden, match="the storageclass that provisions the pvc must support resize"):
         await client.patch(core.PersistentVolumeClaim, "disk", request, namespace="default")

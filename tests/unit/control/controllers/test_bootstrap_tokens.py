@@ -2,9 +2,9 @@
 
 import asyncio
 import time
-from typing import Any
 
 import pytest
+from waiting import until_async
 
 from control.api.security import jointokens
 from control.client import Client, errors
@@ -48,7 +48,7 @@ def test_a_secret_is_valid_for_a_time_and_a_usage() -> None:
     assert jointokens.groups_of(secret) == ("system:bootstrappers", "system:bootstrappers:edge")
 
 
-async def test_signatures_follow_the_tokens(client: Client, until: Any) -> None:
+async def test_signatures_follow_the_tokens(client: Client) -> None:
     info = core.ConfigMap(metadata={"name": "cluster-info", "namespace": "kube-public"}, data={"kubeconfig": "{}"})
     await client.create(info)
     env = Environment(client)
@@ -64,9 +64,9 @@ async def test_signatures_follow_the_tokens(client: Client, until: Any) -> None:
             expected = {f"jws-kubeconfig-{token.id}": jointokens.sign("{}", token) for token in tokens}
             return data == {"kubeconfig": "{}", **expected}
 
-        await until(lambda: signed(TOKEN, expiring))
+        await until_async(lambda: signed(TOKEN, expiring), retry_on=errors.NotFound)
         await client.update(jointokens.to_secret(expiring, int(time.time()) + 1))
-        await until(lambda: signed(TOKEN))
+        await until_async(lambda: signed(TOKEN), retry_on=errors.NotFound)
         with pytest.raises(errors.NotFound):
             await client.get(core.Secret, f"bootstrap-token-{expiring.id}", "kube-system")
         for task in running:

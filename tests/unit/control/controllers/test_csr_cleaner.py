@@ -2,11 +2,12 @@
 
 import asyncio
 import time
-from typing import Any
 
+from control.client.errors import NotFound
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from waiting import until_async
 
 from control.client import Client
 from control.controllers.auth.csr_cleaner import CSRCleanerController, expires_at
@@ -21,7 +22,7 @@ def test_a_pending_request_expires_after_a_day_and_a_decided_one_after_an_hour()
     assert expires_at(request) == 5000 + 3600
 
 
-async def test_finished_requests_are_deleted(client: Client, until: Any) -> None:
+async def test_finished_requests_are_deleted(client: Client) -> None:
     csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
     pem = csr.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
     spec = {"request": pem, "signerName": "example.com/ours", "usages": ["client auth"]}
@@ -38,6 +39,6 @@ async def test_finished_requests_are_deleted(client: Client, until: Any) -> None
         async def only_pending_left() -> bool:
             return [item.metadata.name for item in (await client.list(CertificateSigningRequest)).items] == ["open"]
 
-        await until(only_pending_left)
+        await until_async(only_pending_left, retry_on=NotFound)
         for task in running:
             task.cancel()

@@ -1,9 +1,11 @@
-"""The garbage collector on a real apiserver and etcd: which dependents are deleted with their owners."""
+"""The garbage collector on a real API server: which dependents are deleted with their owners."""
 
 from typing import Any
 
 import pytest
-from controlledpods import Until, exactly, no_pods
+from control.client.errors import NotFound
+from controlledpods import exactly, no_pods
+from waiting import until_async
 
 from control.api import meta
 from control.client import Client
@@ -15,19 +17,17 @@ from protos.k8s import policy_v1_pb2 as policy
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 
-async def test_foreground_deletion_waits_for_the_pods(
-    client: Client, controllers: Environment, rc: Any, until: Until
-) -> None:
+async def test_foreground_deletion_waits_for_the_pods(client: Client, controllers: Environment, rc: Any) -> None:
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    await until(lambda: exactly(client, 3))
+    await until_async(lambda: exactly(client, 3), retry_on=NotFound)
     await client.delete(core.ReplicationController, "web", "default", propagation="Foreground")
 
     async def all_gone() -> bool:
         owners = (await client.list(core.ReplicationController, "default")).items
         return not owners and await no_pods(client)
 
-    await until(all_gone)
+    await until_async(all_gone, retry_on=NotFound)
 
 
 def config_map(name: str, *owners: dict[str, Any]) -> core.ConfigMap:
@@ -35,9 +35,7 @@ def config_map(name: str, *owners: dict[str, Any]) -> core.ConfigMap:
     return core.ConfigMap(metadata={"name": name, "namespace": "default", "ownerReferences": references})
 
 
-async def test_an_owner_of_a_kind_that_is_not_served_counts_as_alive(
-    client: Client, controllers: Environment, until: Until
-) -> None:
+async def test_an_owner_of_a_kind_that_is_not_served_counts_as_alive(client: Client, controllers: Environment) -> None:
     widget = {"apiVersion": "example.com/v1", "kind": "Widget", "name": "w", "uid": "u1"}
     await client.create(config_map("a-kept", widget))
     await client.create(config_map("b-gone", {"name": "never", "uid": "u2"}))
@@ -45,7 +43,7 @@ async def test_an_owner_of_a_kind_that_is_not_served_counts_as_alive(
     async def collected() -> bool:
         return [item.metadata.name for item in (await client.list(core.ConfigMap, "default")).items] == ["a-kept"]
 
-    await until(collected)
+    await until_async(collected, retry_on=NotFound)
 
 
 async def test_a_namespaced_owner_of_a_cluster_scoped_object_counts_as_alive(client: Client) -> None:
@@ -56,9 +54,7 @@ async def test_a_namespaced_owner_of_a_cluster_scoped_object_counts_as_alive(cli
     assert await collector._owner(owned, owned.metadata.ownerReferences[0]) is not None
 
 
-async def test_custom_objects_own_and_are_owned(
-    client: Client, controllers: Environment, make: Any, until: Until
-) -> None:
+async def test_custom_objects_own_and_are_owned(client: Client, controllers: Environment, make: Any) -> None:
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     spec = {
         "group": "example.com",
@@ -83,9 +79,9 @@ async def test_custom_objects_own_and_are_owned(
         remaining = [*(await client.list(type(thing))).items, *(await client.list(core.ConfigMap, "default")).items]
         return not remaining
 
-    await until(gone)
+    await until_async(gone, retry_on=NotFound)
     await client.delete(CustomResourceDefinition, "things.example.com")
-    await until(lambda: _is_gone(client, CustomResourceDefinition, "things.example.com"))
+    await until_async(lambda: _is_gone(client, CustomResourceDefinition, "things.example.com"), retry_on=NotFound)
 
 
 async def _is_gone(client: Client, cls: type[Any], name: str) -> bool:
@@ -94,7 +90,7 @@ async def _is_gone(client: Client, cls: type[Any], name: str) -> bool:
 
 @pytest.mark.parametrize("length", [1, 2, 3])
 async def test_an_ownership_cycle_is_deleted_and_does_not_block_the_collector(
-    client: Client, controllers: Environment, rc: Any, until: Until, length: int
+    client: Client, controllers: Environment, rc: Any, length: int
 ) -> None:
     cycle = [await client.create(config_map(f"c{number}")) for number in range(length)]
     for owned, owner in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
@@ -106,14 +102,14 @@ async def test_an_ownership_cycle_is_deleted_and_does_not_block_the_collector(
     async def all_gone() -> bool:
         return not (await client.list(core.ConfigMap, "default")).items
 
-    await until(all_gone)
+    await until_async(all_gone, retry_on=NotFound)
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    await until(lambda: exactly(client, 3))
+    await until_async(lambda: exactly(client, 3), retry_on=NotFound)
 
 
 async def test_a_budget_survives_controllers_that_control_each_other(
-    client: Client, controllers: Environment, make: Any, pod: Any, until: Until
+    client: Client, controllers: Environment, make: Any, pod: Any
 ) -> None:
     spec = {
         "replicas": 0,
@@ -150,11 +146,11 @@ async def test_a_budget_survives_controllers_that_control_each_other(
         budget = await client.get(policy.PodDisruptionBudget, "b", "default")
         return bool(budget.status.observedGeneration and budget.status.conditions)
 
-    await until(counted)
+    await until_async(counted, retry_on=NotFound)
 
 
 async def test_foreground_deletion_completes_when_its_last_dependent_has_another_owner(
-    client: Client, controllers: Environment, until: Until
+    client: Client, controllers: Environment
 ) -> None:
     owners = [await client.create(config_map(name)) for name in ("going", "staying")]
     references = [{"name": owner.metadata.name, "uid": owner.metadata.uid} for owner in owners]
@@ -166,4 +162,4 @@ async def test_foreground_deletion_completes_when_its_last_dependent_has_another
         owner_names = [reference.name for reference in remaining["shared"].metadata.ownerReferences]
         return sorted(remaining) == ["shared", "staying"] and owner_names == ["staying"]
 
-    await until(finalized)
+    await until_async(finalized, retry_on=NotFound)

@@ -2,7 +2,9 @@
 
 from typing import Any
 
+from control.client.errors import NotFound
 from gatewayapi import VERSION, crds, gateway, grant, listener, manifest, route, service, tls_secret
+from waiting import until_async
 
 from control.api.gateway import names
 from control.api.gateway.status import status_of
@@ -24,7 +26,7 @@ async def node_may_watch(client: Client, resource: str, namespace: str = "", nam
 
 
 async def test_gateway_lifecycle_from_crd_installation_to_removal(
-    client: Client, controllers: Environment, make: Any, until: Any
+    client: Client, controllers: Environment, make: Any
 ) -> None:
     async def get(kind: str, name: str) -> Any:
         return await client.get(message_type(VERSION, kind), name, "" if kind == "GatewayClass" else "default")
@@ -46,31 +48,31 @@ async def test_gateway_lifecycle_from_crd_installation_to_removal(
 
     for definition in crds():
         await client.create(make(definition))
-    await until(lambda: is_defined(client))
-    await until(lambda: has("GatewayClass", "knarr", "Accepted", "Accepted"))
+    await until_async(lambda: is_defined(client), retry_on=NotFound)
+    await until_async(lambda: has("GatewayClass", "knarr", "Accepted", "Accepted"), retry_on=NotFound)
 
     # A Service that happens to have the name is not taken over.
     await client.create(make(service("main-knarr")))
     await client.create(make(gateway(infrastructure={"labels": {"team": "shop"}})))
-    await until(lambda: has("Gateway", "main", "Programmed", "NoResources"))
+    await until_async(lambda: has("Gateway", "main", "Programmed", "NoResources"), retry_on=NotFound)
     await client.delete(core.Service, "main-knarr", "default")
-    await until(lambda: has("Gateway", "main", "Programmed", "Programmed"))
+    await until_async(lambda: has("Gateway", "main", "Programmed", "Programmed"), retry_on=NotFound)
     assert await services() == ["http-80 shop"]
     (address,) = status_of(await get("Gateway", "main"))["addresses"]
     assert address["value"].startswith("10.98.0.")
 
     await client.create(make(route("shop")))
-    await until(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "BackendNotFound"))
+    await until_async(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "BackendNotFound"), retry_on=NotFound)
     await client.create(make(service()))
-    await until(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "ResolvedRefs"))
+    await until_async(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "ResolvedRefs"), retry_on=NotFound)
 
     await client.create(make(tls_secret("kube-public/cert")))
     await patch({"listeners": [listener("https", 443, "kube-public/cert")], "infrastructure": None})
-    await until(lambda: services_are("https-443 None"))
-    await until(lambda: has("Gateway", "main", "Programmed", "Invalid"))
+    await until_async(lambda: services_are("https-443 None"), retry_on=NotFound)
+    await until_async(lambda: has("Gateway", "main", "Programmed", "Invalid"), retry_on=NotFound)
     assert not await node_may_watch(client, "secrets", "kube-public", "cert")
     await client.create(make(grant("kube-public", "Gateway", "Secret")))
-    await until(lambda: has("Gateway", "main", "Programmed", "Programmed"))
+    await until_async(lambda: has("Gateway", "main", "Programmed", "Programmed"), retry_on=NotFound)
     assert status_of(await get("Gateway", "main"))["addresses"] == [address]
     assert await node_may_watch(client, "secrets", "kube-public", "cert")
     assert await node_may_watch(client, names.GATEWAYS)
@@ -79,16 +81,16 @@ async def test_gateway_lifecycle_from_crd_installation_to_removal(
 
     await client.create(make(manifest("GatewayClass", "other", controllerName="example.com/other")))
     await patch({"gatewayClassName": "other"})
-    await until(services_are)
+    await until_async(services_are, retry_on=NotFound)
     assert not await node_may_watch(client, "secrets", "kube-public", "cert")
     assert status_of(await get("GatewayClass", "other")) == {}
 
     await patch({"gatewayClassName": "knarr"})
-    await until(services)
+    await until_async(services, retry_on=NotFound)
     for resource in names.RESOURCES:
         await client.delete(CustomResourceDefinition, resource)
-    await until(services_are)
-    await until(lambda: no_definitions(client))
+    await until_async(services_are, retry_on=NotFound)
+    await until_async(lambda: no_definitions(client), retry_on=NotFound)
 
 
 async def is_defined(client: Client) -> bool:

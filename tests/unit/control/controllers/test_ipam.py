@@ -2,7 +2,9 @@
 
 import asyncio
 from ipaddress import IPv4Network
-from typing import Any
+
+from control.client.errors import NotFound
+from waiting import until_async
 
 from control.client import Client
 from control.controllers.controller import Environment
@@ -23,7 +25,7 @@ def test_node_names_sort_naturally() -> None:
     assert sorted(["n-10", "n-2", "n"], key=natural_sort_key) == ["n", "n-2", "n-10"]
 
 
-async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> None:
+async def test_no_two_nodes_get_the_same_range(client: Client) -> None:
     await client.create(core.Node(metadata={"name": "old"}, spec={"podCIDR": "10.1.1.0/24"}))
     env = Environment(client)
     controller = NodeIPAMController(env, "10.1.0.0/22")
@@ -34,7 +36,7 @@ async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> No
         async def all_allocated() -> bool:
             return len([node for node in (await client.list(core.Node)).items if node.spec.podCIDR]) == 4
 
-        await until(all_allocated)
+        await until_async(all_allocated, retry_on=NotFound)
         cidrs = {node.spec.podCIDR for node in (await client.list(core.Node)).items}
         assert cidrs == {f"10.1.{number}.0/24" for number in range(4)}
         await client.create(core.Node(metadata={"name": "late"}))
@@ -43,12 +45,12 @@ async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> No
         async def replaced() -> bool:
             return (await client.get(core.Node, "late")).spec.podCIDR == "10.1.1.0/24"
 
-        await until(replaced)
+        await until_async(replaced, retry_on=NotFound)
         for task in running:
             task.cancel()
 
 
-async def test_the_range_of_a_deleted_node_is_reused_when_no_other_is_left(client: Client, until: Any) -> None:
+async def test_the_range_of_a_deleted_node_is_reused_when_no_other_is_left(client: Client) -> None:
     env = Environment(client)
     controller = NodeIPAMController(env, "10.1.0.0/22")
 
@@ -60,7 +62,7 @@ async def test_the_range_of_a_deleted_node_is_reused_when_no_other_is_left(clien
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         for _ in range(6):
             await client.create(core.Node(metadata={"name": "replaced"}))
-            await until(has_range)
+            await until_async(has_range, retry_on=NotFound)
             allocated.append((await client.get(core.Node, "replaced")).spec.podCIDR)
             await client.delete(core.Node, "replaced")
         for task in running:

@@ -1,4 +1,4 @@
-"""Jobs and CronJobs on a real apiserver and etcd; the test acts as the kubelet."""
+"""Jobs and CronJobs on a real API server; the test acts as the kubelet."""
 
 import asyncio
 import contextlib
@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
+from control.client.errors import NotFound
+from waiting import until_async
 
 from control.api import meta
 from control.client import Client
@@ -50,9 +52,7 @@ async def finish_pods(client: Client, phase: str, delete: bool = False) -> None:
                 await client.delete(core.Pod, pod.metadata.name, "default")
 
 
-async def test_a_job_counts_deleted_pods_and_leaves_none_behind(
-    client: Client, clock: list[float], make: Any, until: Until
-) -> None:
+async def test_a_job_counts_deleted_pods_and_leaves_none_behind(client: Client, clock: list[float], make: Any) -> None:
     spec = {"completions": 3, "parallelism": 2, "ttlSecondsAfterFinished": 60, "template": {"spec": POD}}
     metadata = {"name": "pi", "namespace": "default"}
     await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
@@ -62,22 +62,22 @@ async def test_a_job_counts_deleted_pods_and_leaves_none_behind(
         job = await client.get(batch.Job, "pi", "default")
         return job if meta.condition_is(job.status.conditions, "Complete") else None
 
-    job = await until(complete)
+    job = await until_async(complete, retry_on=NotFound)
     assert (job.status.succeeded, job.status.failed, job.status.active) == (3, 0, 0)
 
     async def none_left(kind: type[Any] = core.Pod) -> bool:
         return not (await client.list(kind, "default")).items
 
-    await until(none_left)
+    await until_async(none_left, retry_on=NotFound)
     reasons = {event.reason for event in (await client.list(core.Event, "default")).items}
     assert {"SuccessfulCreate", "Completed"} <= reasons
     clock[0] = 61.0
     await client.patch(batch.Job, "pi", {"metadata": {"labels": {"look": "again"}}}, namespace="default")
-    await until(lambda: none_left(batch.Job))
+    await until_async(lambda: none_left(batch.Job), retry_on=NotFound)
 
 
 async def test_a_job_with_a_manual_selector_adopts_and_counts_pods(
-    client: Client, clock: list[float], make: Any, until: Until
+    client: Client, clock: list[float], make: Any
 ) -> None:
     labels = {"app": "old"}
     metadata = {"name": "before", "namespace": "default", "labels": labels}
@@ -96,15 +96,13 @@ async def test_a_job_with_a_manual_selector_adopts_and_counts_pods(
     async def complete() -> bool:
         return meta.condition_is((await client.get(batch.Job, "pi", "default")).status.conditions, "Complete")
 
-    await until(adopted)
+    await until_async(adopted, retry_on=NotFound)
     await finish_pods(client, "Succeeded")
-    await until(complete)
+    await until_async(complete, retry_on=NotFound)
     assert [pod.metadata.name for pod in (await client.list(core.Pod, "default")).items] == ["before"]
 
 
-async def test_a_pod_that_lost_its_owner_is_adopted_again(
-    client: Client, clock: list[float], make: Any, until: Until
-) -> None:
+async def test_a_pod_that_lost_its_owner_is_adopted_again(client: Client, clock: list[float], make: Any) -> None:
     spec, metadata = {"parallelism": 1, "template": {"spec": POD}}, {"name": "pi", "namespace": "default"}
     await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
 
@@ -112,22 +110,22 @@ async def test_a_pod_that_lost_its_owner_is_adopted_again(
         listed = (await client.list(core.Pod, "default")).items
         return [pod for pod in listed if bool(pod.metadata.ownerReferences) == owned]
 
-    (before,) = await until(pods)
+    (before,) = await until_async(pods, retry_on=NotFound)
     for _ in range(5):
         name = before.metadata.name
         await client.patch(core.Pod, name, {"metadata": {"ownerReferences": None}}, namespace="default")
-        (after,) = await until(pods)
+        (after,) = await until_async(pods, retry_on=NotFound)
         assert after.metadata.uid == before.metadata.uid
         await asyncio.sleep(0.1)
     (after,) = await pods()
     assert (after.metadata.uid, list(after.metadata.finalizers)) == (before.metadata.uid, [TRACKING])
     assert not meta.is_deleting(after)
     await client.patch(core.Pod, after.metadata.name, {"metadata": {"labels": None}}, namespace="default")
-    (released,) = await until(lambda: pods(owned=False))
+    (released,) = await until_async(lambda: pods(owned=False), retry_on=NotFound)
     assert released.metadata.uid == before.metadata.uid
 
 
-async def test_pods_are_deleted_with_their_job(client: Client, clock: list[float], make: Any, until: Until) -> None:
+async def test_pods_are_deleted_with_their_job(client: Client, clock: list[float], make: Any) -> None:
     for name, propagation in (("a", "Background"), ("b", "Foreground")):
         spec, metadata = {"template": {"spec": POD}}, {"name": name, "namespace": "default"}
         await client.create(make({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec}))
@@ -135,14 +133,12 @@ async def test_pods_are_deleted_with_their_job(client: Client, clock: list[float
         async def pods(number: int) -> bool:
             return len((await client.list(core.Pod, "default")).items) == number
 
-        await until(lambda: pods(1))
+        await until_async(lambda: pods(1), retry_on=NotFound)
         await client.delete(batch.Job, name, "default", propagation=propagation)
-        await until(lambda: pods(0))
+        await until_async(lambda: pods(0), retry_on=NotFound)
 
 
-async def test_a_cron_job_creates_a_job_on_schedule(
-    client: Client, clock: list[float], make: Any, until: Until
-) -> None:
+async def test_a_cron_job_creates_a_job_on_schedule(client: Client, clock: list[float], make: Any) -> None:
     half_an_hour_away = (int(time.time()) // 60 + 30) % 60
     spec = {"schedule": f"{half_an_hour_away} * * * *", "jobTemplate": {"spec": {"template": {"spec": POD}}}}
     metadata = {"name": "tick", "namespace": "default"}
@@ -155,13 +151,13 @@ async def test_a_cron_job_creates_a_job_on_schedule(
         status = (await client.get(batch.CronJob, "tick", "default")).status
         return status.HasField("lastScheduleTime") and status.HasField("lastSuccessfulTime") and not status.active
 
-    await until(ran)
+    await until_async(ran, retry_on=NotFound)
     (job,) = (await client.list(batch.Job, "default")).items
     assert job.metadata.name.startswith("tick-") and job.spec.completions == 1
 
 
 async def test_a_cron_job_reports_a_job_that_a_user_deleted_but_not_one_that_it_replaced(
-    client: Client, clock: list[float], make: Any, until: Until
+    client: Client, clock: list[float], make: Any
 ) -> None:
     schedule = f"{(int(time.time()) // 60 + 30) % 60} * * * *"
     spec = {"schedule": schedule, "concurrencyPolicy": "Replace", "jobTemplate": {"spec": {"template": {"spec": POD}}}}
@@ -175,7 +171,7 @@ async def test_a_cron_job_reports_a_job_that_a_user_deleted_but_not_one_that_it_
 
         clock[0] += 3600.0
         await client.patch(batch.CronJob, "tick", {"metadata": {"labels": {"after": previous}}}, namespace="default")
-        return str(await until(replaced))
+        return str(await until_async(replaced, retry_on=NotFound))
 
     async def missing() -> list[str]:
         events = (await client.list(core.Event, "default")).items
@@ -183,5 +179,5 @@ async def test_a_cron_job_reports_a_job_that_a_user_deleted_but_not_one_that_it_
 
     name = await next_job(await next_job("none"))
     await client.delete(batch.Job, name, "default", propagation="Background")
-    assert await until(missing) == [f"Active job went missing: {name}"]
+    assert await until_async(missing, retry_on=NotFound) == [f"Active job went missing: {name}"]
     assert not (await client.get(batch.CronJob, "tick", "default")).status.active

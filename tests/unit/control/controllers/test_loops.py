@@ -1,10 +1,11 @@
-"""Common controller behavior, the node controller and the scheduler, on a real apiserver and etcd."""
+"""Common controller behavior, the node controller and the scheduler, on a real API server."""
 
 import asyncio
 import contextlib
 from typing import Any
 
-from controlledpods import Until, write_status
+from controlledpods import write_status
+from waiting import until_async
 
 from control.api import meta
 from control.client import Client, errors
@@ -42,7 +43,7 @@ async def test_a_malformed_object_does_not_block_other_keys() -> None:
 
 
 async def test_pods_are_removed_from_unreachable_and_missing_nodes(
-    client: Client, controllers: Environment, pod: Any, until: Until
+    client: Client, controllers: Environment, pod: Any
 ) -> None:
     node = await client.create(core.Node(metadata={"name": "n1"}))
     meta.set_condition(node.status.conditions, "Ready", "True")
@@ -66,12 +67,10 @@ async def test_pods_are_removed_from_unreachable_and_missing_nodes(
         unknown = meta.condition_is(current.status.conditions, "Ready", "Unknown")
         return unknown and len(current.spec.taints) == 2 and meta.is_deleting(here) and "nowhere" not in names
 
-    await until(evicted)
+    await until_async(evicted, retry_on=errors.NotFound)
 
 
-async def test_scheduler_reports_why_a_pod_is_pending_and_binds_it_once_it_fits(
-    client: Client, pod: Any, until: Until
-) -> None:
+async def test_scheduler_reports_why_a_pod_is_pending_and_binds_it_once_it_fits(client: Client, pod: Any) -> None:
     scheduler = asyncio.create_task(Scheduler(client).run())
     try:
         fresh = pod("p1", on="", ready=False, phase="Pending")
@@ -84,13 +83,13 @@ async def test_scheduler_reports_why_a_pod_is_pending_and_binds_it_once_it_fits(
             events = (await client.list(core.Event, "default")).items
             return any(e.reason == "FailedScheduling" and e.message == text for e in events)
 
-        await until(lambda: has_event("no nodes available to schedule pods"))
+        await until_async(lambda: has_event("no nodes available to schedule pods"), retry_on=errors.NotFound)
         node = await client.create(core.Node(metadata={"name": "n1"}))
         for name, amount in (("cpu", "1"), ("memory", "1Gi"), ("pods", "10")):
             node.status.allocatable[name].string = amount
         meta.set_condition(node.status.conditions, "Ready", "True")
         await write_status(client, node)
-        await until(lambda: has_event("0/1 nodes are available: 1 Insufficient cpu."))
+        await until_async(lambda: has_event("0/1 nodes are available: 1 Insufficient cpu."), retry_on=errors.NotFound)
         condition = meta.find_condition((await client.get(core.Pod, "p1", "default")).status.conditions, "PodScheduled")
         assert condition is not None and condition.reason == "Unschedulable"
         node.status.allocatable["cpu"].string = "2"
@@ -99,14 +98,14 @@ async def test_scheduler_reports_why_a_pod_is_pending_and_binds_it_once_it_fits(
         async def scheduled() -> bool:
             return (await client.get(core.Pod, "p1", "default")).spec.nodeName == "n1"
 
-        await until(scheduled)
+        await until_async(scheduled, retry_on=errors.NotFound)
     finally:
         scheduler.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await scheduler
 
 
-async def test_equal_events_are_counted(client: Client, rc: Any, until: Until) -> None:
+async def test_equal_events_are_counted(client: Client, rc: Any) -> None:
     recorder = EventRecorder(client, "test", host="n1")
     sending = asyncio.create_task(recorder.run())
     for _ in range(3):
@@ -117,7 +116,7 @@ async def test_equal_events_are_counted(client: Client, rc: Any, until: Until) -
         return [(e.count, e.reason, e.source.host) for e in events] == [(3, "Testing", "n1")]
 
     try:
-        await until(counted)
+        await until_async(counted, retry_on=errors.NotFound)
     finally:
         sending.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -125,7 +124,7 @@ async def test_equal_events_are_counted(client: Client, rc: Any, until: Until) -
 
 
 async def test_rejected_pods_are_retried_without_a_status_update_each_time(
-    client: Client, controllers: Environment, rc: Any, until: Until
+    client: Client, controllers: Environment, rc: Any
 ) -> None:
     """A status update wakes the controller, which would then retry without backoff."""
     rc.metadata.ClearField("uid")
@@ -138,11 +137,13 @@ async def test_rejected_pods_are_retried_without_a_status_update_each_time(
         is_late = sum(event.count for event in events if event.reason == "FailedCreate") >= tries
         return is_late and stored.status.conditions and stored.status.conditions[0].message
 
-    assert await until(lambda: after(1)) == await until(lambda: after(6))
+    assert await until_async(lambda: after(1), retry_on=errors.NotFound) == await until_async(
+        lambda: after(6), retry_on=errors.NotFound
+    )
 
 
 async def test_the_out_of_service_taint_force_deletes_the_pods_of_a_dead_node(
-    client: Client, controllers: Environment, until: Until
+    client: Client, controllers: Environment
 ) -> None:
     await client.create(core.Node(metadata={"name": "dead"}))
     for name in ("before", "after"):
@@ -156,4 +157,4 @@ async def test_the_out_of_service_taint_force_deletes_the_pods_of_a_dead_node(
     async def freed() -> bool:
         return not (await client.list(core.Pod, "default")).items
 
-    await until(freed)
+    await until_async(freed, retry_on=errors.NotFound)

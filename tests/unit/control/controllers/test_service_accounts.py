@@ -1,7 +1,8 @@
 """Every namespace gets the service account and CA bundle that its pods need to call the API."""
 
 import asyncio
-from typing import Any
+
+from waiting import until_async
 
 from control.client import Client, errors
 from control.controllers.auth.service_accounts import AccountController
@@ -9,7 +10,7 @@ from control.controllers.controller import Environment
 from protos.k8s import core_v1_pb2 as core
 
 
-async def test_each_namespace_has_an_account_and_the_ca(client: Client, until: Any) -> None:
+async def test_each_namespace_has_an_account_and_the_ca(client: Client) -> None:
     async def trusts(namespace: str) -> bool:
         try:
             await client.get(core.ServiceAccount, "default", namespace)
@@ -23,9 +24,9 @@ async def test_each_namespace_has_an_account_and_the_ca(client: Client, until: A
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         await client.create(core.Namespace(metadata={"name": "new"}))
         for namespace in ("default", "new"):
-            await until(lambda at=namespace: trusts(at))
+            await until_async(lambda at=namespace: trusts(at), retry_on=errors.NotFound)
         await client.delete(core.ServiceAccount, "default", "new")
         await client.patch(core.ConfigMap, "kube-root-ca.crt", {"data": {"ca.crt": "other"}}, "new")
-        await until(lambda: trusts("new"))
+        await until_async(lambda: trusts("new"), retry_on=errors.NotFound)
         for task in running:
             task.cancel()

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from control.api import meta
 from control.api.codec import from_json
@@ -144,9 +145,7 @@ def pod_with(*names: str) -> core.Pod:
     return from_json({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
 
-async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(
-    client: Client, cluster: Path, until: Until
-) -> None:
+async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(client: Client, cluster: Path) -> None:
     created = await client.create(claim(uid=""))
     assert (created.spec.storageClassName, list(created.metadata.finalizers)) == ("standard", [claims.CLAIM_PROTECTION])
     await client.create(pod_with("data"))
@@ -155,7 +154,7 @@ async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(
         pod = await client.get(core.Pod, "web", "default")
         return pod if pod.spec.nodeName else None
 
-    assert (await until(placed)).spec.nodeName == "n1"
+    assert (await until_async(placed, retry_on=errors.NotFound)).spec.nodeName == "n1"
     bound = await client.get(core.PersistentVolumeClaim, "data", "default")
     directory = cluster / bound.spec.volumeName
     assert bound.status.phase == "Bound" and directory.is_dir()
@@ -170,30 +169,28 @@ async def test_a_claim_gets_a_directory_of_the_node_that_its_pod_runs_on(
         volumes = await client.list(core.PersistentVolume)
         return not volumes.items and not directory.exists()
 
-    await until(gone)
+    await until_async(gone, retry_on=errors.NotFound)
     with pytest.raises(errors.NotFound):
         await client.get(core.PersistentVolumeClaim, "data", "default")
 
 
-async def test_a_static_volume_is_retained_when_its_claim_is_deleted(
-    client: Client, cluster: Path, until: Until
-) -> None:
+async def test_a_static_volume_is_retained_when_its_claim_is_deleted(client: Client, cluster: Path) -> None:
     await client.create(volume("disk", "5Gi", storageClassName="manual"))
     await client.create(claim(uid="", storageClassName="manual"))
 
     async def phase(expected: str) -> bool:
         return (await client.get(core.PersistentVolume, "disk")).status.phase == expected
 
-    await until(lambda: phase("Bound"))
+    await until_async(lambda: phase("Bound"), retry_on=errors.NotFound)
     await client.delete(core.PersistentVolumeClaim, "data", "default")
-    await until(lambda: phase("Released"))
+    await until_async(lambda: phase("Released"), retry_on=errors.NotFound)
     await client.create(claim("next", uid="", storageClassName="manual"))
 
     async def has_event() -> bool:
         events = (await client.list(core.Event, "default")).items
         return any(event.involvedObject.name == "next" for event in events)
 
-    await until(has_event)
+    await until_async(has_event, retry_on=errors.NotFound)
     assert (await client.get(core.PersistentVolumeClaim, "next", "default")).status.phase == "Pending"
     await client.delete(core.PersistentVolume, "disk")
 
@@ -203,7 +200,7 @@ async def test_a_static_volume_is_retained_when_its_claim_is_deleted(
             return False
         return True
 
-    await until(gone)
+    await until_async(gone, retry_on=errors.NotFound)
 
 
 async def scheduled(client: Client, name: str) -> str:
@@ -215,10 +212,10 @@ async def has_warning(client: Client, text: str) -> bool:
     return any(event.type == "Warning" and text in event.message for event in events)
 
 
-async def test_a_clone_has_the_files_of_its_source(client: Client, cluster: Path, until: Until) -> None:
+async def test_a_clone_has_the_files_of_its_source(client: Client, cluster: Path) -> None:
     await client.create(claim(uid=""))
     await client.create(pod_with("data"))
-    await until(lambda: scheduled(client, "web"))
+    await until_async(lambda: scheduled(client, "web"), retry_on=errors.NotFound)
     source = cluster / (await client.get(core.PersistentVolumeClaim, "data", "default")).spec.volumeName
     (source / "db").mkdir(0o750)
     (source / "db/rows").write_text("1 2 3")
@@ -232,15 +229,15 @@ async def test_a_clone_has_the_files_of_its_source(client: Client, cluster: Path
     reader = pod_with("copy")
     reader.metadata.name = "reader"
     await client.create(reader)
-    await until(lambda: scheduled(client, "reader"))
+    await until_async(lambda: scheduled(client, "reader"), retry_on=errors.NotFound)
     copy = cluster / (await client.get(core.PersistentVolumeClaim, "copy", "default")).spec.volumeName
     assert copy != source and (copy / "db/rows").read_text() == "1 2 3" and (copy / "outside").readlink() == cluster
     assert (copy / "db/same").samefile(copy / "db/rows") and not (copy / "db/rows").samefile(source / "db/rows")
     assert [path.stat().st_mode & 0o777 for path in (copy, copy / "db")] == [0o777, 0o750]
-    await until(lambda: has_warning(client, "request at least 1Gi"))
+    await until_async(lambda: has_warning(client, "request at least 1Gi"), retry_on=errors.NotFound)
 
 
-async def test_other_data_sources_leave_a_claim_pending(client: Client, cluster: Path, until: Until) -> None:
+async def test_other_data_sources_leave_a_claim_pending(client: Client, cluster: Path) -> None:
     sources = {
         "snapshot": {"dataSource": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot"}},
         "backup": {"dataSource": {"apiGroup": "example.com", "kind": "Backup"}},
@@ -250,9 +247,11 @@ async def test_other_data_sources_leave_a_claim_pending(client: Client, cluster:
     for name, spec in sources.items():
         named = {field: {**source, "name": f"{name}-source"} for field, source in spec.items()}
         await client.create(claim(name, uid="", **named))
-        await until(lambda name=name: has_warning(client, f'"{name}-source"'))
+        await until_async(lambda name=name: has_warning(client, f'"{name}-source"'), retry_on=errors.NotFound)
     await client.create(pod_with("backup"))
-    await until(lambda: has_warning(client, 'persistentvolumeclaim "backup": data source Backup'))
+    await until_async(
+        lambda: has_warning(client, 'persistentvolumeclaim "backup": data source Backup'), retry_on=errors.NotFound
+    )
     assert not (await client.list(core.PersistentVolume)).items
 
     await client.delete(core.PersistentVolumeClaim, "backup", "default")  # a pod without a node does not protect it
@@ -260,21 +259,21 @@ async def test_other_data_sources_leave_a_claim_pending(client: Client, cluster:
     async def is_deleted() -> bool:
         return len((await client.list(core.PersistentVolumeClaim, "default")).items) == len(sources) - 1
 
-    await until(is_deleted)
+    await until_async(is_deleted, retry_on=errors.NotFound)
 
 
-async def test_an_ephemeral_volume_gets_a_claim_that_its_pod_owns(client: Client, cluster: Path, until: Until) -> None:
+async def test_an_ephemeral_volume_gets_a_claim_that_its_pod_owns(client: Client, cluster: Path) -> None:
     await client.create(claim("web-scratch", uid=""))
     pod = pod_with()
     template = pod.spec.volumes.add(name="scratch").volumeSource.ephemeral.volumeClaimTemplate
     template.spec.CopyFrom(claim().spec)
     template.metadata.labels["use"] = "scratch"
     pod = await client.create(pod)
-    await until(lambda: has_warning(client, "pod is not owner"))
+    await until_async(lambda: has_warning(client, "pod is not owner"), retry_on=errors.NotFound)
     assert not await scheduled(client, "web")
 
     await client.delete(core.PersistentVolumeClaim, "web-scratch", "default")
-    await until(lambda: scheduled(client, "web"))
+    await until_async(lambda: scheduled(client, "web"), retry_on=errors.NotFound)
     created = await client.get(core.PersistentVolumeClaim, "web-scratch", "default")
     assert created.metadata.ownerReferences[0].uid == pod.metadata.uid and created.metadata.labels["use"] == "scratch"
     assert (cluster / created.spec.volumeName).is_dir()

@@ -1,7 +1,9 @@
 """Addresses and pod CIDRs stay unique even when two controllers both act as leader."""
 
 import asyncio
-from typing import Any
+
+from control.client.errors import NotFound
+from waiting import until_async
 
 from control.client import Client
 from control.controllers.controller import Environment
@@ -16,7 +18,7 @@ def load_balancer(number: int) -> core.Service:
     return core.Service(metadata=metadata, spec={"type": "LoadBalancer", "ports": [{"port": 80 + number}]})
 
 
-async def test_no_address_or_range_is_allocated_twice(client: Client, until: Any) -> None:
+async def test_no_address_or_range_is_allocated_twice(client: Client) -> None:
     async def services() -> list[core.Service]:
         return [item for item in (await client.list(core.Service, "default")).items if item.spec.type == "LoadBalancer"]
 
@@ -35,7 +37,7 @@ async def test_no_address_or_range_is_allocated_twice(client: Client, until: Any
         async def all_have_address() -> bool:
             return all(ingress_ips(item) for item in await services())
 
-        await until(all_have_address)
+        await until_async(all_have_address, retry_on=NotFound)
         addresses = {address for item in await services() for address in ingress_ips(item)}
         assert addresses == {f"10.98.0.{number}" for number in range(1, 7)}
         claims = [item.metadata.name for item in (await client.list(IPAddress)).items]
@@ -44,7 +46,7 @@ async def test_no_address_or_range_is_allocated_twice(client: Client, until: Any
         async def all_have_range() -> bool:
             return all(node.spec.podCIDR for node in (await client.list(core.Node)).items)
 
-        await until(all_have_range)
+        await until_async(all_have_range, retry_on=NotFound)
         assert len({node.spec.podCIDR for node in (await client.list(core.Node)).items}) == 8
 
         await client.create(load_balancer(6))
@@ -55,6 +57,6 @@ async def test_no_address_or_range_is_allocated_twice(client: Client, until: Any
                 ingress_ips(await client.get(core.Service, "s6", namespace="default"))
             )
 
-        await until(replaced)
+        await until_async(replaced, retry_on=NotFound)
         for task in running:
             task.cancel()

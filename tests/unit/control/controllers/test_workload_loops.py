@@ -1,11 +1,12 @@
-"""Workload controllers on a real apiserver and etcd: creating, replacing and scaling pods."""
+"""Workload controllers on a real API server: creating, replacing and scaling pods."""
 
 import contextlib
 from collections.abc import Callable
 from typing import Any
 
 import pytest
-from controlledpods import Until, exactly, mark_running, no_pods, pods
+from controlledpods import exactly, mark_running, no_pods, pods
+from waiting import until_async
 
 from control.api import meta
 from control.client import Client, errors
@@ -17,30 +18,28 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
 
 
-async def test_replication_from_creation_to_cascade(
-    client: Client, controllers: Environment, rc: Any, until: Until
-) -> None:
+async def test_replication_from_creation_to_cascade(client: Client, controllers: Environment, rc: Any) -> None:
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    first = await until(lambda: exactly(client, 3))
+    first = await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
     assert all(pod.metadata.ownerReferences[0].name == "web" for pod in first)
     await client.delete(core.Pod, first[0].metadata.name, "default")
-    second = await until(lambda: exactly(client, 3))
+    second = await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
     assert first[0].metadata.name not in {pod.metadata.name for pod in second}
     for number, pod in enumerate(second):
         await mark_running(client, pod, f"10.0.0.{number + 1}")
-    await until(lambda: _status(client, ready=3))
+    await until_async(lambda: _status(client, ready=3), retry_on=errors.NotFound)
     await client.patch(core.ReplicationController, "web", {"spec": {"replicas": 1}}, namespace="default")
-    await until(lambda: exactly(client, 1))
-    await until(lambda: _status(client, ready=1, generation=2))
+    await until_async(lambda: exactly(client, 1), retry_on=errors.NotFound)
+    await until_async(lambda: _status(client, ready=1, generation=2), retry_on=errors.NotFound)
     reasons = {event.reason for event in (await client.list(core.Event, "default")).items}
     assert {"SuccessfulCreate", "SuccessfulDelete"} <= reasons
     await client.delete(core.ReplicationController, "web", "default")
-    await until(lambda: no_pods(client))
+    await until_async(lambda: no_pods(client), retry_on=errors.NotFound)
 
 
 async def test_an_autoscaler_scales_and_reports_its_conditions(
-    client: Client, controllers: Environment, rc: Any, make: Callable[[Any], Any], until: Until
+    client: Client, controllers: Environment, rc: Any, make: Callable[[Any], Any]
 ) -> None:
     target = {"apiVersion": "v1", "kind": "ReplicationController", "name": "web"}
     manifest = {"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"}}
@@ -52,18 +51,18 @@ async def test_an_autoscaler_scales_and_reports_its_conditions(
         condition = meta.find_condition(stored.status.conditions, type_)
         return stored if condition is not None and condition.reason == reason else None
 
-    await until(lambda: with_condition("AbleToScale", "FailedGetScale"))
+    await until_async(lambda: with_condition("AbleToScale", "FailedGetScale"), retry_on=errors.NotFound)
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    assert len(await until(lambda: exactly(client, 4))) == 4
-    current = await until(lambda: with_condition("ScalingActive", "FailedGetResourceMetric"))
+    assert len(await until_async(lambda: exactly(client, 4), retry_on=errors.NotFound)) == 4
+    current = await until_async(
+        lambda: with_condition("ScalingActive", "FailedGetResourceMetric"), retry_on=errors.NotFound
+    )
     assert (current.status.desiredReplicas, current.spec.metrics[0].resource.target.averageUtilization) == (4, 80)
     assert meta.condition_is(current.status.conditions, "AbleToScale")
 
 
-async def test_a_budget_allows_one_eviction_at_a_time(
-    client: Client, controllers: Environment, rc: Any, until: Until
-) -> None:
+async def test_a_budget_allows_one_eviction_at_a_time(client: Client, controllers: Environment, rc: Any) -> None:
     budget = policy.PodDisruptionBudget()
     budget.metadata.name, budget.metadata.namespace = "web", "default"
     budget.spec.selector.matchLabels["app"] = "web"
@@ -71,7 +70,7 @@ async def test_a_budget_allows_one_eviction_at_a_time(
     await client.create(budget)
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    first = await until(lambda: exactly(client, 3))
+    first = await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
     for number, pod in enumerate(first):
         await mark_running(client, pod, f"10.0.0.{number + 1}")
 
@@ -79,17 +78,17 @@ async def test_a_budget_allows_one_eviction_at_a_time(
         status = (await client.get(policy.PodDisruptionBudget, "web", "default")).status
         return (status.expectedPods, status.desiredHealthy, status.disruptionsAllowed) == (3, 2, number)
 
-    await until(lambda: allowed(1))
+    await until_async(lambda: allowed(1), retry_on=errors.NotFound)
     await client.evict("default", first[0].metadata.name)
     with pytest.raises(errors.TooManyRequests):
         await client.evict("default", first[1].metadata.name)
-    new = await until(lambda: exactly(client, 3))
+    new = await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
     await mark_running(client, next(pod for pod in new if not pod.status.podIP), "10.0.0.4")
-    await until(lambda: allowed(1))
+    await until_async(lambda: allowed(1), retry_on=errors.NotFound)
 
 
 async def test_a_pod_whose_creation_was_never_observed_is_recreated(
-    client: Client, controllers: Environment, rc: Any, until: Until, monkeypatch: pytest.MonkeyPatch
+    client: Client, controllers: Environment, rc: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for module in (expectations, pod_owner):
         monkeypatch.setattr(module, "TIMEOUT_S", 0.5)
@@ -104,7 +103,7 @@ async def test_a_pod_whose_creation_was_never_observed_is_recreated(
     monkeypatch.setattr(client, "create", losing)
     rc.metadata.ClearField("uid")
     await create(rc)
-    await until(lambda: exactly(client, 3))
+    await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
     assert lost
 
 
@@ -113,7 +112,7 @@ async def _status(client: Client, ready: int, generation: int = 1) -> bool:
     return (status.replicas, status.readyReplicas, status.observedGeneration) == (ready, ready, generation)
 
 
-async def test_replica_set_and_orphaning(client: Client, controllers: Environment, make: Any, until: Until) -> None:
+async def test_replica_set_and_orphaning(client: Client, controllers: Environment, make: Any) -> None:
     template = {"metadata": {"labels": {"app": "rs"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}}
     spec = {"replicas": 2, "selector": {"matchLabels": {"app": "rs"}}, "template": template}
     await client.create(
@@ -126,20 +125,18 @@ async def test_replica_set_and_orphaning(client: Client, controllers: Environmen
             }
         )
     )
-    created = await until(lambda: exactly(client, 2))
+    created = await until_async(lambda: exactly(client, 2), retry_on=errors.NotFound)
     await client.delete(apps.ReplicaSet, "rs", "default", propagation="Orphan")
 
     async def orphaned() -> bool:
         listed = await pods(client)
         return len(listed) == 2 and not any(pod.metadata.ownerReferences for pod in listed)
 
-    await until(orphaned)
+    await until_async(orphaned, retry_on=errors.NotFound)
     assert {p.metadata.name for p in await pods(client)} == {p.metadata.name for p in created}
 
 
-async def test_deployment_rolls_from_one_image_to_the_next(
-    client: Client, controllers: Environment, make: Any, until: Until
-) -> None:
+async def test_deployment_rolls_from_one_image_to_the_next(client: Client, controllers: Environment, make: Any) -> None:
     template = {"metadata": {"labels": {"app": "d"}}, "spec": {"containers": [{"name": "c", "image": "app:1"}]}}
     spec = {"replicas": 2, "selector": {"matchLabels": {"app": "d"}}, "template": template}
     metadata = {"name": "d", "namespace": "default"}
@@ -154,20 +151,20 @@ async def test_deployment_rolls_from_one_image_to_the_next(
         status = deployment.status
         return images == {image} and status.updatedReplicas == status.replicas == status.availableReplicas == 2
 
-    await until(lambda: rolled("app:1"))
+    await until_async(lambda: rolled("app:1"), retry_on=errors.NotFound)
     containers = [{"name": "c", "image": "app:2"}]
     await client.patch(
         apps.Deployment, "d", {"spec": {"template": {"spec": {"containers": containers}}}}, namespace="default"
     )
-    await until(lambda: rolled("app:2"))
+    await until_async(lambda: rolled("app:2"), retry_on=errors.NotFound)
     sets = (await client.list(apps.ReplicaSet, "default")).items
     assert sorted(rs.metadata.annotations["deployment.kubernetes.io/revision"] for rs in sets) == ["1", "2"]
     await client.delete(apps.Deployment, "d", "default")
-    await until(lambda: no_pods(client))
+    await until_async(lambda: no_pods(client), retry_on=errors.NotFound)
 
 
 async def test_a_recreated_deployment_adopts_orphaned_replica_sets(
-    client: Client, controllers: Environment, make: Any, until: Until
+    client: Client, controllers: Environment, make: Any
 ) -> None:
     """After ``delete --cascade=orphan``, recreating the deployment keeps its pods running."""
     template = {"metadata": {"labels": {"app": "d"}}, "spec": {"containers": [{"name": "c", "image": "app:1"}]}}
@@ -182,11 +179,11 @@ async def test_a_recreated_deployment_adopts_orphaned_replica_sets(
         return sets if all(meta.is_controlled_by(rs, recreated) for rs in sets) else None
 
     await client.create(make({**manifest, "spec": spec}))
-    before = await until(lambda: exactly(client, 2))
+    before = await until_async(lambda: exactly(client, 2), retry_on=errors.NotFound)
     await client.delete(apps.Deployment, "d", "default", propagation="Orphan")
-    await until(gone)
+    await until_async(gone, retry_on=errors.NotFound)
     recreated = await client.create(make({**manifest, "spec": spec}))
-    assert len(await until(adopted)) == 1
+    assert len(await until_async(adopted, retry_on=errors.NotFound)) == 1
     assert {p.metadata.uid for p in await pods(client)} == {p.metadata.uid for p in before}
 
 
@@ -212,7 +209,7 @@ async def play_kubelet(client: Client) -> dict[str, str]:
 
 
 async def test_a_stateful_set_rolls_out_and_its_successor_adopts_its_orphans(
-    client: Client, controllers: Environment, make: Any, until: Until
+    client: Client, controllers: Environment, make: Any
 ) -> None:
     claim_spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     claims = [{"metadata": {"name": "data"}, "spec": claim_spec}]
@@ -225,21 +222,21 @@ async def test_a_stateful_set_rolls_out_and_its_successor_adopts_its_orphans(
         done = status.currentRevision == status.updateRevision and status.updatedReplicas == status.readyReplicas == 2
         return done and images == {"s-0": image, "s-1": image}
 
-    await until(lambda: rolled("app:1"))
+    await until_async(lambda: rolled("app:1"), retry_on=errors.NotFound)
     containers = [{"name": "c", "image": "app:2"}]
     patch = {"spec": {"template": {"spec": {"containers": containers}}}}
     await client.patch(apps.StatefulSet, "s", patch, namespace="default")
-    await until(lambda: rolled("app:2"))
+    await until_async(lambda: rolled("app:2"), retry_on=errors.NotFound)
     uids = {pod.metadata.uid for pod in await pods(client)}
     await client.delete(apps.StatefulSet, "s", "default", propagation="Orphan")
 
     async def gone() -> bool:
         return not (await client.list(apps.StatefulSet, "default")).items
 
-    await until(gone)
+    await until_async(gone, retry_on=errors.NotFound)
     owner.spec.template.spec.containers[0].image = "app:2"
     await client.create(owner)
-    await until(lambda: rolled("app:2"))
+    await until_async(lambda: rolled("app:2"), retry_on=errors.NotFound)
     assert {pod.metadata.uid for pod in await pods(client)} == uids
     revisions = (await client.list(apps.ControllerRevision, "default")).items
     assert sorted(revision.revision for revision in revisions) == [1, 2]
@@ -248,7 +245,7 @@ async def test_a_stateful_set_rolls_out_and_its_successor_adopts_its_orphans(
 
 
 async def test_a_daemon_set_follows_the_nodes_and_its_template(
-    client: Client, controllers: Environment, make: Any, until: Until
+    client: Client, controllers: Environment, make: Any
 ) -> None:
     for name in ("n1", "n2"):
         await client.create(core.Node(metadata={"name": name}))
@@ -259,10 +256,10 @@ async def test_a_daemon_set_follows_the_nodes_and_its_template(
         status = (await client.get(apps.DaemonSet, "s", "default")).status
         return list(images.values()) == [image] * number and status.numberAvailable == number
 
-    await until(lambda: rolled("app:1", 2))
+    await until_async(lambda: rolled("app:1", 2), retry_on=errors.NotFound)
     containers = [{"name": "c", "image": "app:2"}]
     patch = {"spec": {"template": {"spec": {"containers": containers}}}}
     await client.patch(apps.DaemonSet, "s", patch, namespace="default")
-    await until(lambda: rolled("app:2", 2))
+    await until_async(lambda: rolled("app:2", 2), retry_on=errors.NotFound)
     await client.delete(core.Node, "n2")
-    await until(lambda: rolled("app:2", 1))
+    await until_async(lambda: rolled("app:2", 1), retry_on=errors.NotFound)

@@ -54,7 +54,7 @@ def test_a_certificate_names_user_and_groups() -> None:
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from protos.k8s import core_v1_pb2 as core
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 def write(directory: Path, age: datetime.timedelta) -> NodeCertificate:

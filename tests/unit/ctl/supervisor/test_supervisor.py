@@ -5,14 +5,13 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 from claims import free_port
 from smallcomponents import SETTINGS, kill, server
+from waiting import until
 
 from ctl.admin import service
 from ctl.local.host import processes, supervisor_client
@@ -34,14 +33,6 @@ def layout(layout: Layout) -> Layout:
 
 def sleeper(name: str, script: str = "import time; time.sleep(60)") -> Component:
     return Component(name, [sys.executable, "-c", script, name, f"--of={os.getpid()}"], "127.0.0.1:1", Probe.HTTP)
-
-
-def until(check: Callable[[], Any], what: str, deadline_s: float = 30) -> Any:
-    deadline = time.monotonic() + deadline_s
-    while not (result := check()):
-        assert time.monotonic() < deadline, f"not within {deadline_s} s: {what}"
-        time.sleep(0.02)
-    return result
 
 
 def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -> processes.Process:

@@ -1,10 +1,10 @@
 """Nodes that replicate, fail over, catch up and restart."""
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from raftstore.errors import StorageError
 from raftstore.raft.message import MsgSnap
@@ -25,13 +25,6 @@ def put(value: Any) -> Command:
 async def a_follower(cluster: Any) -> Replica:
     leader = await cluster.leader()
     return next(node for node in cluster.nodes.values() if node is not leader)
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    """Poll for a condition that has no event."""
-    async with asyncio.timeout(30):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
 
 
 async def test_every_node_reads_what_the_leader_wrote(cluster: Any) -> None:
@@ -90,11 +83,11 @@ async def test_a_node_that_is_far_behind_gets_a_snapshot(cluster: Any, monkeypat
         await leader.write(put([n, "x" * 1000]))
     others = [cluster.nodes[name] for name in cluster.names if name != away]
     # Every possible leader must have compacted the entries that the node lacks.
-    await until(lambda: all(node._core.log.first_index > known + 1 for node in others))
+    await until_async(lambda: all(node._core.log.first_index > known + 1 for node in others))
     await cluster.start(away)
     assert await cluster.nodes[away].read("x") == [49, "x" * 1000]
     # A read may be served as soon as the snapshot is installed, before the log on disk has been reset.
-    await until(lambda: cluster.nodes[away]._files._generation == 1)
+    await until_async(lambda: cluster.nodes[away]._files._generation == 1)
     await cluster.stop(away)
     await cluster.start(away)
     assert await cluster.nodes[away].read("x") == [49, "x" * 1000]
@@ -122,8 +115,8 @@ async def test_a_snapshot_arrives_while_another_is_installed(addresses: Any, set
     async with node._checkpoint_lock:  # the first has to wait
         for snapshot, values in arriving:
             node._receive(MsgSnap(node.id, 1, 9, snapshot), values)
-            await until(lambda: node._core._under_way)
-    await until(lambda: node._applied == (20, 9))
+            await until_async(lambda: node._core._under_way)
+    await until_async(lambda: node._applied == (20, 9))
     assert node.state_machine.get("x") == 20
     node.stop()
     await node.stopped()

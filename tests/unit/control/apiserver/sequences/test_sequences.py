@@ -136,7 +136,7 @@ async def outcomes(http: aiohttp.ClientSession, topic: str) -> list[dict[str, An
 
 @pytest.fixture
 def store_kind() -> str:
-    return "etcd"
+    return "raftstore"
 
 
 @pytest.mark.parametrize("topic", TOPICS)

@@ -16,7 +16,7 @@ def way(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def store_kind(way: str) -> str:
-    return "etcd" if way == "HTTP" else way
+    return "raftstore" if way == "HTTP" else way
 
 
 @pytest.fixture
