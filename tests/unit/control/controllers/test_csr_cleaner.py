@@ -3,13 +3,12 @@
 import asyncio
 import time
 
-from control.client.errors import NotFound
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from waiting import until_async
 
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.auth.csr_cleaner import CSRCleanerController, expires_at
 from control.controllers.controller import Environment
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
@@ -39,6 +38,6 @@ async def test_finished_requests_are_deleted(client: Client) -> None:
         async def only_pending_left() -> bool:
             return [item.metadata.name for item in (await client.list(CertificateSigningRequest)).items] == ["open"]
 
-        await until_async(only_pending_left, retry_on=NotFound)
+        await until_async(only_pending_left, retry_on=errors.NotFound)
         for task in running:
             task.cancel()

@@ -3,12 +3,11 @@
 from typing import Any
 
 import pytest
-from control.client.errors import NotFound
 from controlledpods import exactly, no_pods
 from waiting import until_async
 
 from control.api import meta
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.cleanup.garbage_collector import GarbageCollector
 from control.controllers.controller import Environment
 from protos.k8s import apps_v1_pb2 as apps
@@ -20,14 +19,14 @@ from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 async def test_foreground_deletion_waits_for_the_pods(client: Client, controllers: Environment, rc: Any) -> None:
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    await until_async(lambda: exactly(client, 3), retry_on=NotFound)
+    await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
     await client.delete(core.ReplicationController, "web", "default", propagation="Foreground")
 
     async def all_gone() -> bool:
         owners = (await client.list(core.ReplicationController, "default")).items
         return not owners and await no_pods(client)
 
-    await until_async(all_gone, retry_on=NotFound)
+    await until_async(all_gone, retry_on=errors.NotFound)
 
 
 def config_map(name: str, *owners: dict[str, Any]) -> core.ConfigMap:
@@ -43,7 +42,7 @@ async def test_an_owner_of_a_kind_that_is_not_served_counts_as_alive(client: Cli
     async def collected() -> bool:
         return [item.metadata.name for item in (await client.list(core.ConfigMap, "default")).items] == ["a-kept"]
 
-    await until_async(collected, retry_on=NotFound)
+    await until_async(collected, retry_on=errors.NotFound)
 
 
 async def test_a_namespaced_owner_of_a_cluster_scoped_object_counts_as_alive(client: Client) -> None:
@@ -79,9 +78,11 @@ async def test_custom_objects_own_and_are_owned(client: Client, controllers: Env
         remaining = [*(await client.list(type(thing))).items, *(await client.list(core.ConfigMap, "default")).items]
         return not remaining
 
-    await until_async(gone, retry_on=NotFound)
+    await until_async(gone, retry_on=errors.NotFound)
     await client.delete(CustomResourceDefinition, "things.example.com")
-    await until_async(lambda: _is_gone(client, CustomResourceDefinition, "things.example.com"), retry_on=NotFound)
+    await until_async(
+        lambda: _is_gone(client, CustomResourceDefinition, "things.example.com"), retry_on=errors.NotFound
+    )
 
 
 async def _is_gone(client: Client, cls: type[Any], name: str) -> bool:
@@ -102,10 +103,10 @@ async def test_an_ownership_cycle_is_deleted_and_does_not_block_the_collector(
     async def all_gone() -> bool:
         return not (await client.list(core.ConfigMap, "default")).items
 
-    await until_async(all_gone, retry_on=NotFound)
+    await until_async(all_gone, retry_on=errors.NotFound)
     rc.metadata.ClearField("uid")
     await client.create(rc)
-    await until_async(lambda: exactly(client, 3), retry_on=NotFound)
+    await until_async(lambda: exactly(client, 3), retry_on=errors.NotFound)
 
 
 async def test_a_budget_survives_controllers_that_control_each_other(
@@ -146,7 +147,7 @@ async def test_a_budget_survives_controllers_that_control_each_other(
         budget = await client.get(policy.PodDisruptionBudget, "b", "default")
         return bool(budget.status.observedGeneration and budget.status.conditions)
 
-    await until_async(counted, retry_on=NotFound)
+    await until_async(counted, retry_on=errors.NotFound)
 
 
 async def test_foreground_deletion_completes_when_its_last_dependent_has_another_owner(
@@ -162,4 +163,4 @@ async def test_foreground_deletion_completes_when_its_last_dependent_has_another
         owner_names = [reference.name for reference in remaining["shared"].metadata.ownerReferences]
         return sorted(remaining) == ["shared", "staying"] and owner_names == ["staying"]
 
-    await until_async(finalized, retry_on=NotFound)
+    await until_async(finalized, retry_on=errors.NotFound)

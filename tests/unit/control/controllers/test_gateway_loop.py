@@ -2,14 +2,13 @@
 
 from typing import Any
 
-from control.client.errors import NotFound
 from gatewayapi import VERSION, crds, gateway, grant, listener, manifest, route, service, tls_secret
 from waiting import until_async
 
 from control.api.gateway import names
 from control.api.gateway.status import status_of
 from control.api.kinds import KNOWN, message_type
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.controller import Environment
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
@@ -48,31 +47,31 @@ async def test_gateway_lifecycle_from_crd_installation_to_removal(
 
     for definition in crds():
         await client.create(make(definition))
-    await until_async(lambda: is_defined(client), retry_on=NotFound)
-    await until_async(lambda: has("GatewayClass", "knarr", "Accepted", "Accepted"), retry_on=NotFound)
+    await until_async(lambda: is_defined(client), retry_on=errors.NotFound)
+    await until_async(lambda: has("GatewayClass", "knarr", "Accepted", "Accepted"), retry_on=errors.NotFound)
 
     # A Service that happens to have the name is not taken over.
     await client.create(make(service("main-knarr")))
     await client.create(make(gateway(infrastructure={"labels": {"team": "shop"}})))
-    await until_async(lambda: has("Gateway", "main", "Programmed", "NoResources"), retry_on=NotFound)
+    await until_async(lambda: has("Gateway", "main", "Programmed", "NoResources"), retry_on=errors.NotFound)
     await client.delete(core.Service, "main-knarr", "default")
-    await until_async(lambda: has("Gateway", "main", "Programmed", "Programmed"), retry_on=NotFound)
+    await until_async(lambda: has("Gateway", "main", "Programmed", "Programmed"), retry_on=errors.NotFound)
     assert await services() == ["http-80 shop"]
     (address,) = status_of(await get("Gateway", "main"))["addresses"]
     assert address["value"].startswith("10.98.0.")
 
     await client.create(make(route("shop")))
-    await until_async(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "BackendNotFound"), retry_on=NotFound)
+    await until_async(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "BackendNotFound"), retry_on=errors.NotFound)
     await client.create(make(service()))
-    await until_async(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "ResolvedRefs"), retry_on=NotFound)
+    await until_async(lambda: has("HTTPRoute", "shop", "ResolvedRefs", "ResolvedRefs"), retry_on=errors.NotFound)
 
     await client.create(make(tls_secret("kube-public/cert")))
     await patch({"listeners": [listener("https", 443, "kube-public/cert")], "infrastructure": None})
-    await until_async(lambda: services_are("https-443 None"), retry_on=NotFound)
-    await until_async(lambda: has("Gateway", "main", "Programmed", "Invalid"), retry_on=NotFound)
+    await until_async(lambda: services_are("https-443 None"), retry_on=errors.NotFound)
+    await until_async(lambda: has("Gateway", "main", "Programmed", "Invalid"), retry_on=errors.NotFound)
     assert not await node_may_watch(client, "secrets", "kube-public", "cert")
     await client.create(make(grant("kube-public", "Gateway", "Secret")))
-    await until_async(lambda: has("Gateway", "main", "Programmed", "Programmed"), retry_on=NotFound)
+    await until_async(lambda: has("Gateway", "main", "Programmed", "Programmed"), retry_on=errors.NotFound)
     assert status_of(await get("Gateway", "main"))["addresses"] == [address]
     assert await node_may_watch(client, "secrets", "kube-public", "cert")
     assert await node_may_watch(client, names.GATEWAYS)
@@ -81,16 +80,16 @@ async def test_gateway_lifecycle_from_crd_installation_to_removal(
 
     await client.create(make(manifest("GatewayClass", "other", controllerName="example.com/other")))
     await patch({"gatewayClassName": "other"})
-    await until_async(services_are, retry_on=NotFound)
+    await until_async(services_are, retry_on=errors.NotFound)
     assert not await node_may_watch(client, "secrets", "kube-public", "cert")
     assert status_of(await get("GatewayClass", "other")) == {}
 
     await patch({"gatewayClassName": "knarr"})
-    await until_async(services, retry_on=NotFound)
+    await until_async(services, retry_on=errors.NotFound)
     for resource in names.RESOURCES:
         await client.delete(CustomResourceDefinition, resource)
-    await until_async(services_are, retry_on=NotFound)
-    await until_async(lambda: no_definitions(client), retry_on=NotFound)
+    await until_async(services_are, retry_on=errors.NotFound)
+    await until_async(lambda: no_definitions(client), retry_on=errors.NotFound)
 
 
 async def is_defined(client: Client) -> bool:

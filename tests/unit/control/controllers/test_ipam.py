@@ -3,10 +3,9 @@
 import asyncio
 from ipaddress import IPv4Network
 
-from control.client.errors import NotFound
 from waiting import until_async
 
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.controller import Environment
 from control.controllers.nodes.ipam import NodeIPAMController, free_range, natural_sort_key
 from protos.k8s import core_v1_pb2 as core
@@ -36,7 +35,7 @@ async def test_no_two_nodes_get_the_same_range(client: Client) -> None:
         async def all_allocated() -> bool:
             return len([node for node in (await client.list(core.Node)).items if node.spec.podCIDR]) == 4
 
-        await until_async(all_allocated, retry_on=NotFound)
+        await until_async(all_allocated, retry_on=errors.NotFound)
         cidrs = {node.spec.podCIDR for node in (await client.list(core.Node)).items}
         assert cidrs == {f"10.1.{number}.0/24" for number in range(4)}
         await client.create(core.Node(metadata={"name": "late"}))
@@ -45,7 +44,7 @@ async def test_no_two_nodes_get_the_same_range(client: Client) -> None:
         async def replaced() -> bool:
             return (await client.get(core.Node, "late")).spec.podCIDR == "10.1.1.0/24"
 
-        await until_async(replaced, retry_on=NotFound)
+        await until_async(replaced, retry_on=errors.NotFound)
         for task in running:
             task.cancel()
 
@@ -62,7 +61,7 @@ async def test_the_range_of_a_deleted_node_is_reused_when_no_other_is_left(clien
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         for _ in range(6):
             await client.create(core.Node(metadata={"name": "replaced"}))
-            await until_async(has_range, retry_on=NotFound)
+            await until_async(has_range, retry_on=errors.NotFound)
             allocated.append((await client.get(core.Node, "replaced")).spec.podCIDR)
             await client.delete(core.Node, "replaced")
         for task in running:

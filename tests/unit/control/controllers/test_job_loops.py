@@ -7,11 +7,10 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
-from control.client.errors import NotFound
 from waiting import until_async
 
 from control.api import meta
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.cleanup.garbage_collector import GarbageCollector
 from control.controllers.controller import Environment
 from control.controllers.jobs.cronjob import CronJobController
@@ -62,18 +61,18 @@ async def test_a_job_counts_deleted_pods_and_leaves_none_behind(client: Client, 
         job = await client.get(batch.Job, "pi", "default")
         return job if meta.condition_is(job.status.conditions, "Complete") else None
 
-    job = await until_async(complete, retry_on=NotFound)
+    job = await until_async(complete, retry_on=errors.NotFound)
     assert (job.status.succeeded, job.status.failed, job.status.active) == (3, 0, 0)
 
     async def none_left(kind: type[Any] = core.Pod) -> bool:
         return not (await client.list(kind, "default")).items
 
-    await until_async(none_left, retry_on=NotFound)
+    await until_async(none_left, retry_on=errors.NotFound)
     reasons = {event.reason for event in (await client.list(core.Event, "default")).items}
     assert {"SuccessfulCreate", "Completed"} <= reasons
     clock[0] = 61.0
     await client.patch(batch.Job, "pi", {"metadata": {"labels": {"look": "again"}}}, namespace="default")
-    await until_async(lambda: none_left(batch.Job), retry_on=NotFound)
+    await until_async(lambda: none_left(batch.Job), retry_on=errors.NotFound)
 
 
 async def test_a_job_with_a_manual_selector_adopts_and_counts_pods(
@@ -96,9 +95,9 @@ async def test_a_job_with_a_manual_selector_adopts_and_counts_pods(
     async def complete() -> bool:
         return meta.condition_is((await client.get(batch.Job, "pi", "default")).status.conditions, "Complete")
 
-    await until_async(adopted, retry_on=NotFound)
+    await until_async(adopted, retry_on=errors.NotFound)
     await finish_pods(client, "Succeeded")
-    await until_async(complete, retry_on=NotFound)
+    await until_async(complete, retry_on=errors.NotFound)
     assert [pod.metadata.name for pod in (await client.list(core.Pod, "default")).items] == ["before"]
 
 
@@ -110,18 +109,18 @@ async def test_a_pod_that_lost_its_owner_is_adopted_again(client: Client, clock:
         listed = (await client.list(core.Pod, "default")).items
         return [pod for pod in listed if bool(pod.metadata.ownerReferences) == owned]
 
-    (before,) = await until_async(pods, retry_on=NotFound)
+    (before,) = await until_async(pods, retry_on=errors.NotFound)
     for _ in range(5):
         name = before.metadata.name
         await client.patch(core.Pod, name, {"metadata": {"ownerReferences": None}}, namespace="default")
-        (after,) = await until_async(pods, retry_on=NotFound)
+        (after,) = await until_async(pods, retry_on=errors.NotFound)
         assert after.metadata.uid == before.metadata.uid
         await asyncio.sleep(0.1)
     (after,) = await pods()
     assert (after.metadata.uid, list(after.metadata.finalizers)) == (before.metadata.uid, [TRACKING])
     assert not meta.is_deleting(after)
     await client.patch(core.Pod, after.metadata.name, {"metadata": {"labels": None}}, namespace="default")
-    (released,) = await until_async(lambda: pods(owned=False), retry_on=NotFound)
+    (released,) = await until_async(lambda: pods(owned=False), retry_on=errors.NotFound)
     assert released.metadata.uid == before.metadata.uid
 
 
@@ -133,9 +132,9 @@ async def test_pods_are_deleted_with_their_job(client: Client, clock: list[float
         async def pods(number: int) -> bool:
             return len((await client.list(core.Pod, "default")).items) == number
 
-        await until_async(lambda: pods(1), retry_on=NotFound)
+        await until_async(lambda: pods(1), retry_on=errors.NotFound)
         await client.delete(batch.Job, name, "default", propagation=propagation)
-        await until_async(lambda: pods(0), retry_on=NotFound)
+        await until_async(lambda: pods(0), retry_on=errors.NotFound)
 
 
 async def test_a_cron_job_creates_a_job_on_schedule(client: Client, clock: list[float], make: Any) -> None:
@@ -151,7 +150,7 @@ async def test_a_cron_job_creates_a_job_on_schedule(client: Client, clock: list[
         status = (await client.get(batch.CronJob, "tick", "default")).status
         return status.HasField("lastScheduleTime") and status.HasField("lastSuccessfulTime") and not status.active
 
-    await until_async(ran, retry_on=NotFound)
+    await until_async(ran, retry_on=errors.NotFound)
     (job,) = (await client.list(batch.Job, "default")).items
     assert job.metadata.name.startswith("tick-") and job.spec.completions == 1
 
@@ -171,7 +170,7 @@ async def test_a_cron_job_reports_a_job_that_a_user_deleted_but_not_one_that_it_
 
         clock[0] += 3600.0
         await client.patch(batch.CronJob, "tick", {"metadata": {"labels": {"after": previous}}}, namespace="default")
-        return str(await until_async(replaced, retry_on=NotFound))
+        return str(await until_async(replaced, retry_on=errors.NotFound))
 
     async def missing() -> list[str]:
         events = (await client.list(core.Event, "default")).items
@@ -179,5 +178,5 @@ async def test_a_cron_job_reports_a_job_that_a_user_deleted_but_not_one_that_it_
 
     name = await next_job(await next_job("none"))
     await client.delete(batch.Job, name, "default", propagation="Background")
-    assert await until_async(missing, retry_on=NotFound) == [f"Active job went missing: {name}"]
+    assert await until_async(missing, retry_on=errors.NotFound) == [f"Active job went missing: {name}"]
     assert not (await client.get(batch.CronJob, "tick", "default")).status.active

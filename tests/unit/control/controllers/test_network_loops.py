@@ -2,11 +2,10 @@
 
 from typing import Any
 
-from control.client.errors import NotFound
 from controlledpods import mark_running
 from waiting import until_async
 
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.controller import Environment
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import discovery_v1_pb2 as discovery
@@ -38,13 +37,13 @@ async def test_service_gets_endpoints_slices_and_address(
         ips = [a.ip for s in endpoints.subsets for a in s.addresses]
         return ips == ["10.0.0.7"] and [e.addresses[0] for s in slices for e in s.endpoints] == ["10.0.0.7"]
 
-    await until_async(listed, retry_on=NotFound)
+    await until_async(listed, retry_on=errors.NotFound)
 
     async def addressed() -> bool:
         status = (await client.get(core.Service, "web", "default")).status
         return [entry.ip for entry in status.loadBalancer.ingress] == ["10.98.0.1"]
 
-    await until_async(addressed, retry_on=NotFound)
+    await until_async(addressed, retry_on=errors.NotFound)
     assert await client.get(core.Service, "theirs", "default") == other_class, "a service of another class was changed"
     await client.delete(core.Service, "web", "default")
 
@@ -55,7 +54,7 @@ async def test_service_gets_endpoints_slices_and_address(
         names = [e.metadata.name for e in (await client.list(core.Endpoints, "default")).items]
         return "web" not in names and not slices
 
-    await until_async(gone, retry_on=NotFound)
+    await until_async(gone, retry_on=errors.NotFound)
 
 
 async def test_user_managed_endpoints_are_preserved_and_mirrored(
@@ -75,10 +74,10 @@ async def test_user_managed_endpoints_are_preserved_and_mirrored(
         slices = (await client.list(discovery.EndpointSlice, "default", label_selector=selector)).items
         return [e.addresses[0] for s in slices for e in s.endpoints] == [address]
 
-    await until_async(lambda: mirrored("192.0.2.1"), retry_on=NotFound)
+    await until_async(lambda: mirrored("192.0.2.1"), retry_on=errors.NotFound)
     patch = [{"op": "replace", "path": "/subsets/0/addresses/0/ip", "value": "192.0.2.2"}]
     await client.patch(core.Endpoints, "web", patch, namespace="default", patch_type="json")
-    await until_async(lambda: mirrored("192.0.2.2"), retry_on=NotFound)
+    await until_async(lambda: mirrored("192.0.2.2"), retry_on=errors.NotFound)
     assert await client.get(core.Endpoints, "alone", "default") == standalone
     await client.delete(core.Service, "web", "default")
 
@@ -87,7 +86,7 @@ async def test_user_managed_endpoints_are_preserved_and_mirrored(
         names = [item.metadata.name for item in (await client.list(core.Endpoints, "default")).items]
         return "web" not in names and "alone" in names and not [s for s in slices if s.metadata.name != "kubernetes"]
 
-    await until_async(cleaned_up, retry_on=NotFound)
+    await until_async(cleaned_up, retry_on=errors.NotFound)
 
 
 async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_untouched(
@@ -111,7 +110,7 @@ async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_unt
     await client.update_status(foreign)
 
     await create("ours", "knarr")
-    await until_async(lambda: addresses("ours"), retry_on=NotFound)
+    await until_async(lambda: addresses("ours"), retry_on=errors.NotFound)
     assert await addresses("foreign") == ["192.0.2.1"]
 
     async def is_warned(message: str) -> bool:
@@ -121,9 +120,11 @@ async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_unt
     ingress = await client.get(networking.Ingress, "ours", "default")
     ingress.spec.tls.add(hosts=["shop.test"], secretName="shop")
     await client.update(ingress)
-    await until_async(lambda: is_warned("Secret shop does not exist"), retry_on=NotFound)
+    await until_async(lambda: is_warned("Secret shop does not exist"), retry_on=errors.NotFound)
     await client.create(core.Secret(metadata={"name": "shop", "namespace": "default"}))
-    await until_async(lambda: is_warned("Secret shop has the type Opaque, not kubernetes.io/tls"), retry_on=NotFound)
+    await until_async(
+        lambda: is_warned("Secret shop has the type Opaque, not kubernetes.io/tls"), retry_on=errors.NotFound
+    )
 
     async def has_event(reason: str, text: str) -> bool:
         events = (await client.list(core.Event, "default")).items
@@ -132,5 +133,5 @@ async def test_an_ingress_gets_an_address_and_ingresses_of_other_classes_are_unt
     annotations = {"auth-type": "basic", "auth-secret": "users", "enable-cors": "true"}
     prefixed = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in annotations.items()}
     await client.patch(networking.Ingress, "ours", {"metadata": {"annotations": prefixed}}, namespace="default")
-    await until_async(lambda: has_event("NotServed", "Secret users does not exist"), retry_on=NotFound)
-    await until_async(lambda: has_event("UnsupportedAnnotation", "enable-cors"), retry_on=NotFound)
+    await until_async(lambda: has_event("NotServed", "Secret users does not exist"), retry_on=errors.NotFound)
+    await until_async(lambda: has_event("UnsupportedAnnotation", "enable-cors"), retry_on=errors.NotFound)

@@ -2,10 +2,9 @@
 
 import asyncio
 
-from control.client.errors import NotFound
 from waiting import until_async
 
-from control.client import Client
+from control.client import Client, errors
 from control.controllers.controller import Environment
 from control.controllers.network.load_balancer import ServiceLBController
 from control.controllers.nodes.ipam import NodeIPAMController
@@ -37,7 +36,7 @@ async def test_no_address_or_range_is_allocated_twice(client: Client) -> None:
         async def all_have_address() -> bool:
             return all(ingress_ips(item) for item in await services())
 
-        await until_async(all_have_address, retry_on=NotFound)
+        await until_async(all_have_address, retry_on=errors.NotFound)
         addresses = {address for item in await services() for address in ingress_ips(item)}
         assert addresses == {f"10.98.0.{number}" for number in range(1, 7)}
         claims = [item.metadata.name for item in (await client.list(IPAddress)).items]
@@ -46,7 +45,7 @@ async def test_no_address_or_range_is_allocated_twice(client: Client) -> None:
         async def all_have_range() -> bool:
             return all(node.spec.podCIDR for node in (await client.list(core.Node)).items)
 
-        await until_async(all_have_range, retry_on=NotFound)
+        await until_async(all_have_range, retry_on=errors.NotFound)
         assert len({node.spec.podCIDR for node in (await client.list(core.Node)).items}) == 8
 
         await client.create(load_balancer(6))
@@ -57,6 +56,6 @@ async def test_no_address_or_range_is_allocated_twice(client: Client) -> None:
                 ingress_ips(await client.get(core.Service, "s6", namespace="default"))
             )
 
-        await until_async(replaced, retry_on=NotFound)
+        await until_async(replaced, retry_on=errors.NotFound)
         for task in running:
             task.cancel()
