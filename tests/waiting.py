@@ -13,7 +13,14 @@ TIMEOUT_FACTOR = int(os.environ.get("KNARR_TEST_PATIENCE", "1"))
 Errors = type[BaseException] | tuple[type[BaseException], ...]
 
 
-def until(condition: Callable[[], Any], what: str = "", timeout_s: float = 60, *, retry_on: Errors = ()) -> Any:
+def until(
+    condition: Callable[[], Any],
+    what: str = "",
+    timeout_s: float = 60,
+    *,
+    retry_on: Errors = (),
+    max_delay_s: float = 0.3,
+) -> Any:
     """Call ``condition`` until its result is truthy, and return the result. Errors in ``retry_on`` count as falsy."""
     started = time.monotonic()
     while True:
@@ -22,7 +29,7 @@ def until(condition: Callable[[], Any], what: str = "", timeout_s: float = 60, *
                 return last
         except retry_on as error:
             last = error
-        time.sleep(_next_delay(started, timeout_s, what, last))
+        time.sleep(min(_next_delay(started, timeout_s, what, last), max_delay_s))
 
 
 async def until_async(
