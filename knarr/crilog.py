@@ -1,9 +1,15 @@
-"""Lines of container logs in CRI's format: ``<RFC 3339 time> <stdout|stderr> <P|F> <content>\\n``. Pure."""
+"""Parses and formats container logs in CRI's format: ``<RFC 3339 time> <stdout|stderr> <P|F> <content>\\n``. Pure.
 
-from collections.abc import Callable
-from dataclasses import dataclass
+The kubelet, the Docker engine and ``ctl cri logs`` share this module and ``logreader.py``.
+"""
+
+import re
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from datetime import datetime
 
 BLOCK = 64 << 10
+STREAMS = ("stdout", "stderr")
 
 
 @dataclass(frozen=True)
@@ -22,13 +28,68 @@ class Entry:
 
 
 def parse(line: bytes) -> Entry | None:
-    """One line without its newline; None if it is not in CRI format."""
-    parts = line.split(b" ", 3)
+    """Parse one line, with or without its newline. None if it is not in CRI format."""
+    parts = line.removesuffix(b"\n").split(b" ", 3)
     if len(parts) < 3 or parts[1] not in (b"stdout", b"stderr"):
         return None
     content = parts[3] if len(parts) == 4 else b""
     tags = parts[2].split(b":")
     return Entry(parts[0].decode(errors="replace"), parts[1].decode(), tags[0] == b"P", content)
+
+
+def stamp_ns(stamp: str) -> int:
+    """An entry's time in nanoseconds since the epoch; 0 if it cannot be parsed."""
+    try:
+        seconds = int(datetime.fromisoformat(stamp).replace(microsecond=0).timestamp())
+    except ValueError:
+        return 0
+    fraction = re.search(r"\.(\d{1,9})", stamp)  # datetime keeps only microseconds
+    return seconds * 10**9 + (int(fraction[1].ljust(9, "0")) if fraction else 0)
+
+
+@dataclass
+class Formatter:
+    """Filters the entries of one log and turns them into output. Pass it the entries in order."""
+
+    streams: Collection[str] = STREAMS
+    since_ns: int = 0
+    until_ns: int = 0
+    timestamps: bool = False
+    prefix: str = ""
+    """Text between the timestamp and the content."""
+    prefix_parts: bool = False
+    """Repeat timestamp and prefix before each part of a long line, as Docker does. Kubernetes prints them once."""
+    bytes_left: int | None = None
+    """How much more output is allowed; None means no limit."""
+    last_stamp: str = field(default="", init=False)
+    """The time of the last entry that passed the filters."""
+    _is_in_line: dict[str, bool] = field(default_factory=dict, init=False)
+
+    @property
+    def is_done(self) -> bool:
+        """Whether the output has reached its size limit."""
+        return self.bytes_left == 0
+
+    def format(self, entry: Entry | None) -> bytes:
+        """The output for an entry. It is empty if the entry is filtered out, or None as for a malformed line."""
+        if entry is None or self.is_done or not self._selects(entry):
+            return b""
+        text = entry.text
+        if self.prefix_parts or not self._is_in_line.get(entry.stream):
+            text = ((f"{entry.stamp} " if self.timestamps else "") + self.prefix).encode() + text
+        self.last_stamp, self._is_in_line[entry.stream] = entry.stamp, entry.partial
+        if self.bytes_left is not None:
+            text = text[: self.bytes_left]
+            self.bytes_left -= len(text)
+        return text
+
+    def _selects(self, entry: Entry) -> bool:
+        if entry.stream not in self.streams:
+            return False
+        if not (self.since_ns or self.until_ns):
+            return True
+        at_ns = stamp_ns(entry.stamp)
+        return self.since_ns <= at_ns <= (self.until_ns or at_ns)
 
 
 def tail_offset(read: Callable[[int, int], bytes], size: int, lines: int, parts: bool = False) -> int:

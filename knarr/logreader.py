@@ -1,86 +1,190 @@
-"""Read a container's log from its rotated files."""
+"""Reads the files of a container's log as one, also while the log is rotated.
 
+The reader opens all files at the start, so a later rotation cannot take one away. When it reaches the end of the newest
+and finds another file at the log's path, it opens the files that are newer than the one it has read. The caller says
+how rotated files are named: the runtime numbers them as Docker does, and the kubelet adds a time and compresses them.
+"""
+
+import gzip
 import os
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from itertools import count
+from itertools import pairwise
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Self, cast
 
-from knarr.crilog import parse, tail_offset
+from knarr.crilog import parse, stamp_ns, tail_offset
+
+RotatedFiles = Callable[[str, Iterable[str]], list[str]]
+"""Takes the name of a log and the names in its directory, and returns those of its rotated files, oldest first."""
+OPEN_ATTEMPTS = 5
+"""How often to open the files again if a rotation changes them meanwhile."""
+
+
+def numbered_files(log: str, names: Iterable[str]) -> list[str]:
+    """The files ``log.1``, ``log.2`` and so on among ``names``, oldest first. Pure."""
+    suffixes = [name.removeprefix(f"{log}.") for name in names if name.startswith(f"{log}.")]
+    return [f"{log}.{number}" for number in sorted(filter(str.isdecimal, suffixes), key=int, reverse=True)]
 
 
 class LogReader:
-    """Reads the complete lines of a log, also while it is rotated. Older files are ``path.1`` and so on."""
+    """Reads complete lines, file after file. Every call may block on the disk."""
 
-    def __init__(self, path: Path) -> None:
-        """Raises FileNotFoundError."""
-        self._path = path
-        self._file: BinaryIO = path.open("rb")
+    def __init__(self, path: Path, rotated_files: RotatedFiles = numbered_files) -> None:
+        """Open the log at its oldest line. Raises FileNotFoundError."""
+        self._path, self._rotated_files = path, rotated_files
+        self._files = deque(self._open_files())  # oldest first; the first one is being read
+        self._last_line = b""
+        if not self._files:
+            self._files.append(path.open("rb"))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
 
     def close(self) -> None:
-        """Close the file."""
-        self._file.close()
+        """Close all files."""
+        self._drop(len(self._files))
+
+    def skip_files_before(self, time_ns: int) -> None:
+        """Skip the files that cannot have entries of ``time_ns`` or later. Call this first."""
+        if time_ns:
+            self._drop(sum(0 < _first_ns(newer) <= time_ns for _, newer in pairwise(self._files)))
 
     def seek_tail(self, lines: int, parts: bool = False) -> None:
-        """Seek to the last ``lines`` lines of all files together; a negative number means all. ``parts``: each part of
-        a line counts."""
-        for number in count(1):
-            seen = self._seek_tail(lines, parts) if lines >= 0 else 0
-            if 0 <= lines <= seen or not self._switch_to(self._rotated_path(number)):
+        """Seek to the last ``lines`` lines; a negative number means all. ``parts``: each part of a line counts."""
+        if lines < 0:
+            return
+        for index in reversed(range(len(self._files))):
+            lines -= _seek_tail(self._files[index], lines, parts)
+            if not lines:
+                self._drop(index)
                 return
-            lines -= seen if lines >= 0 else 0
-
-    def _seek_tail(self, lines: int, parts: bool) -> int:
-        """Seek to the last ``lines`` lines of this file. Returns how many it has."""
-        fd = self._file.fileno()
-        start = tail_offset(lambda offset, length: os.pread(fd, length, offset), os.fstat(fd).st_size, lines, parts)
-        self._file.seek(0)
-        entries = (parse(line[:-1]) for line in self._complete_lines())
-        count = lines if start else sum(parts or not entry.partial for entry in entries if entry)
-        self._file.seek(start)
-        return count
 
     def lines(self) -> Iterator[bytes]:
-        """The complete lines since the last call."""
-        yield from self._complete_lines()
-        for path in self._newer_files():
-            yield from self._complete_lines()  # lines that were written before the rotation
-            if self._switch_to(path):
-                yield from self._complete_lines()
+        """Yield the complete lines since the last call, with their newlines."""
+        yield from self._read_open_files()
+        if self._is_rotated():
+            self._files.extend(self._open_newer_files())
+            yield from self._read_open_files()  # begins with the lines that were written just before the rotation
 
-    def _complete_lines(self) -> Iterator[bytes]:
-        """Yield the complete lines up to the current end of the file. Without this limit, a fast writer could keep the
-        reader here forever."""
-        remaining = os.fstat(self._file.fileno()).st_size - self._file.tell()
-        while remaining > 0 and (line := self._file.readline()):
-            if not line.endswith(b"\n"):  # the runtime is still writing it
-                self._file.seek(-len(line), os.SEEK_CUR)
+    def _read_open_files(self) -> Iterator[bytes]:
+        while True:
+            for line in _complete_lines(self._files[0]):
+                self._last_line = line
+                yield line
+            if len(self._files) == 1:
                 return
-            remaining -= len(line)
-            yield line
+            self._drop(1)
 
-    def _rotated_path(self, number: int) -> Path:
-        return self._path.with_name(f"{self._path.name}.{number}")
+    def _is_rotated(self) -> bool:
+        return self._path.exists() and not _is_at(self._files[-1], self._path)
 
-    def _newer_files(self) -> list[Path]:
-        """The files that are newer than the current one, the oldest first."""
-        paths = [self._path]
-        while paths[-1].exists() and not self._is_at(paths[-1]):
-            paths.append(self._rotated_path(len(paths)))
-        return paths[-2::-1]
+    def _open_newer_files(self) -> list[BinaryIO]:
+        """Open the files that follow the newest open one. A slow reader may have missed several rotations."""
+        files = self._open_files()
+        known = [index for index, file in enumerate(files) if _is_same_file(file, self._files[-1])]
+        if known:
+            newer = files[known[0] + 1 :]
+        else:  # it was removed or compressed, and so were all older files
+            last_ns = _time_ns(self._last_line)
+            newer = [file for file in files if not _is_compressed(file) or 0 < last_ns < _first_ns(file)]
+        _close(file for file in files if file not in newer)
+        return newer
 
-    def _is_at(self, path: Path) -> bool:
-        with suppress(FileNotFoundError):
-            return os.path.samestat(os.fstat(self._file.fileno()), path.stat())
-        return False
+    def _open_files(self) -> list[BinaryIO]:
+        """Open all files of the log, oldest first."""
+        files: list[BinaryIO] = []
+        for _ in range(OPEN_ATTEMPTS):
+            _close(files)
+            files, paths = [], self._paths()
+            # Newest first: a concurrent rotation then makes a file appear twice, instead of hiding it.
+            for path in reversed(paths):
+                with suppress(FileNotFoundError):
+                    file = cast(BinaryIO, gzip.open(path)) if path.suffix == ".gz" else path.open("rb")  # noqa: SIM115
+                    if any(_is_same_file(file, other) for other in files):
+                        file.close()
+                    else:
+                        files.insert(0, file)
+            if paths == self._paths() and len(files) == len(paths) and all(map(_is_at, files, paths)):
+                break
+        return files
 
-    def _switch_to(self, path: Path) -> bool:
-        """Continue at the beginning of another file, if it exists."""
+    def _paths(self) -> list[Path]:
+        """The paths of the log's files, oldest first. During a rotation, the log's own path is briefly missing."""
         try:
-            file = path.open("rb")
+            names = [path.name for path in self._path.parent.iterdir()]
         except FileNotFoundError:
-            return False
-        self._file.close()
-        self._file = file
-        return True
+            return []
+        current = [self._path] if self._path.name in names else []
+        return [*map(self._path.with_name, self._rotated_files(self._path.name, names)), *current]
+
+    def _drop(self, count: int) -> None:
+        for _ in range(count):
+            self._files.popleft().close()
+
+
+def _complete_lines(file: BinaryIO) -> Iterator[bytes]:
+    """Yield the complete lines up to the current end of the file. Without this limit, a fast writer could keep the
+    reader here forever."""
+    remaining = float("inf") if _is_compressed(file) else os.fstat(file.fileno()).st_size - file.tell()
+    while remaining > 0 and (line := file.readline()):
+        if not line.endswith(b"\n"):  # the runtime is still writing it
+            file.seek(-len(line), os.SEEK_CUR)
+            return
+        remaining -= len(line)
+        yield line
+
+
+def _seek_tail(file: BinaryIO, lines: int, parts: bool) -> int:
+    """Seek to the last ``lines`` lines of one file. Returns how many lines follow, at most ``lines``."""
+
+    def ends_line(line: bytes) -> bool:
+        entry = parse(line)
+        return entry is not None and (parts or not entry.partial)
+
+    fd, is_compressed = file.fileno(), _is_compressed(file)
+    if not is_compressed and (
+        offset := tail_offset(lambda at, length: os.pread(fd, length, at), os.fstat(fd).st_size, lines, parts)
+    ):
+        file.seek(offset)
+        return lines
+    count = sum(map(ends_line, _complete_lines(file)))
+    file.seek(0)
+    for _ in range(count - lines):
+        while (line := file.readline()) and not ends_line(line):
+            pass
+    return min(count, lines)
+
+
+def _first_ns(file: BinaryIO) -> int:
+    """The time of a file's first entry; 0 if it has none. Rewinds the file."""
+    line = file.readline()
+    file.seek(0)
+    return _time_ns(line)
+
+
+def _time_ns(line: bytes) -> int:
+    return stamp_ns(entry.stamp) if (entry := parse(line)) else 0
+
+
+def _is_compressed(file: BinaryIO) -> bool:
+    return isinstance(file, gzip.GzipFile)
+
+
+def _is_same_file(file: BinaryIO, other: BinaryIO) -> bool:
+    return os.path.sameopenfile(file.fileno(), other.fileno())
+
+
+def _is_at(file: BinaryIO, path: Path) -> bool:
+    with suppress(FileNotFoundError):
+        return os.path.samestat(os.fstat(file.fileno()), path.stat())
+    return False
+
+
+def _close(files: Iterable[BinaryIO]) -> None:
+    for file in files:
+        file.close()

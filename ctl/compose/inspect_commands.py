@@ -113,7 +113,7 @@ def logs(
     session: Session, names: Sequence[str], since: str, until: str, no_color: bool, no_log_prefix: bool, **query: Any
 ) -> None:
     """Print the logs of the services' containers."""
-    from ctl.lib.printing.log_format import parse_since
+    from ctl.lib.parsing.durations import parse_since
 
     query |= {"since": parse_since(since) or None, "until": parse_since(until) or None}
     printer = Logs(session.client, not no_log_prefix, not no_color, **query)

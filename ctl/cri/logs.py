@@ -1,6 +1,7 @@
 """``logs``: prints a container's log file, at the path that the runtime reports."""
 
 import asyncio
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,8 @@ from ctl.cri.group import cri
 from ctl.lib.console.terminal import write_all
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from ctl.lib.printing.log_format import Printer, parse_line, parse_since
+from ctl.lib.parsing.durations import parse_since
+from knarr.crilog import STREAMS, Formatter, parse
 from knarr.logreader import LogReader
 
 FOLLOW_S = 0.2
@@ -44,18 +46,23 @@ async def logs(
     """Fetch the logs of a container."""
     if reopen:
         await _reopen(cri, container_id)
-    printer = Printer(parse_since(since), stream or "", timestamps, limit_bytes)
+    formatter = Formatter(
+        streams=[stream] if stream else STREAMS,
+        since_ns=round(parse_since(since) * 10**6) * 1000,
+        timestamps=timestamps,
+        bytes_left=limit_bytes if limit_bytes >= 0 else None,
+    )
     path = _log_path((await status_of(cri, container_id)).status, previous)
     try:
         reader = LogReader(path)
     except FileNotFoundError:
         raise CtlError(f"{path} does not exist: the container has not started, or its log was removed") from None
     reader.seek_tail(tail)
-    _print(printer, reader)
-    while follow and printer.bytes_left and await _is_running(cri, container_id):
-        _print(printer, reader)
+    print_lines(formatter, reader.lines())
+    while follow and not formatter.is_done and await _is_running(cri, container_id):
+        print_lines(formatter, reader.lines())
         await asyncio.sleep(FOLLOW_S)
-    _print(printer, reader)
+    print_lines(formatter, reader.lines())
 
 
 async def _reopen(cri: Cri, container_id: str) -> None:
@@ -82,6 +89,9 @@ def _log_path(status: Any, previous: bool) -> Path:
     return path.with_name(f"{status.metadata.attempt - 1}{path.suffix}")
 
 
-def _print(printer: Printer, reader: LogReader) -> None:
-    for stream, text in printer.render(map(parse_line, reader.lines())):
-        write_all(1 if stream == "stdout" else 2, text)
+def print_lines(formatter: Formatter, lines: Iterable[bytes]) -> None:
+    """Write each line of a log file to the stream that it came from. Raises CtlError for a malformed line."""
+    for line in lines:
+        if (entry := parse(line)) is None:
+            raise CtlError(f"not a CRI log line: {line[:80]!r}")
+        write_all(1 if entry.stream == "stdout" else 2, formatter.format(entry))

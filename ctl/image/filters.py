@@ -7,7 +7,7 @@ from cri_runtime.images import docker_format
 from cri_runtime.images.errors import ImageInputError
 from ctl.client.images.client import pb
 from ctl.lib.errors import fail
-from ctl.lib.printing.log_format import parse_since
+from ctl.lib.parsing.durations import parse_since
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import Image

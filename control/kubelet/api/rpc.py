@@ -20,7 +20,7 @@ from control.kubelet.api.targets import TargetNotFound, TargetNotReady, worker_o
 from control.kubelet.cri.peer_images import NotShared, export_image
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.logs.logformat import Position
+from control.kubelet.logs.reader import Position
 from control.kubelet.node import apiservers
 from control.kubelet.probing.http import Http
 from control.relay import StreamFailed, deliver, remote_command

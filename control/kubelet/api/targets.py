@@ -8,8 +8,7 @@ from pathlib import Path
 from control.kubelet.decisions.cri_config import log_directory
 from control.kubelet.decisions.state import Container
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.logs.logformat import Position, Query
-from control.kubelet.logs.reader import read_log
+from control.kubelet.logs.reader import Position, Query, read_log
 from control.kubelet.worker import PodWorker
 from protos.knarr import stream_pb2 as pb
 

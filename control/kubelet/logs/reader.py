@@ -5,24 +5,44 @@ even fewer readers.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 
-from control.kubelet.logs.logchain import LogChain
-from control.kubelet.logs.logformat import Assembler, Position, Query, stamp_ns
+from control.kubelet.logs.rotation_plan import rotated_files
+from knarr.crilog import BLOCK, STREAMS, Formatter, parse, stamp_ns
+from knarr.logreader import LogReader
 
 FOLLOW_S = 0.1
 """Polling interval of a followed file, seconds."""
 
 
+@dataclass(frozen=True)
+class Query:
+    """Which part of a log to return, and how; see stream.proto LogRequest."""
+
+    follow: bool = False
+    timestamps: bool = False
+    since_ns: int = 0
+    tail_lines: int | None = None
+    limit_bytes: int = 0
+    stream: str = ""
+    """``stdout`` or ``stderr``: only this output; empty: both."""
+
+
+@dataclass
+class Position:
+    """How far a client has read a log: the time of the last entry, in nanoseconds since the epoch."""
+
+    time_ns: int = 0
+
+
 def last_output(path: Path, lines: int, size: int) -> str:
     """The end of a log: at most ``lines`` lines and ``size`` bytes. Raises OSError."""
-    assembler, chain, text = Assembler(Query()), LogChain(path, lines), b""
-    try:
-        while (chunk := chain.read()) is not None:
-            text = (text + b"".join(map(assembler.text, chunk)))[-size:]
-    finally:
-        chain.close()
+    text = b""
+    with _open_log(path, Query(tail_lines=lines)) as reader:
+        for chunk in _chunks(reader, Formatter()):
+            text = (text + chunk)[-size:]
     return text.decode(errors="replace")
 
 
@@ -33,25 +53,44 @@ async def read_log(
 
     ``position`` is updated before each chunk. Raises FileNotFoundError.
     """
-    assembler = Assembler(query)
-    chain = await asyncio.to_thread(LogChain, path, query.tail_lines, query.since_ns)
-    try:
+    formatter = Formatter(
+        streams=[query.stream] if query.stream else STREAMS,
+        since_ns=query.since_ns,
+        timestamps=query.timestamps,
+        bytes_left=query.limit_bytes or None,
+    )
+    with await asyncio.to_thread(_open_log, path, query) as reader:
         while True:
-            # Check both before reading, so that everything written up to the check is read before acting on it.
-            exited, rotated = not alive(), chain.is_rotated()
-            while (lines := await asyncio.to_thread(chain.read)) is not None:
-                text = b"".join(assembler.text(line) for line in lines)
+            is_last = not (query.follow and alive())  # checked before reading, so that the last output is not lost
+            chunks = _chunks(reader, formatter)
+            while (text := await asyncio.to_thread(next, chunks, None)) is not None:
                 if text:
                     if position is not None:
-                        position.time_ns = stamp_ns(assembler.stamp)
+                        position.time_ns = stamp_ns(formatter.last_stamp)
                     yield text
-                if assembler.done:
+                if formatter.is_done:
                     return
-            if not query.follow or (exited and not rotated):
+            if is_last:
                 return
-            if rotated:
-                await asyncio.to_thread(chain.advance)
-            else:
-                await asyncio.sleep(FOLLOW_S)
-    finally:
-        chain.close()
+            await asyncio.sleep(FOLLOW_S)
+
+
+def _open_log(path: Path, query: Query) -> LogReader:
+    reader = LogReader(path, rotated_files)
+    reader.skip_files_before(query.since_ns)
+    if query.tail_lines is not None:
+        reader.seek_tail(query.tail_lines)
+    return reader
+
+
+def _chunks(reader: LogReader, formatter: Formatter) -> Iterator[bytes]:
+    """Yield the output for the new lines, one chunk per block of the file. A chunk may be empty."""
+    texts, size = [], 0
+    for line in reader.lines():
+        texts.append(formatter.format(parse(line)))
+        size += len(line)
+        if size >= BLOCK:
+            yield b"".join(texts)
+            texts, size = [], 0
+    if texts:
+        yield b"".join(texts)

@@ -2,19 +2,17 @@
 
 import asyncio
 import os
-import re
 import time
 from collections.abc import AsyncGenerator, Callable, Collection, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote_plus
 
 from cri_runtime.engine.filters import regex_search
 from cri_runtime.engine.streams.client_io import race
-from knarr.crilog import Entry, parse
+from knarr.crilog import Formatter, parse
 from knarr.linux.libc import syscall
 from knarr.logreader import LogReader
 from knarr.streams.channels import STDERR, STDOUT
@@ -25,6 +23,7 @@ BATCH_BYTES = 64 << 10
 POLL_S = 0.2
 """The polling interval for a followed log if the user's inotify instances are exhausted."""
 IN_MODIFY = 2
+CHANNELS = {"stdout": STDOUT, "stderr": STDERR}
 
 
 def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) -> str:
@@ -50,24 +49,16 @@ class LogOptions:
     timestamps: bool = False
     details: str | None = None
 
-    def render(self, entry: Entry) -> tuple[int, bytes] | None:
-        """Pure: the (stream, bytes) of an entry, or None if it is filtered out."""
-        stream = STDOUT if entry.stream == "stdout" else STDERR
-        if stream not in self.streams:
-            return None
-        if self.since_ns or self.until_ns:
-            at_ns = _nanoseconds(entry.stamp)
-            if not self.since_ns <= at_ns <= (self.until_ns or at_ns):
-                return None
-        prefix = (f"{entry.stamp} " if self.timestamps else "") + ("" if self.details is None else f"{self.details} ")
-        return stream, prefix.encode() + entry.text
-
-
-def _nanoseconds(stamp: str) -> int:
-    """Pure: a time in RFC 3339 since the epoch. ``datetime`` alone would keep only microseconds."""
-    fraction = re.search(r"\.(\d{1,9})", stamp)
-    seconds = int(datetime.fromisoformat(stamp).replace(microsecond=0).timestamp())
-    return seconds * 10**9 + (int(fraction[1].ljust(9, "0")) if fraction else 0)
+    def formatter(self) -> Formatter:
+        """Pure: a formatter for one response."""
+        return Formatter(
+            streams=[name for name, channel in CHANNELS.items() if channel in self.streams],
+            since_ns=self.since_ns,
+            until_ns=self.until_ns,
+            timestamps=self.timestamps,
+            prefix="" if self.details is None else f"{self.details} ",
+            prefix_parts=True,
+        )
 
 
 async def read_log(
@@ -80,10 +71,10 @@ async def read_log(
     with ExitStack() as stack:
         changed = stack.enter_context(_watch_directory(path.parent)) if ended else None
         try:
-            reader = LogReader(path)
+            reader = stack.enter_context(LogReader(path))
         except FileNotFoundError:  # the container has never run
             return
-        stack.callback(reader.close)
+        formatter = options.formatter()
         reader.seek_tail(options.tail, parts=True)
         while True:
             remaining_s = (options.until_ns - time.time_ns()) / 1e9 if options.until_ns else float("inf")
@@ -91,8 +82,8 @@ async def read_log(
             batch, size = [], 0
             for line in reader.lines():
                 size += len(line) + len(options.details or "")
-                if (entry := parse(line[:-1])) and (rendered := options.render(entry)):
-                    batch.append(rendered)
+                if (entry := parse(line)) and (text := formatter.format(entry)):
+                    batch.append((CHANNELS[entry.stream], text))
                 if size >= BATCH_BYTES:
                     yield batch
                     batch, size = [], 0

@@ -23,7 +23,7 @@ def parse_time(text: str) -> str:
     """A time, or a duration before now, in the API's form: seconds since the epoch. Raises CtlError."""
     if not text:
         return ""
-    from ctl.lib.printing.log_format import parse_since
+    from ctl.lib.parsing.durations import parse_since
 
     return f"{parse_since(text):.9f}"
 

@@ -10,10 +10,10 @@ import pytest
 
 from control.kubelet.config.settings import LogPolicy
 from control.kubelet.cri.runtime import RuntimeCallError
-from control.kubelet.logs.logformat import Query, stamp_ns
 from control.kubelet.logs.paths import link_log, link_name, remove_log, remove_logs
-from control.kubelet.logs.reader import read_log
+from control.kubelet.logs.reader import Query, read_log
 from control.kubelet.logs.rotator import Rotator, RunningLog, compress
+from knarr.crilog import stamp_ns
 
 
 def lines(first: int, last: int) -> bytes:

@@ -15,8 +15,7 @@ from hypothesis import strategies as st
 from control.kubelet.cri import cgroups
 from control.kubelet.decisions.cri_config import Inputs, _mounts
 from control.kubelet.decisions.env import ConfigError, Sources
-from control.kubelet.logs.logformat import Assembler, Query, stamp_ns
-from control.kubelet.logs.reader import last_output, read_log
+from control.kubelet.logs.reader import Query, last_output, read_log
 from control.kubelet.storage.csi.mounter import Mounter
 from control.kubelet.storage.csi.ownership import applies_fs_group
 from control.kubelet.storage.csi.requests import VolumeSpec
@@ -29,7 +28,7 @@ from control.kubelet.storage.volumes import (
     refuse_block_volumes,
     write_files,
 )
-from knarr.crilog import parse, tail_offset
+from knarr.crilog import Formatter, parse, stamp_ns, tail_offset
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
@@ -234,16 +233,16 @@ def test_lines_of_the_log_format() -> None:
 
 
 def test_partial_lines_are_joined_and_stamped_once() -> None:
-    assembler = Assembler(Query(timestamps=True))
+    formatter = Formatter(timestamps=True)
     pieces = [line("one ", "P"), line("line", "F"), line("two", "F", 1)]
-    text = b"".join(assembler.text(piece.rstrip(b"\n")) for piece in pieces)
+    text = b"".join(formatter.format(parse(piece)) for piece in pieces)
     assert text == b"2026-01-31T12:00:00.000000001Z one line\n2026-01-31T12:00:01.000000001Z two\n"
 
 
 def test_the_byte_limit_truncates_and_ends_the_output() -> None:
-    assembler = Assembler(Query(limit_bytes=8))
-    assert assembler.text(line("hello").rstrip(b"\n")) + assembler.text(line("world").rstrip(b"\n")) == b"hello\nwo"
-    assert assembler.done
+    formatter = Formatter(bytes_left=8)
+    assert formatter.format(parse(line("hello"))) + formatter.format(parse(line("world"))) == b"hello\nwo"
+    assert formatter.is_done
 
 
 async def read(path: Path, query: Query) -> str:
@@ -272,8 +271,8 @@ def test_tail_matches_the_last_lines_of_the_full_log(pieces: list[tuple[int, boo
         crilog.BLOCK = old
 
     def text(data: bytes) -> str:
-        assembler = Assembler(Query())
-        return b"".join(assembler.text(piece) for piece in data.split(b"\n")).decode()
+        formatter = Formatter()
+        return b"".join(formatter.format(parse(piece)) for piece in data.split(b"\n")).decode()
 
     *complete, unfinished = text(content).split("\n")
     expected = "".join(f"{row}\n" for row in complete[-lines:]) + unfinished if lines else ""
@@ -297,7 +296,10 @@ async def test_follow_through_rotation_until_the_container_exits(tmp_path: Path)
             file.write(line("second"))
         log.rename(tmp_path / "0.log.1")
         log.write_bytes(line("third"))
-        assert await chunks.get() + await chunks.get() == b"second\nthird\n"
+        text = b""
+        while not text.endswith(b"third\n"):
+            text += await chunks.get()
+        assert text == b"second\nthird\n"
         running = False
         await reader
 

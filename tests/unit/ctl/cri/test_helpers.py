@@ -5,18 +5,23 @@ import socket
 import subprocess
 import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from cri_runtime.service.streaming import StreamingServer
+from cri_runtime.shim.logs import LogFile
 from ctl.cri import config
+from ctl.cri.logs import print_lines
 from ctl.cri.streams import parse_port
 from ctl.lib.console.stream_client import StreamTLS, exit_code_of, forward_connection
 from ctl.lib.errors import CtlError
-from ctl.lib.printing import formatting, log_format
-from knarr.crilog import tail_offset
-from knarr.logreader import LogReader
+from ctl.lib.parsing.durations import parse_since
+from ctl.lib.printing import formatting
+from knarr.crilog import Formatter, parse, stamp_ns, tail_offset
+from knarr.logreader import LogReader, numbered_files
 
 
 @pytest.mark.parametrize(
@@ -115,9 +120,9 @@ LOG = (
 )
 
 
-def render_log(data: bytes, **options: object) -> bytes:
-    printer = log_format.Printer(**options)  # type: ignore[arg-type]
-    return b"".join(text for _, text in printer.render(map(log_format.parse_line, data.splitlines(keepends=True))))
+def render_log(data: bytes, **options: Any) -> bytes:
+    formatter = Formatter(**options)
+    return b"".join(formatter.format(parse(line)) for line in data.splitlines(keepends=True))
 
 
 def test_partial_entries_are_one_line() -> None:
@@ -126,8 +131,8 @@ def test_partial_entries_are_one_line() -> None:
 
 
 def test_logs_are_filtered_by_stream_time_and_size() -> None:
-    assert render_log(LOG, stream="stderr") == b"err\n"
-    assert render_log(LOG, since=log_format.parse_since("2026-01-31T12:00:02Z")) == b"two, and its end\n\n"
+    assert render_log(LOG, streams=["stderr"]) == b"err\n"
+    assert render_log(LOG, since_ns=stamp_ns("2026-01-31T12:00:02Z")) == b"two, and its end\n\n"
     assert render_log(LOG, bytes_left=5) == b"one\ne"
 
 
@@ -143,7 +148,7 @@ def test_a_tail_counts_whole_lines(lines: int, start: bytes) -> None:
 @pytest.mark.parametrize("line", [b"\n", b"no log\n", b"2026-01-31T12:00:00Z stdin F x\n"])
 def test_a_malformed_log_line_is_reported(line: bytes) -> None:
     with pytest.raises(CtlError, match="not a CRI log line"):
-        log_format.parse_line(line)
+        print_lines(Formatter(), [line])
 
 
 def test_reading_a_growing_log_terminates(tmp_path: Path) -> None:
@@ -200,10 +205,36 @@ def test_rotated_files_are_read_as_one_log(tmp_path: Path, lines: int, shown: in
     assert list(reader.lines()) == text[9:]
 
 
+def test_a_reader_continues_after_its_file_was_rotated_away(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
+    log.write_bytes(b"1\n")
+    with LogReader(log) as reader:
+        assert list(reader.lines()) == [b"1\n"]
+        log.unlink()
+        for name, line in (("0.log.10", b"2\n"), ("0.log.9", b"3\n"), ("0.log", b"4\n")):
+            (tmp_path / name).write_bytes(line)
+        assert list(reader.lines()) == [b"2\n", b"3\n", b"4\n"]
+
+
+def test_a_rotation_while_the_files_are_opened_loses_no_line(tmp_path: Path) -> None:
+    writer = LogFile(str(tmp_path / "0.log"), bytes_max=2, files_max=9)
+    writer.append(b"1\n2\n3\n")
+    pending = [b"5\n", b"4\n"]
+
+    def list_and_rotate(log: str, names: Iterable[str]) -> list[str]:
+        if pending:
+            writer.append(pending.pop())
+        return numbered_files(log, names)
+
+    with LogReader(tmp_path / "0.log", list_and_rotate) as reader:
+        assert b"".join(reader.lines()) == b"1\n2\n3\n4\n5\n"
+    writer.close()
+
+
 def test_since_takes_durations_and_refuses_the_rest() -> None:
-    assert log_format.parse_since("1h30m") < log_format.parse_since("42m")
+    assert parse_since("1h30m") < parse_since("42m")
     with pytest.raises(CtlError, match="neither a time"):
-        log_format.parse_since("yesterday")
+        parse_since("yesterday")
 
 
 @pytest.mark.parametrize(("text", "pair"), [("80", (80, 80)), ("8080:80", (8080, 80)), (":80", (0, 80))])
