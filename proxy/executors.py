@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, Protocol
 
+from knarr import ranges
 from knarr.linux.netlink import NetlinkError
-from proxy import ranges
+from knarr.ranges import Ranges
 from proxy.balancer import Backend, Policy
 from proxy.kerneltable import KernelTable
-from proxy.ranges import Ranges
 from proxy.services import ANY_IPV4, Listener
 
 log = logging.getLogger(__name__)

@@ -8,9 +8,9 @@ count as being on all of its nodes.
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from knarr import ranges
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy import ranges
 from proxy.services import Listener, Place, plan_listeners
 
 

@@ -6,8 +6,8 @@ import ssl
 from collections.abc import Iterable, Sequence
 from weakref import WeakKeyDictionary
 
+from control.api.networking import hostnames
 from knarr.linux import compat
-from proxy.ingress import hostnames
 
 log = logging.getLogger("proxy.ingress")
 

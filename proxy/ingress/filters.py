@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Protocol
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
-from proxy.ingress.hostnames import split_host
+from control.api.networking.hostnames import split_host
 from proxy.ingress.messages import Header, LocalResponse, Request, header, value_of
 from proxy.ingress.patterns import compile_pattern
 

@@ -1,18 +1,23 @@
 """Translate Ingresses and their annotations into the routing table. Pure.
 
-Among the paths that match, the one with the most specific host wins, then the longest path, then an exact one, then the
-one of the oldest Ingress.
+``control.api.networking.precedence`` defines the order of the routes.
 """
 
-import re
 from collections.abc import Iterable, Iterator, Mapping
 
 from control.api import meta
-from control.api.networking.ingress import is_served
+from control.api.networking.hostnames import patterns_of
 from control.api.networking.ingress_annotations import NGINX, AccessError, access_of
+from control.api.networking.precedence import (
+    REWRITE,
+    IngressPath,
+    backend_protocol,
+    default_ingress,
+    ordered_paths,
+    served_ingresses,
+)
 from protos.k8s.core_v1_pb2 import Secret
-from protos.k8s.networking_v1_pb2 import HTTPIngressPath, Ingress, IngressBackend, IngressClass
-from proxy.ingress.hostnames import patterns_of
+from protos.k8s.networking_v1_pb2 import Ingress, IngressBackend, IngressClass
 from proxy.ingress.plan import INGRESS_SERVICE, Plan, Planner, is_http_service, pem_of
 
 HTTPS = "https"
@@ -20,14 +25,6 @@ HTTPS = "https"
 
 SSL_REDIRECT = "knarr.dev/ssl-redirect"
 """Annotation of an ingress: ``true`` redirects requests that come without TLS to ``https://``."""
-REWRITE = "knarr.dev/rewrite-target"
-"""Annotation of an ingress: the path that the backends get in place of the rule's path."""
-
-EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
-"""These characters make a path a regular expression, if the ingress enables regular expressions."""
-
-PROTOCOLS = {"HTTPS": "https", "GRPC": "h2c", "GRPCS": "h2"}
-"""The protocol of backends, by ``backend-protocol``; the default is HTTP/1.1. See ``upstream.Address``."""
 
 REDIRECT_TO_TLS = {"type": "RequestRedirect", "requestRedirect": {"scheme": "https", "statusCode": 308}}
 
@@ -36,32 +33,21 @@ def add_ingresses(
     planner: Planner, ingresses: Iterable[Ingress], classes: Mapping[str, IngressClass], secrets: Mapping[str, Secret]
 ) -> None:
     """Add the Ingresses of knarr's classes to a plan."""
-    served = [ingress for ingress in ingresses if is_served(ingress, classes)]
-    served.sort(key=lambda ingress: (ingress.metadata.creationTimestamp.seconds, meta.key(ingress)))
+    served = served_ingresses(ingresses, classes)
     service = planner.directory.service(INGRESS_SERVICE)
     if not served or service is None or not is_http_service(service):
         return
     access = {meta.key(ingress): _access(ingress, secrets) for ingress in served}
-    default = next((ingress for ingress in served if ingress.spec.HasField("defaultBackend")), None)
+    default, paths = default_ingress(served), ordered_paths(served)
     for port in service.spec.ports:
         is_tls = port.name == HTTPS
-        routes = [
-            {**route, "access": access[meta.key(ingress)]}
-            for ingress in served
-            for route in _routes(planner, ingress, is_tls)
-        ]
-        routes.sort(key=_precedence, reverse=True)
+        routes = [{**_route(planner, path, is_tls), "access": access[meta.key(path.ingress)]} for path in paths]
         if default is not None:
             target = _target(planner, default, default.spec.defaultBackend)
             routes.append({"backends": [{"target": target}], "access": access[meta.key(default)]})
         certificates = [pair for ingress in served for pair in _certificates(ingress, secrets)] if is_tls else []
         router = {"tls": is_tls, "hosts": {"": routes}, "certificates": certificates}
         planner.add_router(service, port, router, planner.directory.host_addresses)
-
-
-def _precedence(route: Plan) -> tuple[int, bool]:
-    path = route["match"]["path"]
-    return len(path["value"]), path["type"] == "Exact"
 
 
 def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:
@@ -72,24 +58,14 @@ def _access(ingress: Ingress, secrets: Mapping[str, Secret]) -> Plan:
         return {"blocked": True}
 
 
-def _routes(planner: Planner, ingress: Ingress, is_tls: bool) -> Iterator[Plan]:
-    for rule in ingress.spec.rules:
-        host = rule.host.lower()
-        filters = [REDIRECT_TO_TLS] if not is_tls and _needs_tls(ingress, host) else _rewrites(ingress)
-        for path in rule.ingressRuleValue.http.paths:
-            yield {
-                "hostname": host,
-                "match": {"path": {"type": _path_type(ingress, path), "value": path.path or "/"}},
-                "backends": [{"target": _target(planner, ingress, path.backend), "filters": filters}],
-            }
-
-
-def _path_type(ingress: Ingress, path: HTTPIngressPath) -> str:
-    annotations = ingress.metadata.annotations
-    has_expressions = annotations.get(f"{NGINX}rewrite-target") or annotations.get(f"{NGINX}use-regex") == "true"
-    if has_expressions and EXPRESSION.search(path.path):
-        return "RegularExpressionPrefix"
-    return "Exact" if path.pathType == "Exact" else "PathPrefix"
+def _route(planner: Planner, path: IngressPath, is_tls: bool) -> Plan:
+    ingress = path.ingress
+    filters = [REDIRECT_TO_TLS] if not is_tls and _needs_tls(ingress, path.hostname) else _rewrites(ingress)
+    return {
+        "hostname": path.hostname,
+        "match": {"path": path.match},
+        "backends": [{"target": _target(planner, ingress, path.backend), "filters": filters}],
+    }
 
 
 def _rewrites(ingress: Ingress) -> list[Plan]:
@@ -113,10 +89,9 @@ def _needs_tls(ingress: Ingress, host: str) -> bool:
 
 
 def _target(planner: Planner, ingress: Ingress, backend: IngressBackend) -> str:
-    protocol = PROTOCOLS.get(ingress.metadata.annotations.get(f"{NGINX}backend-protocol", "").upper(), "")
     port = backend.service.port
     return planner.add_target(
-        f"{ingress.metadata.namespace}/{backend.service.name}", port.name or port.number, protocol
+        f"{ingress.metadata.namespace}/{backend.service.name}", port.name or port.number, backend_protocol(ingress)
     )
 
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl
 
-from proxy.ingress import hostnames
+from control.api.networking import hostnames
 from proxy.ingress.access import Access
 from proxy.ingress.filters import Filter, make_filter
 from proxy.ingress.messages import Request

@@ -9,13 +9,13 @@ from dataclasses import replace
 from functools import reduce
 from typing import Any
 
+from control.api.networking.isolation import Isolation, isolate
 from control.client import Client, Informer
+from knarr import ranges
 from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
 from protos.k8s.networking_v1_pb2 import NetworkPolicy
-from proxy import ranges
 from proxy.balancer import Backend
 from proxy.firewall import table_of
-from proxy.policy.isolation import Isolation, isolate
 from proxy.policy.packetfilter import PacketFilter
 from proxy.policy.ruleset import Closed
 from proxy.services import Listener

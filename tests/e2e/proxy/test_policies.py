@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
+from control.api.networking.isolation import isolate
 from protos.k8s.core_v1_pb2 import Namespace as KubernetesNamespace
 from protos.k8s.core_v1_pb2 import Pod
 from protos.k8s.networking_v1_pb2 import NetworkPolicy
-from proxy.policy.isolation import isolate
 from proxy.policy.packetfilter import PacketFilter
 
 pytestmark = pytest.mark.root

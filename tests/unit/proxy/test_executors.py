@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from proxy import ranges
+from knarr import ranges
 from proxy.balancer import Backend, Balancer, Policy
 from proxy.executors import Executors, kernel_supports
 from proxy.kerneltable import KernelTable

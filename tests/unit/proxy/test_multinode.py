@@ -5,9 +5,9 @@ import random
 import pytest
 from google.protobuf import text_format
 
+from knarr import ranges
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy import ranges
 from proxy.balancer import Balancer
 from proxy.executors import kernel_supports
 from proxy.multinode import LocalNode, plan_local_listeners

@@ -16,6 +16,7 @@ from control.api.defaults import set_defaults
 from control.api.kind import MEASURED
 from control.api.kinds import SERVED, by_name
 from control.api.networking import ingress_annotations
+from control.api.networking.precedence import PROTOCOLS
 from control.api.openapi import schemas_of
 from control.api.security.nodecertificates import SERVING
 from control.api.serialization import fields
@@ -26,7 +27,6 @@ from control.api.support.unsupported import BALANCE, BALANCING_POLICIES, GAPS, L
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import Ingress
 from proxy.balancer import Policy
-from proxy.ingress.ingresses import PROTOCOLS
 from proxy.services import POLICY_ANNOTATION
 
 ROOT = Path(__file__).resolve().parents[4]

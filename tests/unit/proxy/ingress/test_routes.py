@@ -5,8 +5,8 @@ from urllib.parse import unquote
 import pytest
 from routing import route
 
+from control.api.networking.hostnames import patterns_of
 from proxy.ingress.filters import modify_path
-from proxy.ingress.hostnames import patterns_of
 from proxy.ingress.messages import Request
 from proxy.ingress.routes import Router
 

@@ -6,8 +6,8 @@ import hypothesis.strategies as st
 from hypothesis import given, settings
 
 from control.api.codec import from_json
-from proxy import ranges
-from proxy.policy.isolation import isolate
+from control.api.networking.isolation import isolate
+from knarr import ranges
 
 NAMESPACE_LABELS = {"a": {"team": "x"}, "b": {"team": "y"}}
 NAMED = {"http": [80, 81], "dns": [53]}  # a named port has a different number on each kind of pod

@@ -2,9 +2,9 @@
 
 import pytest
 
+from control.api.networking.isolation import Isolation, Opening
+from knarr import ranges
 from knarr.linux.conntrack import Connection
-from proxy import ranges
-from proxy.policy.isolation import Isolation, Opening
 from proxy.policy.packetfilter import is_forbidden
 from proxy.policy.ruleset import ANY, Closed
 

@@ -1,0 +1,273 @@
+"""Evaluate a cluster's network policies: which pods are isolated, and which connections they may still have. Pure.
+
+The meaning is that of Kubernetes' reference "Network Policies". A pod that no policy selects is open. A selected pod
+may have only the connections that some policy allows. Both the sender's egress and the receiver's ingress must allow a
+connection; its responses need no rule. A node may always reach pods, and pods may always reach their node.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from ipaddress import IPv4Network
+from typing import Any, NamedTuple
+
+from control.api.formats.selectors import from_message
+from knarr import ranges
+from knarr.ranges import EVERYWHERE, Ranges
+from protos.k8s.core_v1_pb2 import Namespace, Node, Pod
+from protos.k8s.meta_v1_pb2 import LabelSelector
+from protos.k8s.networking_v1_pb2 import NetworkPolicy, NetworkPolicyPeer
+
+PORT_MAX = 65535
+
+Spans = tuple[tuple[int, int], ...]
+"""Port ranges, each as first and last number."""
+
+
+class Opening(NamedTuple):
+    """Connections that a policy allows: with ``peers``, to a range of ports. An empty ``protocol`` means any."""
+
+    peers: Ranges
+    protocol: str = ""
+    first: int = 0
+    last: int = PORT_MAX
+
+    def covers(self, protocol: str, port: int) -> bool:
+        """Whether it includes this port."""
+        return not self.protocol or (self.protocol == protocol and self.first <= port <= self.last)
+
+
+Openings = tuple[Opening, ...]
+
+
+@dataclass(frozen=True)
+class Isolation:
+    """The isolated pods. ``hosts`` are the nodes' addresses.
+
+    ``ingress`` and ``egress`` map the address of a pod to its index in ``openings``: the connections from others
+    (ingress) or to others (egress) that it may still have. Pods with the same openings share an index.
+    """
+
+    ingress: dict[int, int]
+    egress: dict[int, int]
+    openings: tuple[Openings, ...]
+    hosts: Ranges
+
+    def denied_clients(self, target: int, protocol: str, port: int) -> Ranges:
+        """Return the clients that may not connect to this port of the pod, or any other host, at ``target``."""
+        place = self.ingress.get(target)
+        senders = tuple(at for at in self._senders if not self._allows_egress(at, target, protocol, port))
+        key = (place, protocol, port, senders)
+        if key not in self._denied_cache:
+            self._denied_cache[key] = self._denied_clients(*key)
+        return self._denied_cache[key]
+
+    def _denied_clients(self, place: int | None, protocol: str, port: int, senders: tuple[int, ...]) -> Ranges:
+        denied = [span for at in senders for span in self._senders[at]]
+        if place is not None:
+            open_to = (span for o in self.openings[place] if o.covers(protocol, port) for span in o.peers)
+            denied += ranges.invert(ranges.union(open_to))
+        return ranges.without(ranges.union(denied), self.hosts)
+
+    def _allows_egress(self, place: int, target: int, protocol: str, port: int) -> bool:
+        return any(o.covers(protocol, port) and ranges.contains(o.peers, target) for o in self.openings[place])
+
+    @cached_property
+    def _senders(self) -> dict[int, Ranges]:
+        """The pods that are isolated for egress, by their index in ``openings``."""
+        by_place = defaultdict(list)
+        for address, place in self.egress.items():
+            by_place[place].append((address, address))
+        return {place: ranges.union(addresses) for place, addresses in by_place.items()}
+
+    @cached_property
+    def _denied_cache(self) -> dict[Any, Ranges]:
+        """Cache of ``denied_clients``: many backends have the same result, which may be long."""
+        return {}
+
+
+def isolate(
+    policies: Iterable[NetworkPolicy],
+    pods: Iterable[Pod],
+    namespaces: Iterable[Namespace],
+    nodes: Iterable[Node],
+    own: Ranges = (),
+) -> Isolation:
+    """Evaluate the policies. ``own`` are additional addresses that only nodes have."""
+    cluster, places = _Pods(pods, namespaces), _OpeningIndex()
+    ingress: dict[int, list[int]] = defaultdict(list)
+    egress: dict[int, list[int]] = defaultdict(list)
+    for policy in policies:
+        spec, namespace = policy.spec, policy.metadata.namespace
+        targets = cluster.select((namespace,), spec.podSelector).pods
+        if "Ingress" in spec.policyTypes:
+            rules = [(cluster.peers(getattr(rule, "from"), namespace), rule.ports) for rule in spec.ingress]
+            known: dict[tuple[Spans, ...], int] = {}
+            for address, pod in targets:
+                spans = tuple(_spans(port, pod) for _, ports in rules for port in ports)
+                if spans not in known:
+                    known[spans] = places.add(_ingress(rules, spans))
+                ingress[address].append(known[spans])
+        if "Egress" in spec.policyTypes:
+            place = places.add(opening for rule in spec.egress for opening in _egress(rule, cluster, namespace))
+            for address, _ in targets:
+                egress[address].append(place)
+    nodes = list(nodes)
+    # The packet filter does not see what pods send to their host, but it does see what they send to these nodes.
+    to_node = {
+        node.metadata.name: places.add([Opening(ranges.addresses([node_ip]))])
+        for node in nodes
+        if (node_ip := _address_among_pods(node))
+    }
+    for address, pod in cluster.within(EVERYWHERE) if to_node else ():
+        if address in egress and pod.spec.nodeName in to_node:
+            egress[address].append(to_node[pod.spec.nodeName])
+    return Isolation(
+        ingress={address: places.together(allowed) for address, allowed in ingress.items()},
+        egress={address: places.together(allowed) for address, allowed in egress.items()},
+        openings=tuple(places.openings),
+        hosts=ranges.union((*own, *ranges.addresses(_addresses(nodes)))),
+    )
+
+
+class _OpeningIndex:
+    """Collects openings and gives them indexes. A pod that several policies select gets the openings of all."""
+
+    def __init__(self) -> None:
+        self.openings: list[Openings] = []
+        self._sums: dict[tuple[int, ...], int] = {}
+
+    def add(self, openings: Iterable[Opening]) -> int:
+        self.openings.append(tuple(opening for opening in openings if opening.peers))
+        return len(self.openings) - 1
+
+    def together(self, places: Sequence[int]) -> int:
+        key = tuple(places)
+        if key not in self._sums:
+            self._sums[key] = key[0] if len(key) == 1 else self.add(o for place in key for o in self.openings[place])
+        return self._sums[key]
+
+
+class _Selection(NamedTuple):
+    """The result of a selector. It is cached, because policies share selectors."""
+
+    pods: list[tuple[int, Pod]]
+    addresses: Ranges
+
+
+class _Pods:
+    """Selects among the pods that have an address of their own."""
+
+    def __init__(self, pods: Iterable[Pod], namespaces: Iterable[Namespace]) -> None:
+        self._namespaces = list(namespaces)
+        self._by_namespace: dict[str, list[tuple[int, Pod]]] = defaultdict(list)
+        self._selected: dict[tuple[tuple[str, ...], bytes], _Selection] = {}
+        for pod in pods:
+            address, is_over = pod.status.podIP, pod.status.phase in ("Succeeded", "Failed")
+            if address and ":" not in address and not (pod.spec.hostNetwork or is_over):
+                self._by_namespace[pod.metadata.namespace].append((ranges.number(address), pod))
+
+    def select(self, namespaces: tuple[str, ...], selector: LabelSelector) -> _Selection:
+        key = (namespaces, selector.SerializeToString(deterministic=True))
+        if key not in self._selected:
+            parsed = from_message(selector)
+            pods = (entry for name in namespaces for entry in self._by_namespace.get(name, ()))
+            chosen = [(address, pod) for address, pod in pods if parsed.matches(pod.metadata.labels)]
+            self._selected[key] = _Selection(chosen, _ranges(chosen))
+        return self._selected[key]
+
+    def peers(self, peers: Sequence[NetworkPolicyPeer], namespace: str) -> Ranges:
+        """Return the addresses of a rule's peers. A rule without peers means every address."""
+        if not peers:
+            return EVERYWHERE
+        blocks = (_block(peer.ipBlock) if peer.HasField("ipBlock") else self._chosen(peer, namespace) for peer in peers)
+        return ranges.union(span for addresses in blocks for span in addresses)
+
+    def within(self, addresses: Ranges) -> Iterator[tuple[int, Pod]]:
+        """Return the pods that have one of these addresses."""
+        all_pods = (entry for pods in self._by_namespace.values() for entry in pods)
+        return ((address, pod) for address, pod in all_pods if ranges.contains(addresses, address))
+
+    def _chosen(self, peer: NetworkPolicyPeer, namespace: str) -> Ranges:
+        return self.select(self._names(peer, namespace), peer.podSelector).addresses
+
+    def _names(self, peer: NetworkPolicyPeer, namespace: str) -> tuple[str, ...]:
+        if not peer.HasField("namespaceSelector"):
+            return (namespace,)
+        selector = from_message(peer.namespaceSelector)
+        return tuple(item.metadata.name for item in self._namespaces if selector.matches(item.metadata.labels))
+
+
+def _ranges(pods: Iterable[tuple[int, Pod]]) -> Ranges:
+    return ranges.union((address, address) for address, _ in pods)
+
+
+def _block(block: Any) -> Ranges:
+    excepted = ranges.union(span for cidr in getattr(block, "except") for span in ranges.network(cidr))
+    return ranges.without(ranges.network(block.cidr), excepted)
+
+
+def _ingress(rules: Iterable[tuple[Ranges, Sequence[Any]]], spans: Iterable[Spans]) -> Iterator[Opening]:
+    """Yield what ``rules`` allow to reach a pod. ``spans``: what the rules' ports, in order, mean on that pod."""
+    left = iter(spans)
+    for peers, ports in rules:
+        if not ports:
+            yield Opening(peers)
+        for port in ports:
+            yield from (Opening(peers, port.protocol, *span) for span in next(left))
+
+
+def _egress(rule: Any, cluster: _Pods, namespace: str) -> Iterator[Opening]:
+    """Yield what a rule allows towards its peers. A named port may have a different number on each of them."""
+    peers = cluster.peers(rule.to, namespace)
+    if not rule.ports:
+        yield Opening(peers)
+    for port in rule.ports:
+        if not _is_named(port):
+            yield from (Opening(peers, port.protocol, *span) for span in _spans(port, Pod()))
+            continue
+        by_spans = defaultdict(list)
+        for address, pod in cluster.within(peers):
+            by_spans[_spans(port, pod)].append((address, pod))
+        for spans, pods in by_spans.items():
+            yield from (Opening(_ranges(pods), port.protocol, *span) for span in spans)
+
+
+def _is_named(port: Any) -> bool:
+    return bool(port.HasField("port") and port.port.type == 1)
+
+
+def _spans(port: Any, pod: Pod) -> Spans:
+    """Return the port numbers that a rule's port means on ``pod``."""
+    if not port.HasField("port"):
+        return ((0, PORT_MAX),)
+    if not _is_named(port):
+        return ((port.port.intVal, port.endPort or port.port.intVal),)
+    declared = (container_port for container in pod.spec.containers for container_port in container.ports)
+    return tuple(
+        (container_port.containerPort, container_port.containerPort)
+        for container_port in declared
+        if container_port.name == port.port.strVal and (container_port.protocol or "TCP") == port.protocol
+    )
+
+
+def _addresses(nodes: Iterable[Node]) -> Iterator[str]:
+    for node in nodes:
+        for entry in node.status.addresses:
+            if entry.type in ("InternalIP", "ExternalIP") and ":" not in entry.address:
+                yield entry.address
+        if node.spec.podCIDR and ":" not in node.spec.podCIDR:
+            yield node.spec.podCIDR.partition("/")[0]  # its address in the tunnels between hosts
+        if _address_among_pods(node):
+            yield str(IPv4Network(node.spec.podCIDR, strict=False)[1])  # its bridge, the host's source address
+
+
+def _address_among_pods(node: Node) -> str:
+    """Return the node's address if it is in its own pod CIDR, as with the additional nodes of ``ctl up --nodes``."""
+    cidr = node.spec.podCIDR
+    pods = ranges.network(cidr) if cidr and ":" not in cidr else ()
+    internal = (
+        entry.address for entry in node.status.addresses if entry.type == "InternalIP" and ":" not in entry.address
+    )
+    return next((address for address in internal if ranges.contains(pods, ranges.number(address))), "")
