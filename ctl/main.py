@@ -34,7 +34,7 @@ SECTIONS = {
         "enter": ("ctl.admin.enter:enter", "Run a command in the network of a rootless cluster"),
         "doctor": ("ctl.admin.doctor:doctor", "Check whether this host can run a cluster"),
         "env": ("ctl.admin.env:env", "Print the endpoints as environment variables for other tools"),
-        "example": ("ctl.verbs.example:example", "Print the directory of the example that comes with ctl"),
+        "example": ("ctl.verbs.example:example", "Print the path of an example that is installed with knarr"),
         "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
         "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
         "lab": ("ctl.lab.commands:lab", "Simulate machines on this host, and partition, kill or pause them"),
@@ -104,6 +104,24 @@ SECTIONS = {
 }
 """The help text of ``ctl``: below each heading the commands, with their location and a one-line description."""
 
+FIRST_COMMANDS = ("up", "dev", "compose", "apply", "get", "url", "logs", "why", "ui", "down")
+"""The commands that a new user needs, in the order of their first use. The help text begins with them."""
+
+# fmt: off
+HOST_COMMANDS = {
+    "up", "down", "join", "status", "upgrade", "recover", "backup", "metrics", "enter", "doctor", "env", "example",
+    "demo", "lab", "kustomize", "cri", "container", "compose", "image", "store", "completion", "options",
+}
+# fmt: on
+"""The commands that work on this host, and not as a user of the selected context's cluster."""
+CLUSTER_FLAGS = {
+    "context_name": "--context",
+    "namespace": "--namespace",
+    "act_as": "--as",
+    "act_as_groups": "--as-group",
+}
+"""The global flags that ``HOST_COMMANDS`` do not read."""
+
 FLAGS = (
     option("--config", "--kubeconfig", metavar="FILE", help="The config file, in the format of a kubeconfig."),
     option("--context", "context_name", metavar="NAME", help="The context of the config file to use."),
@@ -164,8 +182,14 @@ def run(words: Sequence[str]) -> Any:
         from ctl.completion.legacy import complete_legacy
 
         return echo(complete_legacy(ROOT, SECTIONS), nl=False)
+    if "--version" in words[:1]:
+        from knarr.release import release
+
+        return echo(f"ctl version {release()} (knarr)")
     try:
         command, context, values = read(ROOT, words, Context)
+        if context.command_path[0] in HOST_COMMANDS:
+            _check_cluster_flags(context)
         return command.run(context, **values)
     except HelpRequested as request:
         echo(help_of(request.path))
@@ -180,11 +204,27 @@ def run(words: Sequence[str]) -> Any:
         return exec_plugin(plugin)
 
 
+def _check_cluster_flags(context: Context) -> None:
+    """Warn about flags that a command of this host ignores. Raises UsageError if it would stop or overwrite a cluster
+    that the user may not have meant."""
+    for flag in (flag for name, flag in CLUSTER_FLAGS.items() if getattr(context, name)):
+        command = " ".join(context.command_path)
+        if command in ("down", "recover", "backup restore"):
+            raise UsageError(
+                f"'ctl {command}' does not support {flag}: it acts on the whole cluster in {context.layout.state_dir}. "
+                "Omit the flag, or select another cluster with --state-dir"
+            )
+        echo(f"Warning: {flag} has no effect on 'ctl {command}', which works on this host", err=True)
+
+
 def help_of(path: Sequence[str]) -> str:
     """The help page of the command that ``path`` leads to."""
     from ctl.lib.parsing.helptext import help_page
 
-    return help_page(ROOT, path, SECTIONS)
+    commands = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+    first = {name: commands[name] for name in FIRST_COMMANDS if name in commands}
+    others = {title: {name: commands[name] for name in names if name not in first} for title, names in SECTIONS.items()}
+    return help_page(ROOT, path, {"Getting started": first, **others})
 
 
 def main() -> None:
@@ -196,7 +236,16 @@ def main() -> None:
         _flush()
     except BaseException as err:  # top level: every failure becomes one line and an exit code
         code = report(err)
+        _suggest_alternative(sys.argv[1:])
     _exit(code if isinstance(code, int) else 0)
+
+
+def _suggest_alternative(words: Sequence[str]) -> None:
+    """After a failure, print a hint if the command line means something else in minikube or kind."""
+    from ctl.lib.parsing.cluster_hints import advice_after_failure
+
+    if hint := advice_after_failure(words):
+        echo(f"Hint: {hint}", err=True)
 
 
 def _utf8_arguments() -> list[str]:

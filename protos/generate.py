@@ -45,12 +45,18 @@ def _run_protoc(root: Path, descriptors: Path) -> None:
 
 
 class BuildPy(build_py):
-    """setuptools' build_py. It generates the code first, so that the package contains it like any other module."""
+    """setuptools' build_py. It generates the code first, so that the package contains it like any other module.
+
+    It also copies ``examples/`` into the package, for ``ctl example``.
+    """
 
     def run(self) -> None:
         generate()
         shutil.rmtree(self.build_lib, ignore_errors=True)  # Otherwise stale modules of an earlier build are installed.
         super().run()
+        if not self.editable_mode:
+            caches = shutil.ignore_patterns("__pycache__", ".*_cache", ".venv")
+            shutil.copytree(ROOT / "examples", Path(self.build_lib, "ctl", "examples"), ignore=caches)
 
 
 if __name__ == "__main__":

@@ -21,6 +21,7 @@ from typing import Any
 from control.api.formats.times import format_seconds
 from ctl.admin.snapshot import partial_file, save_to
 from ctl.client.context import Context
+from ctl.lib.console.spinner import spinner
 from ctl.lib.parsing import cli
 from ctl.local.external_etcd import flags as etcd
 from ctl.local.host.rootless.namespaces import as_root
@@ -42,6 +43,7 @@ METADATA, KEYS, STORE = "backup.json", "pki/", "store"
 @cli.command()
 @cli.argument("file", type=cli.PATH, required=False)
 @as_root("ctl backup create")
+@spinner("Creating the backup")
 def create(context: Context, file: Path | None) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
 
@@ -113,6 +115,7 @@ def _pack(file: Path, cluster: LocalCluster, snapshot: Path) -> None:
 @flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
 @as_root("ctl backup restore", begins=True)
+@spinner("Restoring the backup")
 def restore(
     context: Context, file: Path, node_ip: str | None, port_offset: int, store: str | None, **requested: Any
 ) -> None:

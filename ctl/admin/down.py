@@ -9,6 +9,7 @@ from ctl.client import cluster_kubeconfig
 from ctl.client.context import Context
 from ctl.client.docker.activation import ensure_engine
 from ctl.client.docker.engine import Client
+from ctl.lib.console.spinner import spinner
 from ctl.lib.directories import remove_tree
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
@@ -37,6 +38,7 @@ GRACE_S_MAX = 300
 @cli.command()
 @cli.option("--purge", is_flag=True, help="Also remove the state directory: objects, images, certificates, logs.")
 @as_root("ctl down")
+@spinner("Stopping the cluster")
 def down(context: Context, purge: bool) -> None:
     """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
 

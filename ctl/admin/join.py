@@ -13,6 +13,7 @@ from ctl.admin.down import bring_down, purge_state
 from ctl.admin.up import bring_up
 from ctl.client import cluster_kubeconfig
 from ctl.client.context import Context
+from ctl.lib.console.spinner import spinner
 from ctl.lib.directories import set_aside
 from ctl.lib.parsing import cli
 from ctl.local.host import external_runtime, supervisor_client
@@ -60,6 +61,7 @@ from knarr.rpc.tls import default_context
 )
 @cluster_kubeconfig.options
 @as_root("ctl join", begins=True)
+@spinner("Joining the cluster")
 def join(
     context: Context,
     address: str,

@@ -15,6 +15,7 @@ from ctl.client.context import Context
 from ctl.client.objects.deletion import wait_until_gone
 from ctl.client.objects.nodes import force_drain
 from ctl.client.objects.targets import Target
+from ctl.lib.console.spinner import spinner
 from ctl.lib.parsing import cli
 from ctl.local.host import processes, supervisor_client
 from ctl.local.host.converge import STOP_GRACE_S
@@ -39,6 +40,7 @@ CLAIM_LOOKUP_S = 10.0
 @cli.option("--force", is_flag=True, help="Leave even if the cluster does not respond, or would lose quorum.")
 @cli.option("--delete-volumes", is_flag=True, help="Leave even if this host has volumes. Their data is lost.")
 @as_root("ctl leave")
+@spinner("Leaving the cluster")
 def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
     """Remove this host from its cluster: its pods are evicted, and its files are deleted.
 

@@ -14,6 +14,7 @@ from ctl.admin.down import bring_down
 from ctl.admin.up import bring_up
 from ctl.client import cluster_kubeconfig
 from ctl.client.context import Context
+from ctl.lib.console.spinner import spinner
 from ctl.lib.directories import set_aside
 from ctl.lib.parsing import cli
 from ctl.local.host import supervisor_client
@@ -42,6 +43,7 @@ from raftstore.snapshot import salvage
     help="Also replace the CAs and the token signing key: existing certificates, kubeconfigs and tokens stop working.",
 )
 @as_root("ctl recover")
+@spinner("Recovering the cluster")
 def recover(context: Context, new_keys: bool) -> None:
     """Make this host the only control plane, after the others were lost, or after keys have leaked.
 

@@ -20,6 +20,7 @@ from ctl.client import cluster_kubeconfig
 from ctl.client.config import merge_config, render_config
 from ctl.client.context import Context, is_listening
 from ctl.client.images.replication import sync_images
+from ctl.lib.console.spinner import spinner
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.local.external_etcd import flags as etcd
@@ -77,6 +78,7 @@ if TYPE_CHECKING:
     help="Also start the cluster when this host boots, using systemd (default off).",
 )
 @as_root("ctl up", begins=True)
+@spinner("Starting the cluster")
 def up(
     context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **requested: Any
 ) -> None:
@@ -136,6 +138,7 @@ def _print_summary(cluster: LocalCluster, took_s: float) -> None:
     cli.echo(f"up in {took_s:.1f} s; {ready}")
     cli.echo(f"logs   {cluster.layout.logs}/COMPONENT.log")
     cli.echo(f"config {cluster.layout.config} (ctl finds it automatically)")
+    cli.echo('tools  eval "$(ctl env)" points docker, kubectl and etcdctl at this cluster')
 
 
 @contextmanager

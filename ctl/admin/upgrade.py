@@ -9,6 +9,7 @@ from control.api.cluster.nodes import release_of
 from ctl.admin.status import machines
 from ctl.admin.up import bring_up, configure_boot
 from ctl.client.context import Context
+from ctl.lib.console.spinner import spinner
 from ctl.lib.parsing import cli
 from ctl.local.host import processes, supervisor_client
 from ctl.local.host.converge import prepare
@@ -40,6 +41,7 @@ TRIES = 5
     help="Upgrade even if other hosts should come first, are being upgraded, or do not respond.",
 )
 @as_root("ctl upgrade")
+@spinner("Upgrading")
 def upgrade(context: Context, force: bool) -> None:
     """Restart this host's components with the installed version of knarr. Pods and containers keep running.
 

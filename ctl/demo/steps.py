@@ -15,11 +15,11 @@ from ctl.demo import leaks
 from ctl.demo.runner import DemoRun, StepFailed, expect
 from ctl.demo.terminal import TerminalSession
 from ctl.demo.traffic import Traffic, http_get
+from ctl.lib.examples import examples_dir
 from ctl.local.host import processes
 
 PORT = 8080
-EXAMPLE = (Path(__file__).parent / "kubia").resolve()
-"""The example application. In a checkout this is ``examples/kubia``, and an installed package has a copy."""
+EXAMPLE = (examples_dir() / "kubia").resolve()
 
 
 @dataclass(frozen=True)

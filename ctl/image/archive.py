@@ -11,6 +11,7 @@ from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directo
 from ctl.client.images.client import pb
 from ctl.client.images.command import familiar, image_command
 from ctl.client.images.output import write_layout, write_stream
+from ctl.lib.console.spinner import spinner
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 
@@ -37,7 +38,8 @@ async def save(images: "ImagesStub", names: tuple[str, ...], output: str | None,
     stream = images.Save(pb.SaveRequest(images=names, format=kind, referrers=referrers))
     if output is None and sys.stdout.isatty():
         raise CtlError("refusing to write an archive to a terminal: use -o FILE, or redirect")
-    await (write_layout(stream, Path(str(output))) if form == "oci-dir" else write_stream(stream, output or "-"))
+    with spinner("Saving images"):
+        await (write_layout(stream, Path(str(output))) if form == "oci-dir" else write_stream(stream, output or "-"))
 
 
 @image_command("load", short_help="Read images from an archive.")
@@ -47,7 +49,7 @@ async def load(images: "ImagesStub", source: str | None, quiet: bool) -> list[st
     """Read images from a tar archive of docker, podman, skopeo or ``ctl image save``."""
     if source is None and sys.stdin.isatty():
         raise CtlError("refusing to read an archive from a terminal: use -i FILE, or redirect")
-    with contextlib.ExitStack() as stack:
+    with spinner("Loading images"), contextlib.ExitStack() as stack:
         if source and Path(source).is_dir():
             pieces: Iterable[bytes] = tar_directory(Path(source), Ignore())
         else:

@@ -15,6 +15,7 @@ from ctl.lab import bootstrap, timeline
 from ctl.lab.lab import Lab
 from ctl.lab.machine import Machine
 from ctl.lab.port_forward import forward
+from ctl.lib.console.spinner import spinner
 from ctl.lib.parsing import cli
 from ctl.lib.printing.table import render
 from ctl.local.host.rootless.namespaces import inside
@@ -47,6 +48,7 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
     help="How many of them are control planes; default 3, or 1 if there are fewer machines. 0: no cluster.",
 )
 @with_lab
+@spinner("Starting the machines")
 def up(lab: Lab, machines: int, planes: int | None) -> None:
     """Start machines named a, b, c and so on, and form one cluster from them.
 
@@ -72,6 +74,7 @@ def up(lab: Lab, machines: int, planes: int | None) -> None:
 
 @cli.command()
 @with_lab
+@spinner("Removing the machines")
 def down(lab: Lab) -> None:
     """Remove all machines, with everything on them."""
     if not lab.exists:

@@ -1,14 +1,33 @@
-"""``ctl example``: prints the path of an example to build."""
+"""``ctl example``: prints the path of an example that is installed with knarr."""
 
 from ctl.client.context import Context
+from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 
 
 @cli.command()
-def example(context: Context) -> None:
-    """Print the directory of the example that comes with ctl: ctl image build -t kubia:v1 "$(ctl example)"."""
-    from pathlib import Path
+@cli.argument("name", default="kubia", metavar="[NAME[/FILE]]")
+@cli.option("--list", "lists", is_flag=True, help="Print the names of all examples.")
+def example(context: Context, name: str, lists: bool) -> None:
+    """Print the path of an example that is installed with knarr. The default is kubia, a small web server.
 
-    import ctl
+    An upgrade replaces these files, so copy an example before you edit it.
 
-    cli.echo(str(Path(ctl.__path__[0], "demo", "kubia")))
+    \b
+        ctl image build -t kubia:v1 "$(ctl example)"
+        ctl apply -f "$(ctl example learn/claim.yaml)"
+        cp -r "$(ctl example shop)" shop
+    """
+    from ctl.lib.examples import examples_dir
+
+    root = examples_dir()
+    names = sorted(path.name for path in root.iterdir() if path.is_dir() and path.name[0] not in "._")
+    if lists:
+        return cli.echo("\n".join(names))
+    directory, _, file = name.partition("/")
+    if directory not in names:
+        raise CtlError(f'example "{directory}" does not exist: the examples are {", ".join(names)}')
+    if not (root / name).exists():
+        files = sorted(path.name for path in (root / directory).iterdir() if path.name != "__pycache__")
+        raise CtlError(f'example {directory} has no file "{file}": it has {", ".join(files)}')
+    return cli.echo(str(root / name))

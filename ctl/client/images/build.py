@@ -393,6 +393,8 @@ async def from_host(
         ctl image from-host python3 --tag python:host
         ctl image from-host curl --tag curl:host --include /etc/ssl/certs
     """
+    from ctl.lib.console.spinner import spinner
+
     request = pb.FromHostRequest(
         programs=programs,
         tag=tag,
@@ -400,10 +402,11 @@ async def from_host(
         path=os.environ.get("PATH", ""),
     )
     result = ""
-    steps = Steps(quiet=quiet)
-    async for progress in images.FromHost(request):
-        steps.show(progress)
-        result = progress.result or result
+    with spinner(f"Creating {tag}"):
+        steps = Steps(quiet=quiet)
+        async for progress in images.FromHost(request):
+            steps.show(progress)
+            result = progress.result or result
     _print_result(result, (tag,), quiet)
     return (tag,)
 

@@ -55,6 +55,12 @@ class _Page(click.Group):
             return _Page(command, cmd_name)
         return _to_click_command(command) if command else None
 
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        if not self._sections:
+            return super().format_options(ctx, formatter)
+        self.format_commands(ctx, formatter)  # the main page begins with the commands
+        return click.Command.format_options(self, ctx, formatter)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if not self._sections:
             return super().format_commands(ctx, formatter)

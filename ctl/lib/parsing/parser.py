@@ -55,7 +55,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
     """The command that ``words`` name, its context object, and the values of its parameters.
 
     ``context_of`` creates the context object from the values of ``root``'s options. These options may also follow a
-    command, unless the command has an option of the same name. Raises UsageError, HelpWanted.
+    command, unless the command has an option of the same name. Raises UsageError, HelpRequested.
     """
     command: Any = root
     path: list[str] = []
@@ -116,10 +116,12 @@ def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError
 
 
 def _replacement_hint(path: Sequence[str], name: str) -> str:
-    """A hint for a docker command or option, or for a kind or file name that was used as a command."""
-    from ctl.lib.parsing.docker_hints import advice
+    """A hint for another tool's command or option, or for a kind or file name that was used as a command."""
+    from ctl.lib.parsing import cluster_hints, docker_hints
 
-    hint = f"specify files with -f, as in -f {name}" if name.endswith(FILES) else advice(path, name)
+    hint = cluster_hints.advice(path, name) or docker_hints.advice(path, name)
+    if name.endswith(FILES):
+        hint = f"specify files with -f, as in -f {name}"
     if not hint and not path and not name.startswith("-"):
         from control.api.kinds import UnknownKind, by_name
 
@@ -150,7 +152,7 @@ def _names(parameters: Iterable[Parameter]) -> Names:
 def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[RawValues, list[str]]:
     """Separate the options from the other words. ``options_first``: the first other word ends the options.
 
-    Raises UsageError, HelpWanted.
+    Raises UsageError, HelpRequested.
     """
     names = _names([HELP, *parameters])
     raw: RawValues = {}

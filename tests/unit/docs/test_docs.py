@@ -85,7 +85,7 @@ def commands(text: str) -> Iterator[list[str]]:
 def unknown_to_ctl(words: list[str]) -> Iterator[str]:
     """Commands and long flags that ctl does not have. Flags after the first argument may be another program's."""
     command: Command | Group = main.ROOT
-    flags = {"--help", *long_flags(command)}
+    flags = {"--help", "--version", *long_flags(command)}
     for word in words[1:]:
         if word == "--":
             return

@@ -1,0 +1,106 @@
+"""Shows on a terminal that a long step is still running: one line with a spinner and the elapsed time."""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+import threading
+import time
+from contextlib import contextmanager, suppress
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from typing import Any, TextIO
+
+DELAY_S = 0.5
+"""A step that is faster than this shows nothing."""
+FRAME_S = 0.1
+FRAMES = "⠋⠙⠹⠸⠼⠴⠦⠧⠇⠏"
+ERASE = "\r\x1b[K"
+
+
+@contextmanager
+def spinner(text: str) -> Iterator[None]:
+    """Show ``text`` on stderr below everything that the block prints, and erase it at the end. Also a decorator.
+
+    It starts a thread, so a command must enter its namespaces first.
+    """
+    streams = sys.stdout, sys.stderr
+    if not _is_interactive(*streams):
+        yield
+        return
+    line = _StatusLine(sys.stderr, text)
+    sys.stdout, sys.stderr = (_Shared(stream, line) if stream.isatty() else stream for stream in streams)
+    thread = threading.Thread(target=line.animate, name="spinner", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        sys.stdout, sys.stderr = streams
+        line.close()
+
+
+def _is_interactive(stdout: TextIO | None, stderr: TextIO | None) -> bool:
+    """The reader of a pipe, such as tee, may write to the same terminal at any time."""
+    if stdout is None or stderr is None or not stderr.isatty() or os.environ.get("TERM") == "dumb":
+        return False
+    return not stat.S_ISFIFO(os.fstat(stdout.fileno()).st_mode)
+
+
+class _StatusLine:
+    """The last line of the terminal."""
+
+    def __init__(self, terminal: TextIO, text: str) -> None:
+        self._terminal, self._text = terminal, text
+        self._lock, self._closed = threading.RLock(), threading.Event()
+        self._is_drawn, self._is_line_empty = False, True
+
+    def animate(self) -> None:
+        """Redraw the line until it is closed."""
+        started = time.monotonic()
+        self._closed.wait(DELAY_S)
+        with suppress(OSError):  # the terminal is gone
+            while not self._closed.wait(FRAME_S):
+                elapsed = time.monotonic() - started
+                self._draw(f"{FRAMES[int(elapsed / FRAME_S) % len(FRAMES)]} {self._text} ({elapsed:.0f} s)")
+
+    def _draw(self, text: str) -> None:
+        columns = os.get_terminal_size(self._terminal.fileno()).columns or 80
+        with self._lock:
+            if self._is_line_empty and not self._closed.is_set():  # otherwise it would overwrite a prompt
+                print(ERASE + text[: columns - 1], end="", file=self._terminal, flush=True)
+                self._is_drawn = True
+
+    def write(self, stream: TextIO, text: str) -> int:
+        """Write other output in place of the line."""
+        with self._lock:
+            self._erase()
+            self._is_line_empty = text.endswith("\n") if text else self._is_line_empty
+            print(text, end="", file=stream, flush=True)
+        return len(text)
+
+    def close(self) -> None:
+        """Stop drawing, and erase the line."""
+        with self._lock, suppress(OSError):
+            self._closed.set()
+            self._erase()
+
+    def _erase(self) -> None:
+        if self._is_drawn:
+            self._is_drawn = False
+            print(ERASE, end="", file=self._terminal, flush=True)
+
+
+class _Shared:
+    """A stream that shares its terminal with a status line."""
+
+    def __init__(self, stream: TextIO, line: _StatusLine) -> None:
+        self._stream, self._line = stream, line
+
+    def write(self, text: str) -> int:
+        return self._line.write(self._stream, text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
