@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.transport import flush, in_background
+from knarr.tasks import cancel_and_wait
 from protos.knarr import stream_pb2 as pb
 
 if TYPE_CHECKING:
@@ -128,8 +129,7 @@ async def remote_command(
                 async for message in _receive(socket):
                     yield message
             finally:
-                sending.cancel()
-                await asyncio.gather(sending, return_exceptions=True)
+                await cancel_and_wait(sending)
     except http_error() as err:
         raise StreamFailed(f"the stream failed: {err}") from err
 
@@ -182,8 +182,7 @@ async def port_forward(
                 async for body in _receive_data(socket):
                     yield pb.PortForwardResponse(data=body)
             finally:
-                sending.cancel()
-                await asyncio.gather(sending, return_exceptions=True)
+                await cancel_and_wait(sending)
     except http_error() as err:
         raise StreamFailed(f"port forward failed: {err}") from err
 

@@ -15,6 +15,7 @@ from control.relay import StreamFailed, exit_of
 from knarr.streams.spdy.codec import Data, GoneAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
+from knarr.tasks import cancel_and_wait
 from protos.knarr import stream_pb2 as pb
 
 COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"
@@ -49,8 +50,7 @@ async def command(
             raise StreamFailed("the stream ended without an exit code")
         yield pb.StreamResponse(exit=exit_of(status))
     finally:
-        sending.cancel()
-        await asyncio.gather(sending, return_exceptions=True)
+        await cancel_and_wait(sending)
 
 
 def _is_complete_json(text: bytes) -> bool:
@@ -113,8 +113,7 @@ async def connection(
             if isinstance(event, Reset) or (isinstance(event, Data) and event.stream == STDIN and event.fin):
                 return
     finally:
-        sending.cancel()
-        await asyncio.gather(sending, return_exceptions=True)
+        await cancel_and_wait(sending)
 
 
 async def _send_connection(link: SpdyLink, requests: AsyncIterator[pb.PortForwardRequest]) -> None:

@@ -17,6 +17,7 @@ from aiohttp.abc import AbstractStreamWriter
 
 from knarr.streams import bearer
 from knarr.streams.transport import LosslessProtocol, flush, in_background, send
+from knarr.tasks import cancel_and_wait
 
 CHUNK_BYTES = 64 << 10
 READ_AHEAD_BYTES = 4 << 20
@@ -146,9 +147,7 @@ async def _pipe(client: StreamPair, server: StreamPair) -> None:
             await asyncio.wait([outward], timeout=LINGER_S)
     finally:
         server[1].close()
-        inward.cancel()
-        outward.cancel()
-        await asyncio.gather(inward, outward, return_exceptions=True)
+        await cancel_and_wait(inward, outward)
 
 
 async def _half_close(writer: asyncio.StreamWriter) -> None:

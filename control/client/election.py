@@ -22,6 +22,7 @@ from typing import Any
 from control.api import errors, meta
 from control.api.formats import times
 from control.client.client import Client
+from knarr.tasks import cancel_and_wait
 from protos.k8s.coordination_v1_pb2 import Lease
 
 log = logging.getLogger(__name__)
@@ -112,9 +113,7 @@ class LeaderElector:
             return False
         finally:
             self._renewed_at = float("-inf")  # before the work is cancelled
-            for task in (work, renewal):
-                task.cancel()
-            await asyncio.gather(work, renewal, return_exceptions=True)
+            await cancel_and_wait(work, renewal)
 
     async def _acquire(self) -> None:
         """Try to acquire the lease periodically, and immediately when the leader releases it."""
@@ -126,8 +125,7 @@ class LeaderElector:
                     async with asyncio.timeout(self._retry_s * random.uniform(1.0, 1.2)):
                         await self._freed.wait()
         finally:
-            watching.cancel()
-            await asyncio.gather(watching, return_exceptions=True)
+            await cancel_and_wait(watching)
 
     async def _watch(self) -> None:
         """Set ``_freed`` whenever the lease has no holder."""

@@ -7,14 +7,14 @@ owner and mode that the mount requests, and only the builder connects to the age
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from pathlib import Path
 
-from cri_runtime.images.gather import gather
 from knarr.linux.rights import RIGHTS
+from knarr.streams.pump import join_unix
+from knarr.tasks import cancel_and_wait
 
 NAME = "agent"
-_CHUNK_BYTES = 64 << 10
 
 
 @asynccontextmanager
@@ -30,7 +30,7 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
         assert task is not None
         tasks.add(task)
         try:
-            await join(agent, reader, writer)
+            await join_unix(agent, reader, writer)
         except OSError:
             pass  # one side has disconnected: the command sees the end of its connection
         finally:
@@ -48,23 +48,4 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
         yield directory / NAME
     finally:
         server.close()
-        for task in [*tasks]:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-
-async def join(path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy between a connection and the Unix socket at ``path`` until both reach EOF. Raises OSError."""
-    to_reader, to_writer = await asyncio.open_unix_connection(str(path))
-    try:
-        await gather([_copy_stream(reader, to_writer), _copy_stream(to_reader, writer)])
-    finally:
-        to_writer.close()
-
-
-async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    while data := await reader.read(_CHUNK_BYTES):
-        writer.write(data)
-        await writer.drain()
-    with suppress(OSError):
-        writer.write_eof()
+        await cancel_and_wait(*tasks)

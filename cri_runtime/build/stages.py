@@ -17,12 +17,12 @@ from cri_runtime.build.instructions import Instruction, read_triggers
 from cri_runtime.build.request import BuildRequest, BuildServices, Report
 from cri_runtime.build.state import StageState, apply, begin
 from cri_runtime.images.errors import ImageError
-from cri_runtime.images.gather import gather
 from cri_runtime.images.layers.tree import Tree
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import EPOCH, Descriptor, HistoryEntry, ImageConfig, Platform, chain_ids
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import Hold
+from knarr.tasks import gather
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
 _EPOCH_DIGITS_MAX = 11  # the year 5138; Python's dates end in 9999

@@ -11,6 +11,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import TypeVar
 
+from knarr.tasks import cancel_and_wait
+
 T = TypeVar("T")
 CHUNK_BYTES = 1 << 16
 HANDSHAKE_S = 20.0
@@ -37,9 +39,7 @@ class Connection:
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             finally:
                 writer.close()
-                for task in tasks:
-                    task.cancel()
-                await asyncio.gather(*tasks, return_exceptions=True)
+                await cancel_and_wait(*tasks)
 
     async def _copy_inbound(self, server: asyncio.StreamWriter) -> None:
         while data := await self._drive(lambda: self._tls.read(CHUNK_BYTES)):

@@ -21,6 +21,7 @@ from cri_runtime.session import discard
 from cri_runtime.shim.spawn import set_size
 from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.netns import entered, opened
+from knarr.tasks import cancel_and_wait
 
 OUTPUT_MAX = 16 << 20
 """Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""
@@ -376,9 +377,7 @@ class ExecSession(Session):
         try:
             await (self._process.kill() if self._kills else self._process.wait())
         finally:
-            for reader in readers:
-                reader.cancel()
-            await asyncio.gather(*readers, return_exceptions=True)
+            await cancel_and_wait(*readers)
             self._release()
 
     def _release(self) -> None:

@@ -27,6 +27,7 @@ from cri_runtime.service.streams.upgrade import (
 )
 from cri_runtime.session import Session
 from knarr.streams.transport import LosslessProtocol
+from knarr.tasks import cancel_and_wait
 
 log = logging.getLogger(__name__)
 
@@ -100,9 +101,7 @@ class StreamingServer:
         """Stop listening and close every stream."""
         if self._server is not None:
             self._server.close()
-        for connection in self._connections:
-            connection.cancel()
-        await asyncio.gather(*self._connections, return_exceptions=True)
+        await cancel_and_wait(*self._connections)
 
     @property
     def base_url(self) -> str:

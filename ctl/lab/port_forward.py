@@ -5,8 +5,7 @@ import socket
 from contextlib import suppress
 
 from ctl.lab.machine import Machine
-
-CHUNK = 1 << 16
+from knarr.streams.pump import pump
 
 
 async def forward(machine: Machine, port: int) -> asyncio.Server:
@@ -33,7 +32,5 @@ async def forward(machine: Machine, port: int) -> asyncio.Server:
 async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
     """Copy until one side closes the connection."""
     with suppress(OSError):
-        while data := await source.read(CHUNK):
-            target.write(data)
-            await target.drain()
+        await pump(source, target)
     target.close()

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 
 from knarr.streams.channels import CLOSE, ChannelProtocol, Messages
+from knarr.tasks import cancel_and_wait
 
 log = logging.getLogger(__name__)
 
@@ -53,9 +54,7 @@ class ChannelForwarder:
             await asyncio.wait((client, ports), return_when=asyncio.FIRST_COMPLETED)
             (ports if ports.done() else client).result()
         finally:
-            client.cancel()
-            ports.cancel()
-            await asyncio.gather(client, ports, return_exceptions=True)
+            await cancel_and_wait(client, ports)
         await self._websocket.close()
 
     async def _forward_all(self) -> None:

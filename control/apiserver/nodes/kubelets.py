@@ -21,6 +21,7 @@ from control.relay import StreamFailed
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
+from knarr.tasks import cancel_and_wait
 from protos.knarr import node_pb2 as pb
 from protos.knarr import stream_pb2 as stream
 from protos.knarr.insight_pb2 import Span
@@ -118,8 +119,7 @@ async def _bidirectional(call: Any, first: Any, rest: AsyncIterator[Any]) -> Asy
         async for message in _responses(call):
             yield message
     finally:
-        sending.cancel()
-        await asyncio.gather(sending, return_exceptions=True)
+        await cancel_and_wait(sending)
 
 
 async def _send(call: Any, first: Any, rest: AsyncIterator[Any]) -> None:

@@ -48,6 +48,7 @@ from control.apiserver.store.journal import trace_id, trace_of
 from knarr.offload import compute
 from knarr.rpc.metrics_server import TEXT_FORMAT
 from knarr.rpc.tls import TLS
+from knarr.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
 from protos.k8s.authentication_v1_pb2 import TokenRequest
@@ -192,8 +193,7 @@ class Gateway:
         task = asyncio.create_task(self._aggregator.watch(), name="api-services")
         self._registry.elsewhere = self._aggregator
         yield
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+        await cancel_and_wait(task)
 
     async def _dispatch(self, request: web.Request) -> web.StreamResponse:
         path = "/" + request.path.strip("/")

@@ -16,6 +16,7 @@ from control.tunnel import HijackedResponse
 from knarr.streams import status
 from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
 from knarr.streams.resize import SizeReader
+from knarr.tasks import cancel_and_wait
 from protos.knarr import stream_pb2 as stream
 
 BASE64 = "base64.binary.k8s.io"
@@ -40,9 +41,7 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
                 with suppress(ConnectionError):  # the client disconnected before the last message arrived
                     await channels.finish(pump.result())
         finally:
-            pump.cancel()
-            client.cancel()
-            await asyncio.gather(pump, client, return_exceptions=True)
+            await cancel_and_wait(pump, client)
     return HijackedResponse(101)
 
 

@@ -22,6 +22,7 @@ from control.apiserver.rest.responses import status_json
 from control.apiserver.rest.tables import partial, table
 from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
 from knarr.offload import compute
+from knarr.tasks import cancel_and_wait
 
 LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
 INITIAL_END = {"k8s.io/initial-events-end": "true"}
@@ -92,9 +93,7 @@ async def _stream_messages(
     try:
         await asyncio.wait([sending, closing], return_when=asyncio.FIRST_COMPLETED)
     finally:
-        for task in (sending, closing):
-            task.cancel()
-        await asyncio.gather(sending, closing, return_exceptions=True)
+        await cancel_and_wait(sending, closing)
     await socket.close()
     return socket
 

@@ -12,9 +12,10 @@ from contextlib import asynccontextmanager
 from cri_runtime.engine.errors import EXPECTED_ERRORS
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, race
+from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input
 from cri_runtime.engine.streams.connection import AT_ONCE, open_connection
 from knarr.streams.transport import in_background
+from knarr.tasks import race
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

@@ -3,8 +3,8 @@
 import asyncio
 import re
 from collections import deque
-from collections.abc import AsyncIterator, Collection, Coroutine
-from typing import Any, Protocol
+from collections.abc import AsyncIterator, Collection
+from typing import Protocol
 
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.streams.connection import StreamConnection
@@ -76,18 +76,6 @@ class OutputBuffer:
         """Send all output to a client. Raises ConnectionError."""
         async for stream, data in self:
             await client.write(stream, data)
-
-
-async def race(*coroutines: Coroutine[Any, Any, Any]) -> None:
-    """Run coroutines until the first one finishes, and raise its error if any. The others are cancelled."""
-    tasks = [asyncio.create_task(work) for work in coroutines]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        done.pop().result()
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def forward_input(client: Client, link: StreamConnection, keys: bytes) -> bool:

@@ -13,10 +13,11 @@ from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, Not
 from cri_runtime.engine.json_schema import NoAction, StringOrList, conform
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys, race
+from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
 from cri_runtime.engine.streams.connection import AT_ONCE, StreamConnection, open_connection
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
+from knarr.tasks import race
 from protos.cri import runtime_pb2 as cri
 
 CONFIG = {

@@ -11,12 +11,12 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from cri_runtime.engine.filters import regex_search
-from cri_runtime.engine.streams.client_io import race
 from knarr.crilog import Formatter, parse
 from knarr.linux.libc import syscall
 from knarr.logreader import LogReader
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.subprocesses import wait_readable
+from knarr.tasks import race
 
 BATCH_BYTES = 64 << 10
 """How much of the file goes into one batch. A stalled client keeps a few batches in memory."""

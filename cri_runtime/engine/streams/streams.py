@@ -14,11 +14,12 @@ from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams import stats
 from cri_runtime.engine.streams.attach import Console
-from cri_runtime.engine.streams.client_io import Client, OutputBuffer, race
+from cri_runtime.engine.streams.client_io import Client, OutputBuffer
 from cri_runtime.engine.streams.execs import Execs, require_running
 from cri_runtime.engine.streams.files import Files
 from cri_runtime.engine.streams.logs import LogOptions, read_log
 from cri_runtime.engine.volumes import Volumes
+from knarr.tasks import race
 
 SAMPLE_S = 1.0
 

@@ -23,7 +23,6 @@ from cri_runtime.images.errors import (
     RegistryError,
     RegistryUnavailable,
 )
-from cri_runtime.images.gather import gather
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import (
@@ -44,6 +43,7 @@ from cri_runtime.images.storage.store import Hold, ImageStore
 from cri_runtime.images.transfer.download import download
 from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
 from cri_runtime.images.transfer.referrers import list_referrers
+from knarr.tasks import gather
 
 _Result = TypeVar("_Result")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from knarr.streams.forwarding import Receive, Send
 from knarr.streams.transport import READ_BYTES
+from knarr.tasks import cancel_and_wait
 
 Dialer = Callable[[int], Awaitable[socket.socket]]
 """Connects to a port inside the pod. Raises OSError; the client sees its text."""
@@ -24,8 +25,7 @@ async def relay_connection(dial: Dialer, port: int, take: Receive, give: Send) -
         while chunk := await reader.read(READ_BYTES):
             await give(chunk)
     finally:
-        inward.cancel()
-        await asyncio.gather(inward, return_exceptions=True)
+        await cancel_and_wait(inward)
         writer.close()
 
 

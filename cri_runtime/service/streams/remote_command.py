@@ -13,6 +13,7 @@ from cri_runtime.session import Session, discard
 from knarr.streams import status
 from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
 from knarr.streams.resize import SizeReader
+from knarr.tasks import cancel_and_wait
 
 LINGER_S = 0.5
 """How long to wait for further output after a command's exit, seconds: a background child may keep the pipe open
@@ -86,9 +87,7 @@ async def _relay(session: Session, channels: Channels) -> int | None:
         client.result()  # a lost connection is raised
         return None
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 async def _relay_input(session: Session, channels: Channels) -> None:
@@ -121,9 +120,7 @@ async def _relay_output(session: Session, channels: Channels) -> int:
         await _drain(outputs, copies)
         return code
     finally:
-        for copy in copies:
-            copy.cancel()
-        await asyncio.gather(*copies, return_exceptions=True)
+        await cancel_and_wait(*copies)
 
 
 async def _wait_and_watch(session: Session, copies: set[asyncio.Task[None]]) -> int:

@@ -14,6 +14,7 @@ from knarr.streams import status as statuses
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 from knarr.streams.websocket.handshake import UpgradeRefused, connect
+from knarr.tasks import cancel_and_wait
 
 CLOSE_STDIN = bytes([CLOSE, STDIN])
 """This also closes the client's side of the first port's connection in a port-forward."""
@@ -64,9 +65,7 @@ async def _copy_streams(ws: WebSocket, stdin: bool, tty: bool) -> int:
     try:
         return await _receive(ws)
     finally:
-        for sender in senders:
-            sender.cancel()
-        await asyncio.gather(*senders, return_exceptions=True)
+        await cancel_and_wait(*senders)
 
 
 async def _send_input(ws: WebSocket) -> None:
@@ -112,8 +111,7 @@ async def forward_connection(
         try:
             error = await _receive_connection(ws, writer)
         finally:
-            sending.cancel()
-            await asyncio.gather(sending, return_exceptions=True)
+            await cancel_and_wait(sending)
     if error:
         raise CtlError(error)
 

@@ -10,6 +10,7 @@ import grpc
 from control.client import Client
 from ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from ctl.lib.errors import CtlError
+from knarr.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 
@@ -60,8 +61,7 @@ async def exec_with_files(
                         return _exit_code(message.exit), stderr.decode(errors="replace")
         finally:
             if sender:
-                sender.cancel()
-                await asyncio.gather(sender, return_exceptions=True)
+                await cancel_and_wait(sender)
             call.cancel()
     except grpc.aio.AioRpcError as err:
         raise client.api_error(err) from err
@@ -106,9 +106,7 @@ async def _until_exit(call: Any, request: Any, stdin: bool, tty: bool) -> int:
                 case "exit":
                     return _exit_code(message.exit)
     finally:
-        for sender in senders:
-            sender.cancel()
-        await asyncio.gather(*senders, return_exceptions=True)
+        await cancel_and_wait(*senders)
         call.cancel()
     raise CtlError("the stream closed before the command exited")
 

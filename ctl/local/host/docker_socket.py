@@ -121,7 +121,7 @@ def _action(name: str, layout: Layout) -> list[str]:
 
 async def serve_socket(layout: Layout) -> None:
     """The service: proxy the connections of systemd's socket to the engine, and exit when idle."""
-    from cri_runtime.build.ssh_agent import join
+    from knarr.streams.pump import join_unix
 
     starting, clients = asyncio.Lock(), set()
 
@@ -129,11 +129,11 @@ async def serve_socket(layout: Layout) -> None:
         clients.add(writer)
         try:
             try:
-                await join(layout.engine_socket, reader, writer)
+                await join_unix(layout.engine_socket, reader, writer)
             except (FileNotFoundError, ConnectionRefusedError):  # nothing was copied yet
                 async with starting:
                     await subprocesses.wait_for_exit(subprocesses.start(_action("runtime", layout)))
-                await join(layout.engine_socket, reader, writer)
+                await join_unix(layout.engine_socket, reader, writer)
         except OSError as err:
             print(f"a connection has failed: {err}", file=sys.stderr)
         finally:

@@ -17,6 +17,7 @@ from ctl.client.objects.resources import one_object
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.common.pods import resolve_pod
+from knarr.tasks import cancel_and_wait
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 
@@ -141,8 +142,7 @@ async def _splice(
             writer.write(message.data)
             await writer.drain()
     finally:
-        upload.cancel()
-        await asyncio.gather(upload, return_exceptions=True)
+        await cancel_and_wait(upload)
         call.cancel()
 
 

@@ -10,9 +10,9 @@ from urllib.parse import quote_plus
 import grpc
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.images.gather import gather
 from knarr.rpc.http2.channel import PING_INTERVAL_S, PING_TIMEOUT_S, Channel, Stream
 from knarr.rpc.http2.client_connection import ClientConnection
+from knarr.tasks import gather
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 

@@ -1,0 +1,30 @@
+"""Copies bytes between asyncio streams.
+
+Three relays need more than this, and have their own loops: ``control/tunnel.py`` keeps reading after its peer has
+disconnected, ctl's port forwarder passes resets on, and ``proxy/tcp.py`` moves the data inside the kernel.
+"""
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+
+from knarr.streams.transport import READ_BYTES
+from knarr.tasks import gather
+
+
+async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy until EOF, waiting while the receiver is slow, and then half-close ``writer``. Raises OSError."""
+    while data := await reader.read(READ_BYTES):
+        writer.write(data)
+        await writer.drain()
+    with suppress(OSError):
+        writer.write_eof()
+
+
+async def join_unix(path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Copy between a connection and the Unix socket at ``path`` until both reach EOF. Raises OSError."""
+    far_reader, far_writer = await asyncio.open_unix_connection(str(path))
+    try:
+        await gather([pump(reader, far_writer), pump(far_reader, writer)])
+    finally:
+        far_writer.close()
