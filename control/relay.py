@@ -2,17 +2,18 @@
 
 The WebSocket is that of a container runtime (CRI streaming URL) or of Kubernetes' HTTP API.
 
-``knarr/streams/channels.py`` describes the messages. ``exit_of`` is pure.
+``knarr/streams/client.py`` speaks the protocol. ``exit_of`` is pure.
 """
 
 import asyncio
-import json
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Any, Protocol
 
-from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
+from knarr.streams.channels import STDOUT
+from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient
+from knarr.streams.status import exit_code_of
 from knarr.streams.transport import flush, in_background
 from knarr.tasks import cancel_and_wait
 from protos.knarr import stream_pb2 as pb
@@ -42,16 +43,9 @@ class StreamFailed(Exception):
 def exit_of(status: bytes) -> pb.Exit:
     """How the process exited, from the Status on the error channel."""
     try:
-        document = json.loads(status)
-    except ValueError:
-        return pb.Exit(code=1, message=status.decode(errors="replace"))
-    if document.get("status") == "Success":
-        return pb.Exit(code=0)
-    causes = (document.get("details") or {}).get("causes") or []
-    codes = [cause.get("message", "") for cause in causes if cause.get("reason") == "ExitCode"]
-    if document.get("reason") == "NonZeroExitCode" and codes and codes[0].isdigit():
-        return pb.Exit(code=int(codes[0]))
-    return pb.Exit(code=1, message=document.get("message") or "the stream ended with an error")
+        return pb.Exit(code=exit_code_of(status))
+    except ValueError as err:
+        return pb.Exit(code=1, message=str(err))
 
 
 async def deliver(
@@ -115,6 +109,31 @@ async def _split_input(first: Input, requests: AsyncIterator[Input]) -> AsyncIte
         yield type(first)(stdin_closed=True)
 
 
+class _AiohttpSocket:
+    """aiohttp's WebSocket as a ``ClientSocket``."""
+
+    def __init__(self, socket: "aiohttp.ClientWebSocketResponse") -> None:
+        self._socket = socket
+        self.protocol = socket.protocol or ""
+
+    async def receive(self) -> bytes | None:
+        if (message := await anext(self._socket, None)) is None:
+            return None
+        return message.data if isinstance(message.data, bytes) else b""  # a text or an error; the end follows an error
+
+    async def send(self, message: bytes) -> None:
+        await self._socket.send_bytes(message)
+
+    async def flush(self) -> None:
+        await flush(self._socket.get_extra_info("socket"))
+
+
+@asynccontextmanager
+async def _connect(http: Sockets, url: str, heartbeat_s: float | None) -> AsyncIterator[_AiohttpSocket]:
+    async with http.ws_connect(url, protocols=PROTOCOLS, max_msg_size=0, heartbeat=heartbeat_s, ssl=False) as socket:
+        yield _AiohttpSocket(socket)
+
+
 async def remote_command(
     http: Sockets, url: str, requests: AsyncIterator[Input], stdin: bool, heartbeat_s: float | None = 30
 ) -> AsyncGenerator[pb.StreamResponse, None]:
@@ -123,94 +142,58 @@ async def remote_command(
     ``stdin``: the process reads input; otherwise input messages are dropped.
     """
     try:
-        async with http.ws_connect(url, protocols=(V5, V4), max_msg_size=0, heartbeat=heartbeat_s, ssl=False) as socket:
-            sending = asyncio.create_task(_send(socket, requests, stdin), name="stream-input")
+        async with _connect(http, url, heartbeat_s) as socket:
+            process = CommandClient(socket)
+            sending = asyncio.create_task(_send(process, socket, requests, stdin), name="stream-input")
             try:
-                async for message in _receive(socket):
-                    yield message
+                async for channel, data in process.output():
+                    yield pb.StreamResponse(stdout=data) if channel == STDOUT else pb.StreamResponse(stderr=data)
+                if process.status is not None:
+                    yield pb.StreamResponse(exit=exit_of(process.status))
             finally:
                 await cancel_and_wait(sending)
     except http_error() as err:
         raise StreamFailed(f"the stream failed: {err}") from err
 
 
-async def _receive(socket: "aiohttp.ClientWebSocketResponse") -> AsyncGenerator[pb.StreamResponse, None]:
-    async for message in socket:
-        data = message.data if isinstance(message.data, bytes) else str(message.data).encode()
-        if len(data) < 2:
-            continue  # the empty first message of older servers
-        channel, body = data[0], data[1:]
-        if channel == STDOUT:
-            yield pb.StreamResponse(stdout=body)
-        elif channel == STDERR:
-            yield pb.StreamResponse(stderr=body)
-        elif channel == ERROR:
-            yield pb.StreamResponse(exit=exit_of(body))
-            return
-
-
-async def _send(socket: "aiohttp.ClientWebSocketResponse", requests: AsyncIterator[Input], stdin: bool) -> None:
+async def _send(process: CommandClient, socket: _AiohttpSocket, requests: AsyncIterator[Input], stdin: bool) -> None:
     async for request in requests:
         kind = request.WhichOneof("message")
         if kind == "stdin" and stdin:
-            await socket.send_bytes(bytes([STDIN]) + request.stdin)
+            await process.write(request.stdin)
         elif kind == "stdin_closed" and stdin:
-            await _close_stdin(socket)
+            await process.close_input()
+            await socket.flush()
         elif kind == "resize":
-            size = {"Width": request.resize.width, "Height": request.resize.height}
-            await socket.send_bytes(bytes([RESIZE]) + json.dumps(size).encode())
-
-
-async def _close_stdin(socket: "aiohttp.ClientWebSocketResponse") -> None:
-    """Signal the end of stdin. v4 has no message for it: the process sees it only when the whole stream closes."""
-    if socket.protocol == V5:
-        await socket.send_bytes(bytes([CLOSE, STDIN]))
-    await flush(socket.get_extra_info("socket"))
+            await process.resize(request.resize.width, request.resize.height)
 
 
 async def port_forward(
     http: Sockets, url: str, requests: AsyncIterator[pb.PortForwardRequest]
 ) -> AsyncGenerator[pb.PortForwardResponse, None]:
-    """Relay one connection through ``url``. Channel 0 has data, 1 errors; each begins with the port number.
-
-    Raises StreamFailed.
-    """
+    """Relay one connection through ``url``. Raises StreamFailed."""
     try:
-        async with http.ws_connect(url, protocols=(V5, V4), max_msg_size=0, heartbeat=30, ssl=False) as socket:
-            sending = asyncio.create_task(_send_data(socket, requests), name="forward-input")
+        async with _connect(http, url, heartbeat_s=30) as socket:
+            pod = PortForwardClient(socket)
+            sending = asyncio.create_task(_send_data(pod, requests), name="forward-input")
             try:
-                async for body in _receive_data(socket):
-                    yield pb.PortForwardResponse(data=body)
+                async for data in pod.output():
+                    yield pb.PortForwardResponse(data=data)
             finally:
                 await cancel_and_wait(sending)
+    except ForwardFailed as err:
+        raise StreamFailed(str(err)) from None
     except http_error() as err:
         raise StreamFailed(f"port forward failed: {err}") from err
 
 
-async def _receive_data(socket: "aiohttp.ClientWebSocketResponse") -> AsyncIterator[bytes]:
-    opened: set[int] = set()
-    async for message in socket:
-        data = message.data if isinstance(message.data, bytes) else str(message.data).encode()
-        if not data:
-            continue
-        channel, body = data[0], data[1:]
-        if channel not in opened:
-            opened.add(channel)  # two bytes: the port
-            body = body[2:]
-        if channel == 1 and body:
-            raise StreamFailed(body.decode(errors="replace"))
-        if channel == 0 and body:
-            yield body
-
-
-async def _send_data(socket: "aiohttp.ClientWebSocketResponse", requests: AsyncIterator[pb.PortForwardRequest]) -> None:
+async def _send_data(pod: PortForwardClient, requests: AsyncIterator[pb.PortForwardRequest]) -> None:
     async for request in requests:
         kind = request.WhichOneof("message")
         if kind == "data":
-            await socket.send_bytes(b"\0" + request.data)
+            await pod.write(request.data)
         elif kind == "closed":
-            if socket.protocol == V5:  # v4 has no half-close
-                await socket.send_bytes(bytes([CLOSE, 0]))
+            await pod.close_input()
             return
 
 

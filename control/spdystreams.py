@@ -1,17 +1,17 @@
 """Exec, attach and port-forward as a client of a kubelet or runtime: translates between SPDY and the relay's messages.
 
-It uses SPDY, not WebSocket, because kubelets and runtimes of every version support it, and it can close stdin
-separately. Source: Kubernetes' package k8s.io/client-go/tools/remotecommand.
+It uses SPDY, not the WebSocket client in ``knarr/streams/client.py``, because kubelets and runtimes of every version
+support SPDY, and it can close stdin separately. Source: Kubernetes' package k8s.io/client-go/tools/remotecommand.
 """
 
 import asyncio
 import json
-import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from typing import Any
 
 from control.relay import StreamFailed, exit_of
+from knarr.streams.client import unverified_tls
 from knarr.streams.spdy.codec import Data, GoneAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
@@ -84,10 +84,7 @@ async def forward_to_runtime(
     url: str, port: int, requests: AsyncIterator[pb.PortForwardRequest]
 ) -> AsyncGenerator[pb.PortForwardResponse, None]:
     """Relay one connection through the streaming URL of this node's runtime. Raises StreamFailed."""
-    tls = None
-    if url.startswith("https:"):  # a runtime's certificate is self-signed; the URL came over its local socket
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    tls = unverified_tls() if url.startswith("https:") else None
     try:
         async with connect(url, [FORWARD], tls) as link, aclosing(connection(link, port, requests)) as messages:
             async for message in messages:

@@ -12,7 +12,6 @@ import stat
 import sys
 import tempfile
 from pathlib import Path
-from typing import BinaryIO
 
 from ctl.client.docker.changes import changes_option
 from ctl.client.docker.engine import CHUNK_BYTES, Client, Response, path_of
@@ -21,7 +20,7 @@ from ctl.container.group import engine_command
 from ctl.lib.console.fd_output import write_all
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
-from knarr.linux.archives import BadArchive, Owner, pack, unpack
+from knarr.linux.archives import BadArchive, Owner, pack, unpack_into
 from knarr.linux.paths import Held
 
 GO_DIRECTORY = 1 << 31
@@ -123,17 +122,11 @@ def _copy_out(files: _Files, source: str, target: str, owner: Owner | None, foll
         _save(files.client.open("GET", files.url, path=f"{path}/." if merges else path), archive.fileno())
         if merges:
             copy.mkdir(exist_ok=True)
-            _unpack(archive, copy, owner)
+            unpack_into(copy, archive, owner)
             return
         with tempfile.TemporaryDirectory(dir=copy.parent, prefix=".cp-") as scratch:
-            _unpack(archive, Path(scratch), owner)
+            unpack_into(Path(scratch), archive, owner)
             Path(scratch, name).replace(copy)
-
-
-def _unpack(archive: BinaryIO, directory: Path, owner: Owner | None) -> None:
-    """Unpack with ``directory`` as the root, so that no entry from the container can escape it."""
-    with Held(os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)) as root:
-        unpack(root, "/", archive, owner)
 
 
 def _copy_in(files: _Files, source: str, target: str, owner: Owner | None, follow: bool) -> None:

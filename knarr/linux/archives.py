@@ -1,7 +1,8 @@
 """Packs and unpacks tar archives beneath a root, which may be that of a running container.
 
 Paths are resolved with openat2(2), and attributes are set by descriptor. So no link can escape the root, not even one
-that a process creates concurrently.
+that a process creates concurrently. Image layers have their own code (``cri_runtime/images/layers``): they have
+whiteouts and lower layers, and are read as a stream.
 """
 
 import errno
@@ -132,13 +133,14 @@ def unpack(
     owner: Owner | None = None,
     replace: bool = False,
     durable: bool = False,
+    devices: bool = True,
 ) -> None:
     """Unpack ``archive``, which is seekable and may be compressed, into ``directory`` beneath ``root``.
 
     An entry replaces an existing file of the same name, and directories are merged. Only with ``replace`` may a
     directory replace another kind of file, or the reverse. ``owner`` overrides the owner of all entries. Raises
     OSError, BadArchive. Nothing is written if the archive is incomplete or has a name that escapes ``directory``. With
-    ``durable``, the files survive a power failure.
+    ``durable``, the files survive a power failure. Without ``devices``, device nodes and pipes are skipped.
     """
     archive.seek(0)
     if not archive.read(1):
@@ -146,7 +148,7 @@ def unpack(
     archive.seek(0)
     try:
         with tarfile.open(fileobj=archive) as tar:
-            entries = [(entry, _entry_path(directory, entry.name)) for entry in tar]
+            entries = [(entry, _entry_path(directory, entry.name)) for entry in tar if devices or not entry.isdev()]
             for entry in filter(tarfile.TarInfo.islnk, tar):
                 entry.linkname = _entry_path(directory, entry.linkname)
             entries = [(entry, path) for entry, path in entries if path != _entry_path(directory, ".")]
@@ -161,6 +163,15 @@ def unpack(
                 sync_paths(root, [*directories.union(path for entry, path in entries if not entry.issym())])
     except (tarfile.TarError, EOFError, zlib.error, OverflowError) as err:
         raise BadArchive(f"cannot read the archive: {str(err).splitlines()[0].rstrip(':')}") from err
+
+
+def unpack_into(
+    directory: Path, archive: BinaryIO, owner: Owner | None = None, replace: bool = False, devices: bool = True
+) -> None:
+    """:func:`unpack` with ``directory`` as the root, so that no entry or link of the archive can lead out of it.
+    ``directory`` itself must not be a link."""
+    with Held(os.open(directory, _PATH_FLAGS | os.O_DIRECTORY)) as root:
+        unpack(root, "/", archive, owner, replace, devices=devices)
 
 
 def _entry_path(directory: str, name: str) -> str:

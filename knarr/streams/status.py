@@ -27,16 +27,24 @@ def failed(message: str) -> dict[str, Any]:
     return {"metadata": {}, "status": "Failure", "message": message, "reason": "InternalError", "code": 500}
 
 
-def exit_code_of(status: dict[str, Any] | None) -> int:
-    """The exit code in a status; None stands for a stream without one. Raises ValueError for any other outcome."""
-    if status is None:
+def exit_code_of(message: bytes | None) -> int:
+    """The exit code in the error channel's message; None stands for a stream without one. Raises ValueError, with the
+    server's explanation, for any other outcome."""
+    if message is None:
         raise ValueError("the stream ended before the command did")
+    try:
+        status = json.loads(message)
+    except ValueError:
+        status = None
+    if not isinstance(status, dict):
+        raise ValueError(message.decode(errors="replace"))
     if status.get("status") == "Success":
         return 0
-    for cause in (status.get("details") or {}).get("causes", ()):
-        if status.get("reason") == "NonZeroExitCode" and cause.get("reason") == "ExitCode":
+    for cause in (status.get("details") or {}).get("causes") or ():
+        is_exit_code = status.get("reason") == "NonZeroExitCode" and cause.get("reason") == "ExitCode"
+        if is_exit_code and str(cause.get("message")).removeprefix("-").isdecimal():
             return int(cause["message"])
-    raise ValueError(status.get("message") or json.dumps(status))
+    raise ValueError(status.get("message") or "the stream ended with an error")
 
 
 def encode(status: dict[str, Any], protocol_version: int) -> bytes:

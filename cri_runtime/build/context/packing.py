@@ -1,4 +1,8 @@
-"""Pack a directory as a tar stream, without the files that .dockerignore excludes."""
+"""Pack a directory as a tar stream, without the files that .dockerignore excludes.
+
+This is not ``knarr.linux.archives.pack``, which copies a tree as it is. A build context belongs to root, has no special
+files or extended attributes, and must not change while it is sent. Its headers come from the layer code.
+"""
 
 import os
 import stat

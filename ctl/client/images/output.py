@@ -3,7 +3,6 @@
 import os
 import shutil
 import sys
-import tarfile
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -103,25 +102,15 @@ async def _copy(stream: Any, file: BinaryIO) -> None:
 
 async def _unpack(stream: Any, target: Path) -> None:
     """Unpack a root file system over the files in a directory. Only root can set owners."""
+    from knarr.linux.archives import BadArchive, unpack_into
+
     with tempfile.TemporaryFile() as spool:
         await _copy(stream, spool)
-        spool.seek(0)
-        _extract(spool, target)
-
-
-def _extract(spool: Any, target: Path) -> None:
-    target.mkdir(parents=True, exist_ok=True)
-    with tarfile.open(fileobj=spool) as tar:
-        # The names come from the runtime's own export. They have no ``..`` and no path through a link, but links may
-        # have any target.
-        tar.extraction_filter = lambda entry, path: entry
-        for entry in tar:
-            dest = target / entry.name
-            if entry.isdev():
-                continue  # skip devices
-            if dest.is_symlink() or (dest.exists() and dest.is_dir() != entry.isdir()):
-                shutil.rmtree(dest) if dest.is_dir() and not dest.is_symlink() else dest.unlink()
-            tar.extract(entry, target, numeric_owner=True)
+        target.mkdir(parents=True, exist_ok=True)
+        try:
+            unpack_into(target.resolve(), spool, replace=True, devices=False)
+        except BadArchive as err:
+            raise CtlError(f"cannot write {target}: {err}") from err
 
 
 __all__ = ["Output", "parse_output", "write_layout", "write_output", "write_stream"]

@@ -1,23 +1,18 @@
-"""A client for the runtime's streaming URLs, over WebSocket channels (v5, else v4)."""
+"""Connects ctl's standard streams and local connections to the runtime's streaming URLs."""
 
 import asyncio
-import json
-import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
 
 from ctl.lib.console.terminal import raw_terminal, read_input, window_sizes, write_all
 from ctl.lib.errors import CtlError
 from knarr.rpc.tls import default_context
-from knarr.streams import status as statuses
-from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
+from knarr.streams.channels import STDOUT
+from knarr.streams.client import PROTOCOLS, CommandClient, ForwardFailed, PortForwardClient, unverified_tls
 from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 from knarr.streams.websocket.handshake import UpgradeRefused, connect
 from knarr.tasks import cancel_and_wait
 
-CLOSE_STDIN = bytes([CLOSE, STDIN])
-"""This also closes the client's side of the first port's connection in a port-forward."""
 RAW_CHUNK_BYTES = 32 << 10
 
 
@@ -32,15 +27,14 @@ class StreamTLS:
             self.context = default_context(cafile=tls_ca or None)
             self.context.load_cert_chain(tls_cert, tls_key)
         else:
-            self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            self.context.check_hostname, self.context.verify_mode = False, ssl.CERT_NONE
+            self.context = unverified_tls()
 
 
 @asynccontextmanager
-async def open_stream(url: str, protocols: tuple[str, ...], tls: StreamTLS) -> AsyncIterator[WebSocket]:
+async def open_stream(url: str, tls: StreamTLS) -> AsyncIterator[WebSocket]:
     """Open a WebSocket to a streaming URL. Raises CtlError if it is refused."""
     try:
-        async with connect(url, protocols, tls.context, tls.server_name) as ws:
+        async with connect(url, PROTOCOLS, tls.context, tls.server_name) as ws:
             yield ws
     except UpgradeRefused as err:
         raise CtlError(f"the runtime refused the stream {url}: {err}") from err
@@ -53,87 +47,55 @@ async def run_stream(url: str, stdin: bool, tty: bool, tls: StreamTLS) -> int:
 
     Raises CtlError if the stream breaks, or the runtime reports an error other than an exit code.
     """
-    async with open_stream(url, (V5, V4), tls) as ws:
+    async with open_stream(url, tls) as ws:
         with raw_terminal(0 if tty and stdin else -1):
-            return await _copy_streams(ws, stdin, tty)
+            return await _copy_streams(CommandClient(ws), stdin, tty)
 
 
-async def _copy_streams(ws: WebSocket, stdin: bool, tty: bool) -> int:
-    senders = [asyncio.create_task(_send_input(ws))] if stdin else []
+async def _copy_streams(process: CommandClient, stdin: bool, tty: bool) -> int:
+    senders = [asyncio.create_task(_send_input(process))] if stdin else []
     if tty:
-        senders.append(asyncio.create_task(_send_sizes(ws)))
+        senders.append(asyncio.create_task(_send_sizes(process)))
     try:
-        return await _receive(ws)
+        async for channel, data in process.output():
+            write_all(1 if channel == STDOUT else 2, data)
     finally:
         await cancel_and_wait(*senders)
-
-
-async def _send_input(ws: WebSocket) -> None:
-    async for chunk in read_input(0):
-        await ws.send(bytes([STDIN]) + chunk)
-    if ws.protocol == V5:  # v4 cannot signal this
-        await ws.send(CLOSE_STDIN)
-
-
-async def _send_sizes(ws: WebSocket) -> None:
-    async for size in window_sizes(1):
-        text = json.dumps({"Width": size.width, "Height": size.height})
-        await ws.send(bytes([RESIZE]) + text.encode())
-
-
-async def _receive(ws: WebSocket) -> int:
-    status: dict[str, Any] | None = None
-    async for message in ws:
-        channel, payload = message[:1], message[1:]
-        if channel == bytes([STDOUT]):
-            write_all(1, payload)
-        elif channel == bytes([STDERR]):
-            write_all(2, payload)
-        elif channel == bytes([ERROR]) and payload:
-            status = json.loads(payload)
-    return exit_code_of(status)
-
-
-def exit_code_of(status: dict[str, Any] | None) -> int:
-    """The exit code in the error channel's Status. Raises CtlError for any other error in it."""
     try:
-        return statuses.exit_code_of(status)
+        return process.exit_code()
     except ValueError as err:
         raise CtlError(str(err)) from None
+
+
+async def _send_input(process: CommandClient) -> None:
+    async for chunk in read_input(0):
+        await process.write(chunk)
+    await process.close_input()
+
+
+async def _send_sizes(process: CommandClient) -> None:
+    async for size in window_sizes(1):
+        await process.resize(size.width, size.height)
 
 
 async def forward_connection(
     url: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tls: StreamTLS
 ) -> None:
     """Forward one local connection over a port-forward URL for one port. Raises CtlError with the pod's error."""
-    async with open_stream(url, (V5, V4), tls) as ws:
-        sending = asyncio.create_task(_send_connection(ws, reader))
+    async with open_stream(url, tls) as ws:
+        pod = PortForwardClient(ws)
+        sending = asyncio.create_task(_send_connection(pod, reader))
         try:
-            error = await _receive_connection(ws, writer)
+            async for data in pod.output():
+                writer.write(data)
+                await writer.drain()
+        except ForwardFailed as err:
+            raise CtlError(str(err)) from None
         finally:
             await cancel_and_wait(sending)
-    if error:
-        raise CtlError(error)
 
 
-async def _send_connection(ws: WebSocket, reader: asyncio.StreamReader) -> None:
+async def _send_connection(pod: PortForwardClient, reader: asyncio.StreamReader) -> None:
     while chunk := await reader.read(RAW_CHUNK_BYTES):
-        await ws.send(b"\0" + chunk)
-    if ws.protocol == V5:  # v4 cannot signal this; in both, the response may still follow
-        await ws.send(CLOSE_STDIN)
-
-
-async def _receive_connection(ws: WebSocket, writer: asyncio.StreamWriter) -> str:
-    seen: set[int] = set()
-    error = b""
-    async for message in ws:
-        channel, payload = message[0], message[1:]
-        if channel not in seen:  # each channel's first message is the port's number
-            seen.add(channel)
-            payload = payload[2:]
-        if channel == 0:
-            writer.write(payload)
-            await writer.drain()
-        else:
-            error += payload
-    return error.decode(errors="replace")
+        await pod.write(chunk)
+    await pod.close_input()

@@ -1,7 +1,6 @@
 """``ctl cp``: copies files to and from a container. As with kubectl, its image needs tar."""
 
 import io
-import os
 import shutil
 import tarfile
 import tempfile
@@ -16,7 +15,7 @@ from ctl.lib.console.streams import exec_with_files
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.common.pods import container_of, resolve_pod
-from knarr.linux.archives import BadArchive, unpack
+from knarr.linux.archives import BadArchive, unpack_into
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)
@@ -102,7 +101,10 @@ async def _download(files: _Container, path: str, target: Path) -> None:
     remote = PurePosixPath(path)
     with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
         await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
-        _unpack(archive, directory)
+        try:
+            unpack_into(Path(directory), archive)
+        except (BadArchive, OSError) as err:
+            raise CtlError(str(err)) from err
         downloaded = Path(directory, remote.name)
         try:
             if downloaded.is_dir() and not downloaded.is_symlink():
@@ -111,17 +113,6 @@ async def _download(files: _Container, path: str, target: Path) -> None:
                 shutil.copy2(downloaded, target, follow_symlinks=False)
         except (OSError, shutil.Error) as err:
             raise CtlError(f"cannot write {target}: {err}") from err
-
-
-def _unpack(archive: BinaryIO, directory: str) -> None:
-    """Unpack an archive from a container. It is untrusted, so nothing in it may write outside ``directory``."""
-    root = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        unpack(root, "/", archive)
-    except (BadArchive, OSError) as err:
-        raise CtlError(str(err)) from err
-    finally:
-        os.close(root)
 
 
 async def _upload(files: _Container, source: Path, path: str, flags: Sequence[str]) -> None:

@@ -16,12 +16,13 @@ from cri_runtime.shim.logs import LogFile
 from ctl.cri import config
 from ctl.cri.logs import print_lines
 from ctl.cri.streams import parse_port
-from ctl.lib.console.stream_client import StreamTLS, exit_code_of, forward_connection
+from ctl.lib.console.stream_client import StreamTLS, forward_connection
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing.durations import parse_since
 from ctl.lib.printing import formatting
 from knarr.crilog import Formatter, parse, stamp_ns, tail_offset
 from knarr.logreader import LogReader, numbered_files
+from knarr.streams import status
 
 
 @pytest.mark.parametrize(
@@ -249,13 +250,13 @@ def test_bad_port_pairs(text: str) -> None:
 
 
 def test_a_status_is_an_exit_code_or_a_failure() -> None:
-    failure = {"status": "Failure", "reason": "NonZeroExitCode"}
-    assert exit_code_of({"status": "Success"}) == 0
-    assert exit_code_of({**failure, "details": {"causes": [{"reason": "ExitCode", "message": "7"}]}}) == 7
-    with pytest.raises(CtlError, match="no such file"):
-        exit_code_of({"status": "Failure", "reason": "InternalError", "message": "no such file"})
-    with pytest.raises(CtlError, match="before the command did"):
-        exit_code_of(None)
+    for code in (0, 7):
+        assert status.exit_code_of(status.encode(status.exited(code), 5)) == code
+    for version in (1, 5):
+        with pytest.raises(ValueError, match=r"^no such file$"):
+            status.exit_code_of(status.encode(status.failed("no such file"), version))
+    with pytest.raises(ValueError, match="before the command did"):
+        status.exit_code_of(None)
 
 
 async def test_a_port_is_forwarded_both_ways_until_the_pod_closes_it() -> None:
