@@ -12,6 +12,7 @@ from control.api.storage import claims
 from control.insight import remedies
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import NAME, Finding, Step, build_response, join_names, namespace_flag, sentence
+from knarr.image_names import has_host
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
@@ -43,8 +44,7 @@ class StuckContainer:
     @property
     def registry(self) -> str:
         """The registry in the image name; "" for Docker Hub."""
-        host, slash, _ = self.container.image.partition("/")
-        return host if slash and ("." in host or ":" in host or host == "localhost") else ""
+        return self.container.image.partition("/")[0] if has_host(self.container.image) else ""
 
 
 def why_stuck(pod: core.Pod, name: str, reason: str, message: str, world: ClusterView) -> pb.WhyResponse:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.expansion import WordError, split_words
+from knarr.image_names import base_name
 from knarr.text import decode_text
 
 _DIRECTIVE = re.compile(r"#\s*([A-Za-z][A-Za-z0-9]*)\s*=\s*(.+?)\s*\Z")
@@ -87,8 +88,7 @@ def _text(data: bytes) -> str:
 
 def _check_syntax(line: int, image: str) -> None:
     """Refuse a file for another builder. The image names of all Dockerfile frontends begin with ``dockerfile``."""
-    name = image.split()[0].partition("@")[0].rpartition("/")[2].partition(":")[0]
-    if not name.startswith("dockerfile"):
+    if not base_name(image.split()[0]).startswith("dockerfile"):
         raise DockerfileError(line, f'the frontend "{image}" is not supported: only Dockerfiles can be built')
 
 

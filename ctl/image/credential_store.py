@@ -1,6 +1,5 @@
 """Stores and removes logins in docker's file, or in ``$REGISTRY_AUTH_FILE``."""
 
-import base64
 import json
 import os
 from collections.abc import Callable
@@ -8,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from ctl.client.images.credentials import (
-    HUB_KEY,
     Login,
     helper_for,
     login_files,
@@ -18,6 +16,7 @@ from ctl.client.images.credentials import (
 )
 from ctl.lib.errors import CtlError
 from knarr.files import replacing
+from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, encode_auth
 
 
 def store_login(scope: str, login: Login) -> str:
@@ -34,7 +33,7 @@ def store_login(scope: str, login: Login) -> str:
                 f"docker-credential-{helper} failed to store the login: {output.decode(errors='replace').strip()}"
             )
     else:
-        entry["auth"] = base64.b64encode(f"{login.username}:{login.password}".encode()).decode()
+        entry["auth"] = encode_auth(login.username, login.password)
 
     def add(config: dict[str, Any]) -> None:
         auths = config["auths"] = dict(config.get("auths") or {})
@@ -66,7 +65,7 @@ def remove_login(scope: str) -> tuple[bool, list[str]]:
 
 def _key(scope: str) -> str:
     """The key under which all tools find the entry."""
-    return HUB_KEY if scope == "docker.io" else scope
+    return HUB_LOGIN_KEY if scope == DOCKER_HUB else scope
 
 
 def _change(path: str, change: Callable[[dict[str, Any]], object]) -> None:

@@ -6,13 +6,14 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ctl.client.images.client import pb
-from ctl.client.images.command import familiar, image_command
+from ctl.client.images.command import image_command
 from ctl.image.group import filter_option
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
 from ctl.lib.printing import zero_values
 from ctl.lib.printing.docker_format import format_rows
 from ctl.lib.printing.formatting import human_duration, human_size
+from knarr.image_names import familiar
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import HistoryEntry, Image

@@ -3,11 +3,12 @@
 from typing import TYPE_CHECKING
 
 from ctl.client.images.client import pb
-from ctl.client.images.command import familiar, image_command
+from ctl.client.images.command import image_command
 from ctl.image.group import filter_option
 from ctl.lib.errors import Failure
 from ctl.lib.parsing import cli
 from ctl.lib.printing.formatting import human_size
+from knarr.image_names import familiar
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from ctl.client.images.client import pb
-from ctl.client.images.command import familiar, image_command
+from ctl.client.images.command import image_command
 from ctl.client.images.credentials import find_login
 from ctl.lib.console.progress import Transfer
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
+from knarr.image_names import familiar, split_name
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -40,8 +41,7 @@ def auth_for(name: str, creds: str = "") -> Auth | None:
 
 def _repository(name: str) -> str:
     """The name without tag and digest."""
-    head, slash, last = familiar(name).partition("@")[0].rpartition("/")
-    return head + slash + last.partition(":")[0]
+    return split_name(familiar(name))[0]
 
 
 async def _follow(stream: Any, quiet: bool) -> str:

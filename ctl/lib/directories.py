@@ -5,8 +5,12 @@ from pathlib import Path
 
 
 def remove_tree(top: Path) -> None:
-    """Remove the directory tree ``top`` with rm(1), because shutil.rmtree fails on very deep trees. Do not touch other
-    file systems. Raises OSError, with the message of rm, if something remains."""
+    """Remove a file or a tree of any depth with rm(1). Do not touch other file systems. Raises OSError, with the
+    message of rm, if something remains.
+
+    The services use ``knarr.linux.trees.remove_tree``, which renames directories as it goes and reports nothing. A user
+    must learn which path could not be removed, and find it under that name.
+    """
     result = subprocess.run(
         ["rm", "-rf", "--one-file-system", "--", str(top)], capture_output=True, text=True, check=False
     )

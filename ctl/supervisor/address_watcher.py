@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import _socket
 import os
 import signal
+
+from knarr.linux.addresses import can_bind, source_address
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -62,17 +63,7 @@ class AddressWatcher:
 
 def _source_for(address: str) -> str:
     """``address`` while this host has it. Otherwise the source address for reaching it; empty without one."""
-    probe = _socket.socket(_socket.AF_INET6 if ":" in address else _socket.AF_INET, _socket.SOCK_DGRAM)
-    try:
-        try:
-            probe.bind((address, 0))
-        except OSError:
-            probe.connect((address, 9))  # sends nothing
-        return str(probe.getsockname()[0])
-    except OSError:
-        return ""
-    finally:
-        probe.close()
+    return address if can_bind(address) else source_address(address, ipv6=":" in address)
 
 
 def _content(path: str, default: str) -> str:

@@ -4,21 +4,17 @@ Source: Kubernetes' documentation, "Images", "Interpretation of config.json": a 
 parts, a path is a prefix, ``/v1/`` and ``/v2/`` do not count as a path. All matches are tried, the most specific first.
 """
 
-import base64
-import binascii
 import json
 import logging
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any
 
+from knarr.image_names import decode_auth, login_host, repository_of
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
-
-_HUB = "docker.io"
-_HUB_HOSTS = (_HUB, "index.docker.io", "registry-1.docker.io")
 
 
 def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConfig]:
@@ -35,25 +31,12 @@ def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConf
     return [*distinct.values()]
 
 
-def repository_of(image: str) -> str:
-    """Host and path of an image's name: ``docker.io/library/nginx`` of ``nginx:1.27``."""
-    name = image.partition("@")[0]
-    host, slash, path = name.partition("/")
-    if not slash or not (any(c in host for c in ".:") or host == "localhost" or host != host.lower()):
-        host, path = _HUB, name
-    head, slash, last = path.rpartition("/")
-    path = head + slash + last.partition(":")[0]
-    if host in _HUB_HOSTS:
-        return f"{_HUB}/{path if '/' in path else f'library/{path}'}"
-    return f"{host}/{path}"
-
-
 def scope_of(server: str) -> str:
     """The registry or repository prefix that an entry of a pull secret applies to: ``host[:port][/path]``."""
     host, slash, path = server.strip().removeprefix("https://").removeprefix("http://").partition("/")
     if path.startswith(("v1/", "v2/")) or path in ("v1", "v2"):
         path = path[3:]
-    host = _HUB if host.lower() in _HUB_HOSTS else host.lower()
+    host = login_host(host.lower())
     return host + slash + path if path else host
 
 
@@ -90,7 +73,7 @@ def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
     for server, entry in entries.items():
         try:
             logins[server] = _auth(server, entry)
-        except (ValueError, TypeError, binascii.Error):
+        except (ValueError, TypeError, AttributeError):
             log.warning("cannot parse a login in pull secret", extra={"secret": secret.metadata.name, "server": server})
     return logins
 
@@ -98,8 +81,7 @@ def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:
 def _auth(server: str, entry: Mapping[str, Any]) -> cri.AuthConfig:
     auth = cri.AuthConfig(server_address=server, username=entry.get("username", ""), password=entry.get("password", ""))
     if entry.get("auth") and not auth.username:
-        user, _, password = base64.b64decode(entry["auth"]).decode(errors="replace").partition(":")
-        auth.username, auth.password = user, password.rstrip("\0")
+        auth.username, auth.password = decode_auth(entry["auth"])
     auth.identity_token = entry.get("identitytoken") or ""
     auth.registry_token = entry.get("registrytoken") or ""
     return auth

@@ -18,9 +18,9 @@ import json
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from control.kubelet.cri.keyring import repository_of
 from control.kubelet.storage.records import read_record
 from knarr.files import make_directory, remove_durably, replace_file
+from knarr.image_names import repository_of
 from protos.cri import runtime_pb2 as cri
 
 PRIVATE, PUBLIC, PULLING = ".private", ".public", ".pulling"

@@ -8,7 +8,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from control.kubelet.storage.volumes import remove_tree
+from knarr.linux.trees import remove_tree
 
 LINKS = "containers"
 

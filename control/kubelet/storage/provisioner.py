@@ -14,8 +14,8 @@ from control.api.storage import claims
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder, reference_to
 from control.kubelet.storage.cloning import clone_directory
-from control.kubelet.storage.volumes import remove_tree
 from knarr.files import make_directory, sync_directory
+from knarr.linux.trees import remove_tree
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import StorageClass
 

@@ -9,7 +9,6 @@ import logging
 import os
 import shutil
 import stat
-import subprocess
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -30,6 +29,7 @@ from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mou
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 from control.kubelet.userns import shift_of
 from knarr.linux.rights import RIGHTS
+from knarr.linux.trees import remove_tree
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -280,14 +280,6 @@ class Volumes:
             log.warning("cannot remove the pod's directory", extra={"uid": uid, "cause": str(err)})
         else:
             remove_tree(self.pod_dir(uid))
-
-
-def remove_tree(top: Path) -> None:
-    """Remove a directory that a pod wrote to, without crossing into other filesystems.
-
-    ``rm`` removes trees of any depth; shutil.rmtree fails on deep ones.
-    """
-    subprocess.run(["rm", "-rf", "--one-file-system", "--", str(top)], stderr=subprocess.DEVNULL, check=False)
 
 
 def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources) -> int | None:

@@ -12,13 +12,13 @@ from cri_runtime.engine.errors import BadRequest, EngineError, NotFound, Unautho
 from cri_runtime.engine.images.names import find, inspect, reference_of
 from cri_runtime.images.docker_format import repository
 from cri_runtime.images.oci.reference import Reference
+from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host
 from knarr.rpc.blocking_client import CallFailed
 from protos.knarr import images_pb2 as pb
 
 _PULLING = {"downloading": "Downloading", "exists": "Already exists", "done": "Download complete"}
 _PUSHING = {"pushing": "Pushing", "exists": "Layer already exists", "mounted": "Mounted", "done": "Pushed"}
 _ARCHITECTURES = ("386", "amd64", "arm", "arm64", "loong64", "mips64le", "ppc64le", "riscv64", "s390x")
-_HUB_ADDRESS = "https://index.docker.io/v1/"
 _ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "386", "armhf": "arm"}
 
 Line = dict[str, Any]
@@ -37,7 +37,8 @@ def login_of(config: Mapping[str, Any]) -> pb.Auth | None:
     fields = {name.lower(): value for name, value in config.items() if isinstance(value, str)}
     if not fields.get("username"):
         with suppress(ValueError):
-            fields["username"], fields["password"] = base64.b64decode(fields.get("auth", "")).decode().split(":", 1)
+            username, password = decode_auth(fields.get("auth", ""))
+            fields |= {"username": username, "password": password} if password else {}
     login = pb.Auth(
         username=fields.get("username"),
         password=fields.get("password"),
@@ -53,8 +54,8 @@ def logins_of(configs: Mapping[str, Any]) -> dict[str, pb.Auth]:
     Docker Hub's browser login stores its OAuth tokens as two more entries, which are not logins of the registry.
     """
     logins: dict[str, pb.Auth] = {}
-    for address in sorted(configs, key=lambda address: (address != _HUB_ADDRESS, len(address))):
-        is_token = address in (f"{_HUB_ADDRESS}access-token", f"{_HUB_ADDRESS}refresh-token")
+    for address in sorted(configs, key=lambda address: (address != HUB_LOGIN_KEY, len(address))):
+        is_token = address in HUB_SESSION_KEYS
         if not is_token and isinstance(configs[address], dict) and (login := login_of(configs[address])):
             logins.setdefault(registry_of(address), login)
     return logins
@@ -63,7 +64,7 @@ def logins_of(configs: Mapping[str, Any]) -> dict[str, pb.Auth]:
 def registry_of(address: str) -> str:
     """Pure: the registry, as in names of images, of a ``serveraddress``, which may be a URL."""
     host = address.rpartition("://")[2].partition("/")[0]
-    return "docker.io" if host in ("", "index.docker.io", "registry-1.docker.io") else host
+    return login_host(host or DOCKER_HUB)
 
 
 def platform_of(text: str) -> str:

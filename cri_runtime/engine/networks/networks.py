@@ -2,7 +2,6 @@
 
 import json
 import logging
-import socket
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -30,6 +29,7 @@ from cri_runtime.engine.runtime import Runtime
 from cri_runtime.pod.files import LOCALHOST, write
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import resolver
+from knarr.linux.addresses import source_address
 from protos.cri import runtime_pb2 as cri
 
 if TYPE_CHECKING:
@@ -274,10 +274,7 @@ class Networks:
         """The host's address in the default network, or else the address from which it reaches the container."""
         if pools := self.catalog.find(BRIDGE).pools:
             return str(pools[0]["Gateway"])
-        with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-            probe.connect((ips[0] if ips else "127.0.0.1", 9))  # sends nothing
-            return str(probe.getsockname()[0])
-        return ""
+        return source_address(ips[0] if ips else "127.0.0.1")
 
     def _view(self, client: Member) -> "View":
         from cri_runtime.engine.networks import dns

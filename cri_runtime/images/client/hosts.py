@@ -28,11 +28,10 @@ from urllib.parse import unquote, urlsplit, urlunsplit
 from cri_runtime.images.client.certs import SYSTEM_DIRECTORIES, Directory, Host, read_directories
 from cri_runtime.images.client.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
 from knarr.http_proxy import is_loopback
+from knarr.image_names import DOCKER_HUB, HUB_API_HOST, login_host
 from knarr.text import decode_text, reason
 
-DOCKER_HUB = "docker.io"
-_DOCKER_HUB_API = "https://registry-1.docker.io"
-_DOCKER_HUB_HOSTS = ("index.docker.io", "registry-1.docker.io", "registry.hub.docker.com")
+_DOCKER_HUB_API = f"https://{HUB_API_HOST}"
 _KEYS = {"mirrors", "ca", "cert", "key", "insecure", "username", "password", "password_file"}
 
 
@@ -204,7 +203,7 @@ class Registries:
 
 def _canonical_host(host: str) -> str:
     """The name of a registry's host in image names."""
-    return DOCKER_HUB if host in _DOCKER_HUB_HOSTS else host
+    return DOCKER_HUB if host == "registry.hub.docker.com" else login_host(host)
 
 
 def _origin(url: str) -> str:

@@ -1,4 +1,4 @@
-"""Docker references: ``[host[:port]/]path[:tag][@digest]``, and how a short name becomes a full one. Pure.
+"""Validates and normalizes Docker references: ``[host[:port]/]path[:tag][@digest]``. Pure.
 
 Source: the grammar of distribution/reference. ``kubia`` means ``docker.io/library/kubia:latest``.
 """
@@ -8,11 +8,9 @@ from dataclasses import dataclass, replace
 
 from cri_runtime.images.errors import InvalidDigest, InvalidReference
 from cri_runtime.images.oci.digest import Digest
+from knarr.image_names import OFFICIAL, familiar, split_host
 
-DEFAULT_DOMAIN = "docker.io"
 DEFAULT_TAG = "latest"
-_LEGACY_DOMAIN = "index.docker.io"
-_OFFICIAL = "library/"
 _NAME_LENGTH_MAX = 255
 
 _COMPONENT = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
@@ -48,7 +46,7 @@ class Reference:
     @property
     def familiar(self) -> str:
         """The short form that users type: without ``docker.io/`` and ``library/``."""
-        return str(self).removeprefix(f"{DEFAULT_DOMAIN}/").removeprefix(_OFFICIAL)
+        return familiar(str(self))
 
     @property
     def selector(self) -> str:
@@ -71,7 +69,7 @@ def parse(text: str) -> Reference:
     rest, tag = _split_tag(text, rest)
     if _BARE_ID.match(rest):
         raise InvalidReference(f'"{text}" is an image id, not a name')
-    domain, path = _split_domain(rest)
+    domain, path = split_host(rest)
     if not _DOMAIN.match(domain):
         raise InvalidReference(f'invalid image name "{text}": "{domain}" is not a registry host')
     if not _PATH.match(path):
@@ -105,20 +103,8 @@ def _split_tag(text: str, rest: str) -> tuple[str, str | None]:
     return rest[:colon], tag
 
 
-def _split_domain(rest: str) -> tuple[str, str]:
-    """Docker's rule: the first component is a host when it has a dot or colon, is localhost, or has upper case."""
-    first, slash, path = rest.partition("/")
-    if not slash or not (any(c in first for c in ".:") or first == "localhost" or first != first.lower()):
-        domain, path = DEFAULT_DOMAIN, rest
-    else:
-        domain = DEFAULT_DOMAIN if first == _LEGACY_DOMAIN else first
-    if domain == DEFAULT_DOMAIN and path and "/" not in path:
-        path = _OFFICIAL + path
-    return domain, path
-
-
 def _path_error(path: str) -> str:
-    if not path.removeprefix(_OFFICIAL):
+    if not path.removeprefix(OFFICIAL):
         return "the repository is empty"
     if path != path.lower():
         return "the repository must be lowercase"

@@ -13,7 +13,7 @@ from cri_runtime.build.context.ignore import Ignore
 from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, coalesce, is_archive, tar_directory
 from ctl.client.fast_config import has_more_servers
 from ctl.client.images.client import pb
-from ctl.client.images.command import familiar, image_command
+from ctl.client.images.command import image_command
 from ctl.client.images.context import DOCKERFILE, read_dockerfile, read_ignore
 from ctl.client.images.credentials import all_logins, find_login
 from ctl.client.images.named_contexts import named_contexts
@@ -22,6 +22,7 @@ from ctl.lib.console.progress import Steps, Transfer, build_display
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
+from knarr.image_names import familiar
 from knarr.rpc.blocking_client import CallFailed
 
 if TYPE_CHECKING:

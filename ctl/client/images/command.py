@@ -45,8 +45,3 @@ def image_command(
 async def _run(function: Callable[..., Coroutine[Any, Any, Names]], endpoint: str, values: Any) -> Names:
     with RpcErrorTranslator(endpoint):
         return await function(images_at(endpoint), **values)
-
-
-def familiar(name: str) -> str:
-    """The short form of a full image name: without ``docker.io/`` and ``library/``."""
-    return name.removeprefix("docker.io/").removeprefix("library/")

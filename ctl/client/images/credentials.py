@@ -10,6 +10,7 @@ import os
 from types import SimpleNamespace
 
 from ctl.lib.errors import CtlError
+from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host, repository_of
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -19,12 +20,6 @@ if TYPE_CHECKING:
 # ruff: noqa: PTH111, PTH118, PTH123
 # Importing pathlib takes longer than finding a login.
 
-HUB_KEY = "https://index.docker.io/v1/"
-"""The key of Docker Hub in these files."""
-_HUB = "docker.io"
-_HUB_HOSTS = (_HUB, "index.docker.io", "registry-1.docker.io")
-_HUB_SESSION_KEYS = (f"{HUB_KEY}access-token", f"{HUB_KEY}refresh-token")
-"""Entries that Docker's web login stores beside the login. The registry does not accept them as passwords."""
 _TOKEN_USER = "<token>"
 
 
@@ -44,7 +39,7 @@ def find_login(name: str) -> Login | None:
 
     Raises CtlError, which names the file and the error.
     """
-    repository = _repository(name)
+    repository = repository_of(name)
     for path in login_files():
         login = _find(path, read_config(path), repository)
         if login is not None:
@@ -122,30 +117,20 @@ def _table(config: dict[str, Any], name: str) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 
 
-def _repository(name: str) -> str:
-    """Host and path of an image's name, without tag and digest."""
-    name = name.partition("@")[0]
-    host, slash, path = name.partition("/")
-    if not slash or not (any(c in host for c in ".:") or host == "localhost"):
-        host, path = _HUB, name
-    head, slash, last = path.rpartition("/")
-    return f"{_HUB if host in _HUB_HOSTS else host}/{head}{slash}{last.partition(':')[0]}".rstrip("/")
-
-
 def registry_scope(key: str) -> str:
     """The registry, or the part of one, that an entry is for. Old entries are URLs and are for the whole host."""
     rest = key.strip().removeprefix("https://").removeprefix("http://")
     host, _, path = rest.partition("/")
     host, path = host.lower(), path.strip("/")
     is_whole_host = rest != key.strip() or path in ("", "v1", "v2")
-    return (_HUB if host in _HUB_HOSTS else host) + ("" if is_whole_host else f"/{path}")
+    return login_host(host) + ("" if is_whole_host else f"/{path}")
 
 
 def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
     """The keys that match a repository, the most specific first. Then the keys for other parts of its host, which
     docker uses, too."""
     host = repository.partition("/")[0]
-    scopes = {key: registry_scope(key) for key in table if key not in _HUB_SESSION_KEYS}
+    scopes = {key: registry_scope(key) for key in table if key not in HUB_SESSION_KEYS}
     for key in sorted(scopes, key=lambda key: -len(scopes[key])):
         if f"{repository}/".startswith(f"{scopes[key]}/"):
             yield key
@@ -177,7 +162,7 @@ def _find_with_helper(config: dict[str, Any], repository: str) -> Login | None:
     if not helper:
         return None
     login = query_helper(helper, key)
-    return query_helper(helper, _HUB) if login is None and key == HUB_KEY else login
+    return query_helper(helper, DOCKER_HUB) if login is None and key == HUB_LOGIN_KEY else login
 
 
 def helper_for(config: dict[str, Any], repository: str) -> tuple[str, str]:
@@ -185,26 +170,20 @@ def helper_for(config: dict[str, Any], repository: str) -> tuple[str, str]:
     helpers = _table(config, "credHelpers")
     host = repository.partition("/")[0]
     for key in _entries(helpers, repository):
-        return str(helpers[key]), HUB_KEY if host == _HUB else registry_scope(key)
-    return str(config.get("credsStore") or ""), HUB_KEY if host == _HUB else host
+        return str(helpers[key]), HUB_LOGIN_KEY if host == DOCKER_HUB else registry_scope(key)
+    return str(config.get("credsStore") or ""), HUB_LOGIN_KEY if host == DOCKER_HUB else host
 
 
 def _read(path: str, key: str, entry: dict[str, Any]) -> Login | None:
     token = str(entry.get("identitytoken") or "")
     bearer = str(entry.get("registrytoken") or "")
     try:
-        username, _, password = _decode(str(entry.get("auth") or "")).partition(":")
+        username, password = decode_auth(str(entry.get("auth") or ""), strict=True)
     except ValueError as err:
         raise CtlError(f"{path}: the auth of {key} is not base64 of user:password") from err
     username = username or str(entry.get("username") or "")
     password = password or str(entry.get("password") or "")
     return Login(username, password.rstrip("\0"), token, bearer) if username or token or bearer else None
-
-
-def _decode(auth: str) -> str:
-    import binascii
-
-    return binascii.a2b_base64(auth.strip(), strict_mode=True).decode()
 
 
 def query_helper(helper: str, registry: str) -> Login | None:

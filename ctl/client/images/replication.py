@@ -5,6 +5,7 @@ from pathlib import Path
 
 from ctl.client.images.client import images_at, pb
 from ctl.lib.errors import CtlError, RpcErrorTranslator
+from knarr.image_names import familiar
 from knarr.image_replication import is_knarr_runtime, replicate_images
 
 
@@ -35,9 +36,7 @@ async def _ids_by_name(endpoint: str) -> dict[str, str]:
             names = containerd.images(endpoint)
         except OSError as err:
             raise CtlError(f"cannot list the images of {endpoint}: {err}") from err
-        return dict.fromkeys(
-            [*names, *(name.removeprefix("docker.io/").removeprefix("library/") for name in names)], ""
-        )
+        return dict.fromkeys([*names, *map(familiar, names)], "")
     with RpcErrorTranslator(endpoint):
         images = (await images_at(endpoint).List(pb.ListRequest())).images
     return {name: image.id for image in images if not image.artifact_type for name in image.repo_tags}

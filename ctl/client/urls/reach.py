@@ -9,6 +9,7 @@ from ctl.client.urls.model import Socket, Target, Url
 from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, is_loopback
 from ctl.local.host.port_forwarder.start import forwarded_ports
 from ctl.local.host.ports import have_same_listener, is_shadowed
+from knarr.linux.addresses import source_address
 
 CONNECT_S = 1.0
 RESET_S = 0.05
@@ -127,10 +128,8 @@ def is_local(host: str) -> bool:
     if host in ("localhost", ANY) or is_loopback(host):
         return True
     try:
-        family = socket.AF_INET6 if ipaddress.ip_address(host).version == 6 else socket.AF_INET
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((host, 9))  # it only looks up the route; the source of a local route is its destination
-            return bool(probe.getsockname()[0] == host)
+        # The source of a local route is its destination.
+        return source_address(host, ipv6=ipaddress.ip_address(host).version == 6) == host
     except (OSError, ValueError):
         return False
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from ctl.lib.kustomize.field_specs import IMAGES, change
 from ctl.lib.kustomize.resource import Resource
+from knarr.image_names import split_name
 
 _REST = r"(:[a-zA-Z0-9_.{}-]*)?(@[a-zA-Z0-9]+([.+_-][a-zA-Z0-9]+)*:[a-zA-Z0-9_.{}-]*)?"
 
@@ -42,7 +43,7 @@ def new_image(image: str, override: Mapping[str, Any]) -> str:
             return image
     except re.error:
         return image
-    name, tag, digest = split(image)
+    name, tag, digest = split_name(image)
     name = override.get("newName") or name
     new_tag, new_digest, suffix = (override.get(key) or "" for key in ("newTag", "digest", "tagSuffix"))
     if new_tag or new_digest:
@@ -50,11 +51,3 @@ def new_image(image: str, override: Mapping[str, Any]) -> str:
     elif suffix:
         tag, digest = tag + suffix, ""
     return name + (f":{tag}" if tag else "") + (f"@{digest}" if digest else "")
-
-
-def split(image: str) -> tuple[str, str, str]:
-    """Split an image's name into name, tag and digest."""
-    rest, _, digest = image.partition("@")
-    slash = rest.find("/")
-    colon = rest.find(":", max(slash, 0))  # a colon before the slash belongs to the port
-    return (rest, "", digest) if colon < 0 else (rest[:colon], rest[colon + 1 :], digest)

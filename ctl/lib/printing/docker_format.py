@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ctl.lib.printing.go_template import render
-from ctl.lib.sanitize import cell
+from ctl.lib.printing.table import DOCKER
+from ctl.lib.printing.table import render as render_table
 
-MIN_WIDTH, GAP = 10, 3
 HEADINGS: Mapping[str, str] = {
     "CreatedAt": "CREATED AT",
     "CreatedSince": "CREATED",
@@ -18,10 +18,8 @@ HEADINGS: Mapping[str, str] = {
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """A table like docker's: columns are at least ten characters wide and three apart. The last one is not padded."""
-    rows = [list(map(cell, row)) for row in rows]
-    widths = [max(MIN_WIDTH, GAP + max(len(row[i]) for row in rows)) for i in range(len(rows[0]) - 1)]
-    return "".join("".join([*(c.ljust(w) for c, w in zip(r, widths, strict=False)), r[-1]]) + "\n" for r in rows)
+    """A table like docker's."""
+    return render_table((), rows, DOCKER)
 
 
 def format_rows(rows: Sequence[Mapping[str, Any]], form: str, columns: Mapping[str, str]) -> str:

@@ -8,21 +8,17 @@ from typing import Any
 
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
-from ctl.lib.sanitize import cell
+from ctl.lib.printing.table import CRICTL
+from ctl.lib.printing.table import render as render_table
 from knarr.units import human_duration
 
-MIN_WIDTH, PADDING = 20, 3
 ID_LENGTH = 13
 SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
-    """A table like crictl's: columns are at least 20 characters wide, with three spaces between them. The last one is
-    not padded."""
-    rows = [list(map(cell, row)) for row in rows]
-    count = max(map(len, rows), default=0)
-    widths = [max(MIN_WIDTH, PADDING + max(len(row[i]) for row in rows)) for i in range(count - 1)]
-    return "".join("".join([*(c.ljust(w) for c, w in zip(row, widths, strict=False)), row[-1]]) + "\n" for row in rows)
+    """A table like crictl's."""
+    return render_table((), rows, CRICTL)
 
 
 def short_id(text: str) -> str:

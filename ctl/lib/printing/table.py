@@ -1,4 +1,8 @@
-"""Formats tables as kubectl does: left-aligned columns three spaces apart, with no trailing padding. Pure."""
+"""Formats tables: left-aligned columns three spaces apart, with no trailing padding. Pure.
+
+kubectl, docker and crictl differ only in the minimum width of a column. ``tabwriter.py`` is for descriptions, in which
+each block of lines has its own columns.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +13,20 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 GAP = 3
-CELL_MIN = 6
-"""The minimum width of a column, including its gap."""
+KUBECTL, DOCKER, CRICTL = 6, 10, 20
+"""The minimum width of a column in the tables of each program, including its gap."""
 
 
-def render(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+def render(header: Sequence[str], rows: Sequence[Sequence[str]], min_width: int = KUBECTL) -> str:
     """The table as text, each line ended by a newline; an empty ``header`` prints none.
 
     Like kubectl's tab writer, this pads the last column but one even if the last one is empty.
     """
-    lines = [header, *rows] if header else list(rows)
-    return "".join(line + "\n" for line in align(lines, GAP))
+    lines = [list(map(one_line, line)) for line in ([header, *rows] if header else rows)]
+    columns = max(map(len, lines), default=0)
+    content = [max((len(line[i]) for line in lines if len(line) > i + 1), default=0) for i in range(columns)]
+    widths = [max(width + GAP, min_width) for width in content]
+    return "".join("".join(_pad(line, widths)) + "\n" for line in lines)
 
 
 class StreamingTable:
@@ -34,14 +41,9 @@ class StreamingTable:
         if not self.widths:
             columns = max((len(line) for line in lines), default=0)
             self.widths = [max(len(line[i]) for line in lines) for i in range(columns)]
-        padded = [[*(cell.ljust(self.widths[i]) for i, cell in enumerate(line[:-1])), *line[-1:]] for line in lines]
-        return "".join(f"{line}\n" for line in align(padded, GAP))
+        return render((), [_pad(line, self.widths) for line in lines])
 
 
-def align(lines: Sequence[Sequence[str]], gap: int) -> list[str]:
-    """Pad every cell but a line's last to its column's width plus ``gap``, at least to CELL_MIN."""
-    lines = [list(map(one_line, line)) for line in lines]
-    columns = max((len(line) for line in lines), default=0)
-    content = [max((len(line[i]) for line in lines if len(line) > i + 1), default=0) for i in range(columns)]
-    widths = [max(width + gap, CELL_MIN) for width in content]
-    return ["".join([*(cell.ljust(widths[i]) for i, cell in enumerate(line[:-1])), *line[-1:]]) for line in lines]
+def _pad(line: Sequence[str], widths: Sequence[int]) -> list[str]:
+    """Pad every cell but the last to the width of its column."""
+    return [*(cell.ljust(widths[i]) for i, cell in enumerate(line[:-1])), *line[-1:]]

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, ip_address
 from typing import NamedTuple
 
+from knarr.linux.addresses import can_bind, source_address
 from knarr.linux.constants import RTPROT_PODS
 from knarr.linux.netlink import NLM_F_DUMP, Netlink, Request, parse_attrs
 
@@ -67,23 +68,12 @@ def routes() -> list[Route]:
 
 def source_for(host: str) -> str:
     """The source address that this host's routing table selects for ``host``; 127.0.0.1 without a route."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect((host, 9))  # a datagram socket's connect sends nothing
-            return str(probe.getsockname()[0])
-        except OSError:
-            return "127.0.0.1"
+    return source_address(host) or "127.0.0.1"
 
 
 def is_local(address: str) -> bool:
-    """Whether this host has ``address``."""
-    family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
-    with socket.socket(family, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((address, 0))
-        except OSError:
-            return False
-    return True
+    """Whether this host has ``address``. Raises ValueError if that is not an IP address."""
+    return can_bind(str(ip_address(address)))
 
 
 def reachable(endpoints: Iterable[str]) -> list[str]:

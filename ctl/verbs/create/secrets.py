@@ -1,6 +1,5 @@
 """``ctl create secret generic``, ``tls`` and ``docker-registry``."""
 
-import base64
 import json
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,9 +8,8 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.create.common import generator
 from ctl.verbs.create.configuration import ENV_FILE, FILE, LITERAL, entries
+from knarr.image_names import HUB_LOGIN_KEY, encode_auth
 from protos.k8s import core_v1_pb2 as core
-
-DOCKER_HUB = "https://index.docker.io/v1/"
 
 
 @generator("generic")
@@ -55,7 +53,12 @@ def _check_pair(cert: bytes, key: bytes) -> None:
 @generator("docker-registry")
 @cli.argument("name")
 @cli.option(
-    "--docker-server", "server", default=DOCKER_HUB, show_default=True, metavar="URL", help="Address of the registry."
+    "--docker-server",
+    "server",
+    default=HUB_LOGIN_KEY,
+    show_default=True,
+    metavar="URL",
+    help="Address of the registry.",
 )
 @cli.option("--docker-username", "username", default="", metavar="NAME")
 @cli.option("--docker-password", "password", default="", metavar="PASSWORD")
@@ -68,7 +71,7 @@ def docker_registry(name: str, server: str, username: str, password: str, email:
     elif username and password:
         login = {"username": username, "password": password}
         login |= {"email": email} if email else {}
-        login["auth"] = base64.b64encode(f"{username}:{password}".encode()).decode()
+        login["auth"] = encode_auth(username, password)
         config = json.dumps({"auths": {server: login}}, separators=(",", ":")).encode()
     else:
         raise CtlError("either --from-file or the combination of --docker-username and --docker-password is required")

@@ -12,6 +12,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import implied_validation
 from ctl.verbs.create.common import create_objects, generator
+from knarr.image_names import base_name
 from knarr.rpc import blocking_client
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import batch_v1_pb2 as batch
@@ -54,8 +55,7 @@ def deployment(
 
 def _name_of(image: str) -> str:
     """A container's name, made from the image's name without registry, path, tag and digest."""
-    last = image.rpartition("/")[2].partition("@")[0].partition(":")[0]
-    return re.sub(r"[^-a-z0-9]", "-", last.lower()).strip("-") or "container"
+    return re.sub(r"[^-a-z0-9]", "-", base_name(image).lower()).strip("-") or "container"
 
 
 def _template(template: core.PodTemplateSpec, name: str, image: str, command: Sequence[str], restart: str) -> None:

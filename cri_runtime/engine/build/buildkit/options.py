@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 
 from cri_runtime.engine.errors import BadRequest, Unsupported
+from knarr.image_names import base_name
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
@@ -17,7 +18,7 @@ def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
         raise Unsupported(NO_LLB)
     name = options.get("source", "") if frontend == "gateway.v0" else frontend
     name = options.get("build-arg:BUILDKIT_SYNTAX") or name
-    if not name.partition("@")[0].rpartition("/")[2].startswith("dockerfile"):
+    if not base_name(name).startswith("dockerfile"):
         raise Unsupported(f'this engine builds Dockerfiles only, and cannot run the frontend "{name}"')
     if call := options.get("requestid", "").removeprefix("frontend."):
         raise Unsupported(f'this engine does not support the method "{call}": omit --call and --check')
