@@ -9,7 +9,7 @@ PROTOS := $(wildcard protos/*/*.proto)
 # If this variable is set, every process that make starts compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo check test test-long lint bench judges demo-page protos clean
+.PHONY: help demo check test test-long lint bench judges docs screenshot demo-page protos clean
 
 help:
 	@echo 'make demo        install everything and run the demo'
@@ -19,12 +19,23 @@ help:
 	@echo 'make lint        run ruff, mypy and the import checks'
 	@echo 'make bench       compare the speed of knarr with that of etcd, Kubernetes, containerd and others (root)'
 	@echo 'make judges      install the programs that the tests compare with, such as etcd; needs apt (root)'
+	@echo 'make docs        regenerate the reference pages, and build the manual as a site in build/site'
+	@echo 'make screenshot  regenerate the picture of the web UI in the README; needs chromium'
 	@echo 'make demo-page   run the demo and write its output into docs/tutorials/demo.md (root)'
 	@echo 'make protos      regenerate the Python code of the .proto files'
 	@echo 'make clean       remove the virtual environment and all generated files'
 
 demo: $(VENV)/knarr
 	@$(BIN)/ctl demo
+
+docs: $(VENV)/tests
+	$(BIN)/python docs/generate_compatibility.py
+	$(BIN)/python docs/generate_reference.py
+	$(BIN)/mkdocs build --quiet
+	@echo 'Open build/site/index.html, or run $(BIN)/mkdocs serve'
+
+screenshot: $(VENV)/tests
+	$(BIN)/python docs/screenshot.py
 
 # The page keeps its introduction, which ends at the first code fence. If the demo fails, the page is not changed.
 demo-page: $(VENV)/knarr

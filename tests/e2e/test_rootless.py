@@ -101,17 +101,17 @@ class OnDebian(User):
 
 @contextmanager
 def following_the_readme(user: User) -> Iterator[User]:
-    """Run the README's commands. ``curl`` is left to a test that waits, and ``ctl down`` comes after the block."""
-    block = (PROJECT / "README.md").read_text().partition("**Run** a cluster")[2].split("```")[1]
-    *first, last = [line for line in block.strip().splitlines() if not line.startswith(("ctl ui", "curl"))]
-    assert last.startswith("ctl down")
+    """Run the README's quick start, and ``ctl down`` after the block."""
+    block = (PROJECT / "README.md").read_text().partition("```console\n")[2].partition("```")[0]
+    commands = re.findall(r"^\$ (.*)", block, re.MULTILINE)
     with user:
         if isinstance(user, OnDebian):
             user.sh("python3 -m venv venv; venv/bin/pip install -q --no-index --find-links /wheels ./source")
         try:
-            user.told = user.sh("\n".join(first))
+            user.messages = user.sh("\n".join(commands))
+            assert "You've hit web" in user.messages
             yield user
-            user.sh(last)
+            user.ctl("down")
             until(lambda: not user.processes())
         finally:
             user.ctl("down", "--purge")
@@ -139,16 +139,16 @@ def one(system: str) -> Iterator[User]:
 
 def test_the_readmes_service_responds_on_localhost(many: User, one: User) -> None:
     for user in (many, one):
-        assert "You've hit kubia" in user.sh(f"{CURL} localhost:8080")
+        assert "You've hit web" in user.sh(f"{CURL} localhost:8080")
 
 
 def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
-    rule = {"backendRefs": [gatewayapi.backend("kubia-http", 8080)]}
+    rule = {"backendRefs": [gatewayapi.backend("web", 8080)]}
     routes = [gatewayapi.route("shop", rule), gatewayapi.route("named", rule, hostnames=["shop.localhost"])]
     manifests = "\n".join(map(json.dumps, [*gatewayapi.crds(), gatewayapi.gateway(), *routes]))
     many.run("ctl", "apply", "--server-side", "-f", "-", input=manifests)
     url = many.ctl("url", "httproute/shop", "--timeout=90s").strip()
-    assert re.fullmatch(r"http://127\.98\.\d+\.\d+:20080", url) and "You've hit kubia" in many.sh(f"curl -s {url}")
+    assert re.fullmatch(r"http://127\.98\.\d+\.\d+:20080", url) and "You've hit web" in many.sh(f"curl -s {url}")
     assert many.ctl("url", "httproute/named") == "http://shop.localhost:20080\n"
     assert "is accepted by Gateway main" in many.ctl("why", "httproute/shop")
     assert "ctl port-forward service/kubernetes" in many.run("ctl", "url", "service/kubernetes", check=False).stderr
@@ -156,8 +156,8 @@ def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
 
 
 def test_the_rootless_limitations_are_reported_once(many: User, one: User) -> None:
-    assert "runs without root" in many.told and "Limits are best effort" in many.told
-    assert "one user ID" in one.told and "one user ID" not in many.told
+    assert "runs without root" in many.messages and "Limits are best effort" in many.messages
+    assert "one user ID" in one.messages and "one user ID" not in many.messages
     assert "note:" not in one.sh("ctl up; ctl status")
 
 
@@ -166,9 +166,9 @@ def test_status_shows_the_port_forwarder(one: User) -> None:
 
 
 def test_a_command_in_the_namespaces_reaches_a_pods_address(one: User) -> None:
-    one.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
-    address = one.ctl("get", "pods", "-l", "run=kubia", "-o", "jsonpath={.items[0].status.podIP}")
-    assert "You've hit kubia" in one.sh(f"ctl enter {CURL} {address}:8080")
+    one.ctl("rollout", "status", "deployment/web", "--timeout=90s")
+    address = one.ctl("get", "pods", "-l", "app=web", "-o", "jsonpath={.items[0].status.podIP}")
+    assert "You've hit web" in one.sh(f"ctl enter {CURL} {address}:8080")
     assert one.run("ctl", "enter", "sh", "-c", "exit 7", check=False).returncode == 7
 
 
@@ -280,13 +280,13 @@ def test_the_cluster_survives_a_killed_namespace_keeper(one: User) -> None:
     os.kill(keeper, signal.SIGKILL)
     until(lambda: not any("ctl.outside" in line for line in one.processes()))
     assert "already up" in one.ctl("up")
-    assert "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
+    assert "You've hit web" in one.sh(f"{CURL} localhost:8080")
 
 
 def test_a_cluster_whose_sockets_were_removed_restarts_without_its_old_processes(one: User) -> None:
     before = re.findall(r'"pid": ([1-9]\d+)', one.sh("ctl cri inspect $(ctl cri ps -q)"))
     one.sh(f"rm -r {STATE}/run; ctl up")
-    assert before and "You've hit kubia" in one.sh(f"{CURL} localhost:8080")
+    assert before and "You've hit web" in one.sh(f"{CURL} localhost:8080")
     assert not any(Path("/proc", pid).exists() for pid in before)
 
 

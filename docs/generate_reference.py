@@ -1,0 +1,115 @@
+"""Writes the reference of ctl's commands and of the public Python API from the code. ``make docs`` runs it."""
+
+import importlib
+import inspect
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from ctl import main
+from ctl.lib.parsing.cli import Group
+from ctl.lib.parsing.helptext import global_options, help_page
+
+DIRECTORY = Path(__file__).parent / "reference"
+NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
+PUBLIC = {
+    "knarr": ("Cluster", "Client"),
+    "control.client": ("Informer", "WorkQueue"),
+    "control.api.errors": (),
+    "protos.serving": ("TLS",),
+    "raftstore.client": ("Client",),
+    "raftstore.replicated": (),
+}
+"""The documented names of each module. Without names, all public classes and functions are documented."""
+
+
+def commands_page() -> str:
+    """The help of every command, under the headings of ``ctl --help``."""
+    parts = [
+        "# ctl commands",
+        NOTICE,
+        "`ctl COMMAND --help` prints the same text.",
+        "## Options of all commands",
+        f"```text\n{global_options(main.ROOT).rstrip()}\n```",
+    ]
+    for title, commands in main.SECTIONS.items():
+        parts.append(f"## {title}")
+        for name in commands:
+            parts += _command_sections([name], main.ROOT.find(name))
+    return "\n\n".join(parts) + "\n"
+
+
+def _command_sections(path: list[str], command: Any) -> Iterator[str]:
+    yield f"{'###' if len(path) == 1 else '####'} ctl {' '.join(path)}"
+    yield f"```text\n{help_page(main.ROOT, path, main.SECTIONS)}\n```"
+    for name in sorted(command.commands) if isinstance(command, Group) else ():
+        yield from _command_sections([*path, name], command.find(name))
+
+
+def python_page() -> str:
+    """The signatures and docstrings of the public names."""
+    parts = [
+        "# Python API",
+        NOTICE,
+        "The guides for [tests](../guides/testing.md) and [programs](../guides/python.md) have examples.",
+    ]
+    for module_name, names in PUBLIC.items():
+        module = importlib.import_module(module_name)
+        parts.append(f"## {module_name}")
+        for name in names or _public_names(module):
+            parts += _object_sections(name, getattr(module, name))
+    return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def _public_names(module: Any) -> list[str]:
+    return [
+        name
+        for name, value in vars(module).items()
+        if not name.startswith("_") and callable(value) and getattr(value, "__module__", "").startswith(module.__name__)
+    ]
+
+
+def _object_sections(name: str, value: Any) -> Iterator[str]:
+    yield f"### {name}"
+    if not inspect.isclass(value):
+        yield _signature(name, value)
+        yield _docstring(value)
+        return
+    own = [
+        base
+        for base in value.__mro__
+        if Path(inspect.getmodule(base).__dict__.get("__file__", "/")).is_relative_to(DIRECTORY.parents[1])
+    ]
+    members = {key: member for base in reversed(own) for key, member in vars(base).items()}
+    if inspect.isfunction(constructor := members.get("__init__")):
+        yield _signature(name, constructor)
+    yield _docstring(value)
+    for key, member in members.items():
+        function = getattr(member, "fget", None) or getattr(member, "func", None) or getattr(member, "__func__", member)
+        if not key.startswith("_") and inspect.isfunction(function):
+            yield f"#### {name}.{key}"
+            yield "" if inspect.isdatadescriptor(member) or hasattr(member, "func") else _signature(key, function)
+            yield _docstring(function)
+
+
+def _signature(name: str, function: Any) -> str:
+    """The signature without annotations, whose text differs between Python versions."""
+    parameters = [
+        parameter.replace(annotation=parameter.empty)
+        for parameter in inspect.signature(function).parameters.values()
+        if parameter.name not in ("self", "cls")
+    ]
+    text = re.sub(r"<[^>]*>+", "...", str(inspect.Signature(parameters)))
+    return f"```python\n{'async ' * inspect.iscoroutinefunction(function)}{name}{text}\n```"
+
+
+def _docstring(value: Any) -> str:
+    return re.sub(r":\w+:`", "`", inspect.cleandoc(value.__doc__ or "")).replace("``", "`")
+
+
+PAGES = {"ctl.md": commands_page, "python-api.md": python_page}
+
+if __name__ == "__main__":
+    for file, render in PAGES.items():
+        (DIRECTORY / file).write_text(render())

@@ -1,0 +1,29 @@
+# make docs builds the manual into build/site. docs/site_hooks.py supplies the pages and the navigation.
+site_name: knarr
+site_description: Kubernetes and Docker in one pip install
+site_dir: build/site
+use_directory_urls: false
+strict: true
+hooks: [docs/site_hooks.py]
+plugins: [search]
+
+theme:
+  name: material
+  font: false
+  features: [content.code.copy, navigation.sections, navigation.footer, search.highlight]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey}
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - md_in_html
+  - toc:
+      permalink: true
+      toc_depth: 3
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+
+validation:
+  links: {anchors: warn, unrecognized_links: warn}
+  nav: {omitted_files: ignore}
