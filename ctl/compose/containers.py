@@ -6,13 +6,17 @@ from graphlib import TopologicalSorter
 from typing import Any
 
 from ctl.client.compose.labels import HASH, NUMBER, ONE_OFF, PROJECT, SERVICE
+from ctl.client.compose.model import (
+    HookKind,
+    Service,
+)
 from ctl.client.compose.progress import report_progress
 from ctl.client.compose.project import Project
 from ctl.client.compose.schema import Data
 from ctl.client.docker.container_rows import name_of
 from ctl.client.docker.engine import Client
 from ctl.client.docker.streams import execute
-from ctl.compose.engine_requests import project_of, variables_of
+from ctl.compose.engine_requests import exec_body, project_of
 from ctl.lib.errors import CtlError, fail
 
 UP = ("running", "paused", "restarting")
@@ -88,10 +92,8 @@ def remove_container(client: Client, container: Container, volumes: bool = False
     report_progress(f"Container {container.name} Removed")
 
 
-def run_hooks(client: Client, container: Container, service: Data, kind: str) -> None:
+def run_hooks(client: Client, container: Container, service: Service, kind: HookKind) -> None:
     """Run the ``post_start`` or ``pre_stop`` commands of a service. Raises CtlError if one fails."""
     for hook in service.get(kind, ()):
-        config = {"Cmd": hook.get("command"), "Env": variables_of(hook), "Privileged": hook.get("privileged", False)}
-        config |= {"User": hook.get("user", ""), "WorkingDir": hook.get("working_dir", "")}
-        if code := execute(client, container.id, config):
+        if code := execute(client, container.id, exec_body(hook)):
             fail(f"the {kind} hook of {container.name} exited with code {code}")

@@ -10,7 +10,15 @@ from pathlib import Path
 from typing import Any
 
 from ctl.client.compose.labels import DEPENDS_ON, FILES, HASH, LABEL, ONE_OFF, PROJECT, SERVICE
-from ctl.client.compose.project import Project
+from ctl.client.compose.model import (
+    BindOptions,
+    Hook,
+    Resource,
+    ResourceKind,
+    Service,
+    model_of,
+)
+from ctl.client.compose.project import FILE_KINDS, Project
 from ctl.client.compose.schema import Data
 from ctl.client.compose.supported_keys import REFUSED, UP
 from ctl.client.docker.config import BIND_RECURSIVE
@@ -47,10 +55,10 @@ _IFNAME = "com.docker.network.endpoint.ifname"
 _DEVICE = _table("source:PathOnHost target:PathInContainer permissions:CgroupPermissions")
 
 
-def ignored_keys(project: Project, service: Data) -> list[str]:
+def ignored_keys(project: Project, service: Service) -> list[str]:
     """The keys of a service that have no effect on its containers, including those that depend on other keys."""
     keys = [key for key in UP.unsupported("services", service) if key not in REFUSED and not key.startswith("build.")]
-    for kind in ("secrets", "configs"):
+    for kind in FILE_KINDS:
         mounted = [use for use in service.get(kind, ()) if "file" in project.model[kind][use["source"]]]
         keys += [f"{kind}.{key} of a file" for key in ("uid", "gid", "mode") if any(key in use for use in mounted)]
     if service.get("network_mode", "bridge") not in _BRIDGES:
@@ -61,7 +69,7 @@ def ignored_keys(project: Project, service: Data) -> list[str]:
     return keys
 
 
-def ignored_resource_keys(section: str, resource: Data) -> list[str]:
+def ignored_resource_keys(section: ResourceKind, resource: Resource) -> list[str]:
     """The keys of a network, volume, secret or config that have no effect."""
     if not resource.get("external"):
         return UP.unsupported(section, resource)
@@ -69,7 +77,7 @@ def ignored_resource_keys(section: str, resource: Data) -> list[str]:
     return [f"{key} of an external {section[:-1]}" for key in keys]
 
 
-def _map_fields(fields: Data, table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
+def _map_fields(fields: Mapping[str, object], table: Mapping[str, str], convert: Any = lambda value: value) -> Data:
     return {name: convert(fields[field]) for field, name in table.items() if fields.get(field) is not None}
 
 
@@ -91,7 +99,7 @@ def volume_body(project: Project, key: str) -> Data:
     return _map_fields(volume, _table("name driver driver_opts")) | {"Labels": labels}
 
 
-def container_body(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
+def container_body(project: Project, name: str, service: Service, aliases: list[str]) -> Data:
     """The body of ``POST /containers/create``. ``service`` names other containers, and no other services.
 
     Raises CtlError for a field that has no translation.
@@ -127,13 +135,22 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
     return body
 
 
-def variables_of(service: Data) -> list[str]:
+def exec_body(hook: Hook) -> Data:
+    """The body of ``POST /containers/ID/exec``."""
+    body: Data = {"Cmd": hook.get("command"), "Env": variables_of(hook), "Privileged": hook.get("privileged", False)}
+    return body | {"User": hook.get("user", ""), "WorkingDir": hook.get("working_dir", "")}
+
+
+def variables_of(service: Service | Hook) -> list[str]:
     """Return ``NAME=VALUE`` strings. A name without a value unsets the image's variable."""
     return [name if value is None else f"{name}={value}" for name, value in service.get("environment", {}).items()]
 
 
-def _labels(project: Project, name: str, service: Data) -> dict[str, str]:
-    settings = [{key: value for key, value in service.items() if key not in _UNHASHED}, _host_config(service)]
+def _labels(project: Project, name: str, service: Service) -> dict[str, str]:
+    settings: list[object] = [
+        {key: value for key, value in service.items() if key not in _UNHASHED},
+        _host_config(service),
+    ]
     settings += [project.model[kind][key] for kind, key in project.references(name) if kind != "secrets"]
     dependencies = service.get("depends_on", {}).items()
     return {
@@ -149,14 +166,14 @@ def _labels(project: Project, name: str, service: Data) -> dict[str, str]:
 
 def project_of(containers: Sequence[Mapping[str, str]]) -> Project:
     """The services and their dependencies, as far as the labels of their containers record them."""
-    services = {}
+    services: dict[str, Service] = {}
     for labels in containers:
         uses = [text.split(":") for text in labels.get(DEPENDS_ON, "").split(",") if ":" in text]
         services[labels[SERVICE]] = {"depends_on": {use[0]: {"condition": use[1], "required": True} for use in uses}}
-    return Project(containers[0][PROJECT], Path(), [], {}, {"services": services}, {})
+    return Project(containers[0][PROJECT], Path(), [], {}, model_of(services), {})
 
 
-def _exposed_ports(service: Data) -> list[str]:
+def _exposed_ports(service: Service) -> list[str]:
     ports = []
     for text in service.get("expose", ()):
         numbers, _, protocol = text.partition("/")
@@ -165,7 +182,7 @@ def _exposed_ports(service: Data) -> list[str]:
     return ports
 
 
-def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -> Data:
+def _endpoints(project: Project, name: str, service: Service, aliases: list[str]) -> Data:
     """The endpoint settings by network name, highest priority first."""
     endpoints: Data = {}
     if not service.get("networks") and service.get("network_mode") in _BRIDGES:
@@ -174,7 +191,8 @@ def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -
     for key, use in sorted(
         service.get("networks", {}).items(), key=lambda pair: (-pair[1].get("priority", 0), pair[0])
     ):
-        use = use if endpoints else {"mac_address": service.get("mac_address"), **use}
+        if not endpoints and "mac_address" in service:
+            use = {"mac_address": service["mac_address"], **use}
         if "interface_name" in use:
             use = use | {"driver_opts": use.get("driver_opts", {}) | {_IFNAME: use["interface_name"]}}
         endpoints[project.model["networks"][key]["name"]] = _map_fields(use, _ENDPOINT) | {
@@ -185,7 +203,7 @@ def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -
     return endpoints
 
 
-def _host_config(service: Data) -> Data:
+def _host_config(service: Service) -> Data:
     """The HostConfig, without ports and mounts."""
     deploy, logging = service.get("deploy", {}), service.get("logging", {})
     limits, reserved = (deploy.get("resources", {}).get(key, {}) for key in ("limits", "reservations"))
@@ -193,7 +211,7 @@ def _host_config(service: Data) -> Data:
     if restart := deploy.get("restart_policy"):
         condition = restart.get("condition", "any")
         policy = {"any": "always", "none": "no"}.get(condition, condition)
-        retries = restart.get("max_attempts") if policy == "on-failure" else 0
+        retries = str(restart.get("max_attempts", 0) if policy == "on-failure" else 0)
     ulimits = {k: v if isinstance(v, dict) else {"soft": v, "hard": v} for k, v in service.get("ulimits", {}).items()}
     devices = service.get("devices", ())
     requests = [
@@ -223,13 +241,13 @@ def _host_config(service: Data) -> Data:
     }
 
 
-def _recursion(bind: Data) -> Data:
+def _recursion(bind: BindOptions) -> Data:
     """The BindOptions of a bind with ``recursive``."""
     creates = {"CreateMountpoint": True} if bind.get("create_host_path") else {}
     return BIND_RECURSIVE[bind.get("recursive", "enabled")] | creates
 
 
-def _mounts(project: Project, service: Data) -> Data:
+def _mounts(project: Project, service: Service) -> Data:
     """``Binds`` and ``Mounts``. A bind that creates its source is in ``Binds``, unless it needs ``recursive``."""
     binds, mounts = [], []
     for mount in service.get("volumes", ()):

@@ -153,7 +153,8 @@ def config(session: Session, names: Sequence[str], output: Path | None, form: st
     from ctl.lib.printing.yamltext import dump
 
     project = session.project(names).choose(names)
-    model = {"name": project.name, **project.model, **{kind: project.used(kind) for kind in RESOURCES}}
+    model: Data = {"name": project.name, **project.model}
+    model.update((kind, project.used(kind)) for kind in RESOURCES)
     profiles = {
         name for service in (project.services | project.inactive).values() for name in service.get("profiles", ())
     }

@@ -5,11 +5,12 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from ctl.client.compose import labels
 from ctl.client.compose.build import build as build_images
 from ctl.client.compose.merge import merge
+from ctl.client.compose.model import Service
 from ctl.client.compose.progress import report_progress
 from ctl.client.compose.project import Project, check
 from ctl.client.compose.schema import FILE, long_form, unknown_mount_options
@@ -236,7 +237,8 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     try:
         for option in (option for text in flags["volumes"] for option in unknown_mount_options(text)):
             report_progress(f"Warning: the option {option} of --volume has no effect")
-        service = merge(project.services[name], long_form(changes, FILE["services"]["*"], Path.cwd()), resets)
+        overrides = long_form(changes, FILE["services"]["*"], Path.cwd())
+        service = cast(Service, merge(dict(project.services[name]), overrides, resets))
     except ValueError as err:
         fail(str(err))
     for mount in service["volumes"]:

@@ -3,6 +3,9 @@
 from collections.abc import Sequence
 
 from ctl.client.compose.labels import PROJECT
+from ctl.client.compose.model import (
+    ResourceKind,
+)
 from ctl.client.compose.progress import report_progress
 from ctl.client.compose.project import Project
 from ctl.client.docker.engine import Client
@@ -60,7 +63,7 @@ def down(
             _remove(client, "image", image)
 
 
-def _is_owned(project: Project | None, kind: str, name: str) -> bool:
+def _is_owned(project: Project | None, kind: ResourceKind, name: str) -> bool:
     """Whether ``down`` may remove a network or volume that has the project's label."""
     return not project or any(
         resource["name"] == name and not resource.get("external") for resource in project.used(kind).values()

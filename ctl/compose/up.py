@@ -7,8 +7,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Literal
 
 from ctl.client.compose import labels
+from ctl.client.compose.model import ResourceKind, Service
 from ctl.client.compose.progress import report_progress, warn_unsupported_keys
 from ctl.client.compose.project import RESOURCES, Project, replicas_of
 from ctl.client.compose.schema import Data
@@ -29,6 +31,11 @@ from ctl.lib.errors import CtlError, fail
 POLL_S = 0.1
 RUNNING_OR_HEALTHY = "running_or_healthy"
 """The condition of ``--wait``."""
+_BODIES: dict[ResourceKind, Callable[[Project, str], Data]] = {
+    "networks": engine_requests.network_body,
+    "volumes": engine_requests.volume_body,
+}
+_SHARED_NAMESPACES: tuple[Literal["network_mode", "ipc", "pid"], ...] = ("network_mode", "ipc", "pid")
 
 
 class Up:
@@ -75,8 +82,9 @@ class Up:
         for section in RESOURCES:
             for key, resource in self._project.used(section).items():
                 warn_unsupported_keys(section[:-1], key, engine_requests.ignored_resource_keys(section, resource))
-        for kind, body_of in (("network", engine_requests.network_body), ("volume", engine_requests.volume_body)):
-            for key, resource in self._project.used(f"{kind}s").items():
+        for section, body_of in _BODIES.items():
+            kind = section[:-1]
+            for key, resource in self._project.used(section).items():
                 name, body = resource["name"], body_of(self._project, key)
                 existing = find(self._client, f"/{kind}s/{name}")
                 if existing and existing["Name"] == name:  # a network also matches by ID prefix
@@ -138,7 +146,7 @@ class Up:
                 self._client.post(f"{container.path}/rename", name=final_name)
         return self._containers(name) if unfinished else containers
 
-    def _replace(self, old: Container, name: str, service: Data, body: Data) -> None:
+    def _replace(self, old: Container, name: str, service: Service, body: Data) -> None:
         """Create the new container first, so that the old one keeps running if the engine rejects the new settings."""
         new = self.create_container(f"{old.id[:12]}_{name}", service, body)
         try:
@@ -151,10 +159,10 @@ class Up:
         self._replaced.add(old.service)
         report_progress(f"Container {name} Recreated")
 
-    def body_of(self, name: str, service: Data, aliases: list[str]) -> Data:
+    def body_of(self, name: str, service: Service, aliases: list[str]) -> Data:
         """The request body that creates a container, with references to other services resolved to containers."""
-        service = dict(service)
-        for key in ("network_mode", "ipc", "pid"):
+        service = service.copy()
+        for key in _SHARED_NAMESPACES:
             if service.get(key, "").startswith("service:"):
                 service[key] = f"container:{self._first(service[key].removeprefix('service:'))}"
         sources = [text.partition(":") for text in service.get("volumes_from", ())]
@@ -175,7 +183,7 @@ class Up:
         match = re.fullmatch(r"seccomp[=:](?!unconfined$|builtin$)(.+)", option)
         return f"seccomp={read_text(self._project.directory / match[1])}" if match else option
 
-    def create_container(self, name: str, service: Data, body: Data) -> str:
+    def create_container(self, name: str, service: Service, body: Data) -> str:
         """Create a container with the secrets and configs that have no file to mount. Returns its id."""
         archive = io.BytesIO()
         with tarfile.open(fileobj=archive, mode="w") as tar:
@@ -221,7 +229,7 @@ class Up:
 
         self._in_order(start_service)
 
-    def wait_for_dependencies(self, service: Data) -> None:
+    def wait_for_dependencies(self, service: Service) -> None:
         """Wait until the selected services that ``service`` depends on meet their conditions."""
         for other, dependency in service.get("depends_on", {}).items():
             try:

@@ -7,6 +7,9 @@ from pathlib import Path
 from typing import Any
 
 from ctl.client.compose.labels import PROJECT, SERVICE
+from ctl.client.compose.model import (
+    Service,
+)
 from ctl.client.compose.progress import report_progress, warn_unsupported_keys
 from ctl.client.compose.project import Project
 from ctl.client.compose.supported_keys import UP
@@ -39,10 +42,10 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
             command.run(context, **values)
 
 
-def _build_args(project: Project, name: str, service: Any, scratch: Path) -> list[str]:
+def _build_args(project: Project, name: str, service: Service, scratch: Path) -> list[str]:
     """The arguments of ``ctl image build``. The files that they name are written to ``scratch``."""
     build = service["build"]
-    dockerfile = build.get("dockerfile")
+    dockerfile = Path(build.get("dockerfile", ""))
     if "dockerfile_inline" in build:
         (dockerfile := scratch / "Dockerfile").write_text(build["dockerfile_inline"])
     elif Path(build["context"]).is_absolute():

@@ -16,6 +16,10 @@ from control.api.serialization.decode import DecodeError
 from control.api.serialization.documents import from_json
 from control.api.validation import validate
 from control.commands.yaml_output import is_plain
+from ctl.client.compose.model import (
+    Healthcheck,
+    Service,
+)
 from ctl.client.compose.project import RESOURCES, Project, replicas_of
 from ctl.client.compose.schema import Data
 from ctl.client.compose.security import network_policy, security_context
@@ -93,7 +97,7 @@ class Conversion:
         self.notes += [f"{name}: omitted: the {what} {key!r}" for key in values if not is_valid(key)]
         return {key: value for key, value in values.items() if is_valid(key)}
 
-    def _workload(self, name: str, service: Data) -> None:
+    def _workload(self, name: str, service: Service) -> None:
         if "build" in service:
             self.notes.append(f"{name}: 'ctl compose build' builds the image {self._project.image_of(name)}")
         if dependencies := service.get("depends_on"):
@@ -136,8 +140,10 @@ class Conversion:
             "apps/v1", "Deployment", name, spec=spec | {"selector": {"matchLabels": selector}, "template": template}
         )
 
-    def _container(self, name: str, service: Data) -> Data:
-        command, arguments = ([*map(_escape_dollars, service.get(key) or ())] for key in ("entrypoint", "command"))
+    def _container(self, name: str, service: Service) -> Data:
+        command, arguments = (
+            [*map(_escape_dollars, words or ())] for words in (service.get("entrypoint"), service.get("command"))
+        )
         if service.get("entrypoint") == []:
             command, arguments = arguments, []
         variables = self._filter_valid(name, "variable", service.get("environment", {}), _VARIABLE.fullmatch).items()
@@ -146,13 +152,14 @@ class Conversion:
             self.notes.append(f"{name}: omitted: user {service['user']}; runAsUser must be numeric")
         numbers = {key: int(id_) for key, id_ in (("runAsUser", user), ("runAsGroup", group)) if id_.isdecimal()}
         capabilities = {
-            key: [c.upper().removeprefix("CAP_") for c in service.get(f"cap_{key}", ())] for key in ("add", "drop")
+            key: [capability.upper().removeprefix("CAP_") for capability in names]
+            for key, names in (("add", service.get("cap_add", [])), ("drop", service.get("cap_drop", [])))
         }
         flags = _non_empty(privileged=service.get("privileged"), readOnlyRootFilesystem=service.get("read_only"))
         flags |= security_context(name, service, lambda option: self._note_omitted(name, f"the security_opt {option}"))
         resources = service.get("deploy", {}).get("resources", {})
-        limits = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
-        requests = {"memory": service.get("mem_reservation"), **resources.get("reservations", {})}
+        limits: Data = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
+        requests: Data = {"memory": service.get("mem_reservation"), **resources.get("reservations", {})}
         for key in ("cpus", "memory"):
             if 0 < float(limits[key] or 0) < float(requests.get(key) or 0):
                 self.notes.append(f"{name}: the reservation of {key} is lowered to its limit")
@@ -172,7 +179,7 @@ class Conversion:
             securityContext=numbers | flags | _non_empty(capabilities=_non_empty(**capabilities)),
         )
 
-    def _volumes(self, name: str, service: Data) -> tuple[list[Data], list[Data]]:
+    def _volumes(self, name: str, service: Service) -> tuple[list[Data], list[Data]]:
         """The volumes of the pod, and the mounts of its container."""
         volumes: Data = {}
         mounts: list[Data] = []
@@ -207,8 +214,8 @@ class Conversion:
             ):
                 key = f"{name}-{path.relative_to(self._project.directory)}"
                 mode = {"defaultMode": 0o755} if path.stat().st_mode & 0o100 else {}
-                source = {"configMap": {"name": self._file("ConfigMap", key, path.read_bytes()), **mode}}
-                mount(path.name, target, source, subPath="content")
+                config_map = {"name": self._file("ConfigMap", key, path.read_bytes()), **mode}
+                mount(path.name, target, {"configMap": config_map}, subPath="content")
             else:
                 self.notes.append(f"{name}: {source} is mounted from the node that runs the pod")
                 mount(target, target, {"hostPath": {"path": source}}, readOnly=volume.get("read_only"))
@@ -227,8 +234,8 @@ class Conversion:
                 self.notes.append(f"{name}: create the {kind} {key} with the key 'content'")
             else:
                 key = self._file(kind, use["source"], self._project.content_of(resource))
-            source = {reference: key, **_non_empty(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
-            mount(key, target, {field: source}, subPath="content")
+            projection = {reference: key, **_non_empty(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
+            mount(key, target, {field: projection}, subPath="content")
         return [{"name": key, **source} for key, source in volumes.items()], mounts
 
     def _tmpfs_options(self, name: str, target: str, text: str) -> tuple[int, bool]:
@@ -256,12 +263,12 @@ class Conversion:
         except UnicodeDecodeError:
             return self._add("v1", kind, key, **{binary_field: {"content": b64encode(content).decode()}})
 
-    def _services(self, name: str, service: Data) -> None:
+    def _services(self, name: str, service: Service) -> None:
         """Add Services. A headless Service resolves to the pod addresses, so all ports work, as in Compose."""
         selector = {"app": _name(name)}
         aliases = [alias for network in service.get("networks", {}).values() for alias in network.get("aliases", ())]
         links = [link.partition(":") for other in self._project.services.values() for link in other.get("links", ())]
-        aliases += [service.get("container_name"), *(alias for key, _, alias in links if key == name)]
+        aliases += [service.get("container_name", ""), *(alias for key, _, alias in links if key == name)]
         headless: Data = {"clusterIP": "None", "selector": selector}
         if _probe(service.get("healthcheck", {})):  # as in Compose, its name resolves before it is healthy
             headless["publishNotReadyAddresses"] = True
@@ -338,7 +345,7 @@ def _resources(amounts: Data) -> Data:
     return _non_empty(cpu=amounts.get("cpus") and f"{round(amounts['cpus'] * 1000)}m", memory=size > 0 and memory)
 
 
-def _probe(health: Data) -> Data:
+def _probe(health: Healthcheck) -> Data:
     """A health check decides readiness only, because Docker does not restart an unhealthy container either."""
     kind, *words = health.get("test") or ["NONE"]
     if kind == "NONE" or not words or health.get("disable"):

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import yaml
 
@@ -84,8 +84,7 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     documents = reader.documents(files)
     name = _project_name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
     variables["COMPOSE_PROJECT_NAME"] = name
-    model = reader.merged(documents)
-    apply_defaults(model, name)
+    model = apply_defaults(reader.merged(documents), name)
     if model.get("models"):
         warn("ctl compose ignores the unsupported top-level key models")
     profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
@@ -97,11 +96,12 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
     project = Project(name, directory, files, variables, model, inactive)
     selected = project.choose([*project.services, *names])
     check(selected)
-    for key, service in selected.services.items():
-        with _error_context(f'service "{key}"'):
-            _read_environment(service, service.pop(_READER, reader))
-    for service in selected.inactive.values():
-        service.pop(_READER, None)
+    for key, service in (selected.services | selected.inactive).items():
+        untyped = cast(Data, service)  # it still has the keys that only the loader knows
+        own_reader = untyped.pop(_READER, reader)
+        if key not in selected.inactive:
+            with _error_context(f'service "{key}"'):
+                _read_environment(untyped, own_reader)
     return selected
 
 
@@ -146,6 +146,8 @@ def _read_environment(service: Data, reader: "_Reader") -> None:
     }
     environment: dict[str, str] = {}
     for file in service.pop("env_file", ()):
+        if "path" not in file:
+            raise ValueError("an item of env_file needs a path")
         if file.get("required", True) or Path(file["path"]).exists():
             known = {**environment, **{name: value for name, value in inline.items() if value is not None}, **variables}
             environment |= reader.env_file(Path(file["path"]), known, "format" in file)

@@ -9,11 +9,22 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
+from typing import cast
 
+from ctl.client.compose.model import (
+    FileKind,
+    FileResource,
+    FileUse,
+    Model,
+    Resource,
+    ResourceKind,
+    Service,
+)
 from ctl.client.compose.schema import Data
 from ctl.lib.errors import fail
 
-RESOURCES = ("networks", "volumes", "secrets", "configs")
+FILE_KINDS: tuple[FileKind, ...] = ("secrets", "configs")
+RESOURCES: tuple[ResourceKind, ...] = ("networks", "volumes", *FILE_KINDS)
 
 
 @dataclass(frozen=True)
@@ -25,12 +36,12 @@ class Project:
     files: list[Path]
     variables: Mapping[str, str]
     """The environment, and what the env files add to it."""
-    model: Data
-    inactive: Data
+    model: Model
+    inactive: dict[str, Service]
     """The services that are not selected. Their containers are not orphans."""
 
     @property
-    def services(self) -> Data:
+    def services(self) -> dict[str, Service]:
         """The selected services."""
         return dict(self.model["services"])
 
@@ -40,37 +51,39 @@ class Project:
 
     def is_job(self, name: str) -> bool:
         """Whether another service waits for this one to complete."""
-        dependencies = (service.get("depends_on", {}).get(name, {}) for service in self.services.values())
-        return any(dependency.get("condition") == "service_completed_successfully" for dependency in dependencies)
+        dependencies = (service.get("depends_on", {}).get(name) for service in self.services.values())
+        return any(use and use["condition"] == "service_completed_successfully" for use in dependencies)
 
     def restarted_with(self, names: Collection[str]) -> list[str]:
         """The services that depend on one of ``names`` with ``restart: true``."""
         dependencies = {name: service.get("depends_on", {}) for name, service in self.services.items()}
-        return [name for name, uses in dependencies.items() if any(uses.get(n, {}).get("restart") for n in names)]
+        return [name for name, uses in dependencies.items() if any(uses[n].get("restart") for n in {*names} & {*uses})]
 
-    def references(self, name: str) -> list[tuple[str, str]]:
+    def references(self, name: str) -> list[tuple[ResourceKind, str]]:
         """Kind and key of each resource that a service uses."""
         service = self.services[name]
         volumes = [mount.get("source") for mount in service.get("volumes", ()) if mount["type"] == "volume"]
-        return [
-            *(("networks", key) for key in sorted(service.get("networks", ()))),
-            *(("volumes", key) for key in volumes if key),
-            *(("secrets", use.get("source")) for use in service.get("build", {}).get("secrets", ())),
-            *((kind, use.get("source")) for kind in ("secrets", "configs") for use in service.get(kind, ())),
-        ]
+        build_secrets = service["build"].get("secrets", []) if "build" in service else []
+        keys: dict[ResourceKind, list[str]] = {
+            "networks": sorted(service.get("networks", ())),
+            "volumes": [key for key in volumes if key],
+            "secrets": [use.get("source", "") for use in (*build_secrets, *service.get("secrets", ()))],
+            "configs": [use.get("source", "") for use in service.get("configs", ())],
+        }
+        return [(kind, key) for kind in RESOURCES for key in keys[kind]]
 
-    def used(self, kind: str) -> Data:
+    def used(self, kind: ResourceKind) -> dict[str, Resource]:
         """The resources of a kind that the selected services use."""
         references = {reference for name in self.services for reference in self.references(name)}
         return {key: resource for key, resource in self.model[kind].items() if (kind, key) in references}
 
-    def files_of(self, service: Data) -> Iterator[tuple[str, Data, Data]]:
+    def files_of(self, service: Service) -> Iterator[tuple[str, FileUse, FileResource]]:
         """The secrets and configs of a service: the path in the container, the service's entry and the resource."""
-        for kind, directory in (("secrets", "/run/secrets"), ("configs", "/")):
+        for kind, directory in zip(FILE_KINDS, ("/run/secrets", "/"), strict=True):
             for use in service.get(kind, ()):
                 yield str(Path(directory, use.get("target", use["source"]))), use, self.model[kind][use["source"]]
 
-    def content_of(self, resource: Data) -> bytes:
+    def content_of(self, resource: FileResource) -> bytes:
         """The content of a secret or config. Raises CtlError, and OSError for a file that is missing."""
         if "file" in resource:
             return Path(resource["file"]).read_bytes()
@@ -102,12 +115,12 @@ class Project:
         return replace(self, model={**self.model, "services": services}, inactive=inactive)
 
 
-def replicas_of(service: Data) -> int:
+def replicas_of(service: Service) -> int:
     """How many containers a service has."""
     return int(service.get("scale", service.get("deploy", {}).get("replicas", 1)))
 
 
-def apply_defaults(model: Data, name: str) -> None:
+def apply_defaults(model: Data, name: str) -> Model:
     """Add the defaults to the merged files of the project ``name``, and check them. Raises CtlError."""
     for kind in ("services", *RESOURCES):
         for key in model.setdefault(kind, {}):
@@ -128,6 +141,7 @@ def apply_defaults(model: Data, name: str) -> None:
         TopologicalSorter({key: service.get("depends_on", ()) for key, service in model["services"].items()}).prepare()
     except CycleError as err:
         fail(f"dependency cycle detected: {' -> '.join(reversed(err.args[1]))}")
+    return cast(Model, model)
 
 
 def _complete_service(service: Data) -> None:
@@ -165,8 +179,6 @@ def check(project: Project) -> None:
         for port in service.get("ports", ()):
             if "target" not in port or not re.fullmatch(r"(\d+(-\d+)?)?", port.get("published", "")):
                 fail(f'service "{name}": a port needs a target, and "published" must be a number or a range')
-        if not all("path" in file for file in service.get("env_file", ())):
-            fail(f'service "{name}": an item of env_file needs a path')
         for kind, key in project.references(name):
             if key not in project.model[kind]:
                 fail(f'service "{name}" refers to undefined {kind[:-1]} {key}: add it to the top-level {kind}')

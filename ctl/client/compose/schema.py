@@ -21,6 +21,7 @@ from typing import Any
 from knarr import units
 
 Data = dict[str, Any]
+"""A mapping whose keys have no type: a file that is still being merged, a manifest, or a body of the Engine API."""
 
 _PORT = re.compile(r"(?:(?:\[?([\da-fA-F:.]*)\]?:)?(\d+(?:-\d+)?)?:)?(\d+)(?:-(\d+))?(?:/(tcp|udp|sctp))?", re.I)
 _DEVICE = ("source", "target", "permissions")
@@ -279,14 +280,12 @@ _FILES = [
         },
     )
 ]
-_HOOKS = [
-    {
-        "command": (_split_command, [_text]),
-        **_all(_text, "user working_dir"),
-        "privileged": _flag,
-        "environment": _VARIABLES,
-    }
-]
+_HOOK = {
+    "command": (_split_command, [_text]),
+    **_all(_text, "user working_dir"),
+    "privileged": _flag,
+    "environment": _VARIABLES,
+}
 _REQUEST = {
     "count": lambda value: -1 if value == "all" else _integer(value),
     "driver": _text,
@@ -351,7 +350,8 @@ _WATCH = {
     "path": _path,
     **_all(_text, "action target"),
     **_all(_TEXTS, "ignore include"),
-    **_all(_any, "exec initial_sync"),
+    "exec": _HOOK,
+    "initial_sync": _flag,
 }
 _SERVICE = {
     **_all(_text, "image container_name hostname domainname user working_dir platform pull_policy pull_refresh_after"),
@@ -367,7 +367,7 @@ _SERVICE = {
     **_all(_LABELS, "labels annotations sysctls storage_opt"),
     **_all((_split_command, [_text]), "command entrypoint"),
     **_all(_FILES, "secrets configs"),
-    **_all(_HOOKS, "post_start pre_stop"),
+    **_all([_HOOK], "post_start pre_stop"),
     **_all(_any, "blkio_config credential_spec provider models pre_start"),
     "build": (_short("context"), _BUILD),
     "cpus": _number,

@@ -7,6 +7,9 @@ rejected, and a service without external access gets a NetworkPolicy.
 import re
 from collections.abc import Callable
 
+from ctl.client.compose.model import (
+    Service,
+)
 from ctl.client.compose.project import Project
 from ctl.client.compose.schema import Data
 from ctl.lib.errors import fail
@@ -16,7 +19,7 @@ _DEFAULT_PROFILES = {"seccomp=builtin": "seccompProfile", "apparmor=docker-defau
 _DNS = {"ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")]}
 
 
-def security_context(name: str, service: Data, on_omitted: Callable[[str], object]) -> Data:
+def security_context(name: str, service: Service, on_omitted: Callable[[str], object]) -> Data:
     """The fields of a container's securityContext for ``security_opt``. Raises CtlError.
 
     ``on_omitted`` is called with each option that only lifts a restriction.

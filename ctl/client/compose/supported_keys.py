@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
-from ctl.client.compose.schema import FILE, Data
+from ctl.client.compose.schema import FILE
 
 RESOLVED = "extends env_file label_file profiles"
 """The keys of a service that the loader applies, for all commands."""
@@ -26,7 +26,7 @@ class Support:
     no_action: Mapping[str, str]
     """Keys, including nested ones, that are informational, apply to another command, or request the default."""
 
-    def unsupported(self, section: str, item: Data) -> list[str]:
+    def unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
         """The keys of a service, network, volume, secret or config that have no effect, each as short as possible."""
         supported = self.supported(section)
         return sorted({*_unsupported(item, FILE[section]["*"], "", supported, groups_of(tuple(supported)))})

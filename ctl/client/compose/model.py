@@ -1,0 +1,400 @@
+"""The types of a loaded Compose project: the long syntax of each field, as ``docker compose config`` prints it.
+
+The records stay dictionaries, because they are merged, hashed and printed as such. ``schema.py`` creates them, and a
+test checks that both modules have the same keys. A key is ``Required`` if the loader sets it or fails without it.
+
+Sizes are decimal strings of bytes, durations are strings such as ``1m30s``, and host paths are absolute.
+"""
+
+from typing import Any, Literal, Required, TypedDict
+
+Labels = dict[str, str]
+Variables = dict[str, str | None]
+"""A variable without a value is unset in the container."""
+ResourceKind = Literal["networks", "volumes", "secrets", "configs"]
+FileKind = Literal["secrets", "configs"]
+HookKind = Literal["post_start", "pre_stop"]
+
+
+class Port(TypedDict, total=False):
+    """A published port. Without ``published``, the engine chooses the host port; it may also be a range."""
+
+    target: Required[int]
+    protocol: Required[str]
+    published: str
+    host_ip: str
+    mode: str
+    name: str
+    app_protocol: str
+
+
+class BindOptions(TypedDict, total=False):
+    """The options of a mount of type ``bind``."""
+
+    create_host_path: bool
+    recursive: str
+    propagation: str
+    selinux: str
+
+
+class VolumeOptions(TypedDict, total=False):
+    """The options of a mount of type ``volume``."""
+
+    nocopy: bool
+    subpath: str
+    labels: Labels
+
+
+class TmpfsOptions(TypedDict, total=False):
+    """The options of a mount of type ``tmpfs``."""
+
+    size: str
+    mode: int
+
+
+class Mount(TypedDict, total=False):
+    """An item of a service's ``volumes``. ``source`` is a host path or a volume's key; an anonymous volume has none."""
+
+    type: Required[Literal["bind", "volume", "tmpfs", "image", "npipe", "cluster"]]
+    target: Required[str]
+    source: str
+    read_only: bool
+    consistency: str
+    bind: BindOptions
+    volume: VolumeOptions
+    tmpfs: TmpfsOptions
+    image: dict[str, str]
+
+
+class FileUse(TypedDict, total=False):
+    """A service's or a build's use of the secret or config with the key ``source``. ``mode`` is octal."""
+
+    source: Required[str]
+    target: str
+    uid: str
+    gid: str
+    mode: str
+
+
+class Ulimit(TypedDict):
+    """A resource limit whose soft and hard values differ."""
+
+    soft: int
+    hard: int
+
+
+class Build(TypedDict, total=False):
+    """How to build a service's image. ``context`` is a directory or a URL, and ``dockerfile`` is relative to it."""
+
+    context: Required[str]
+    dockerfile: str
+    dockerfile_inline: str
+    additional_contexts: dict[str, str]
+    args: Variables
+    labels: Labels
+    secrets: list[FileUse]
+    ssh: list[str]
+    target: str
+    tags: list[str]
+    platforms: list[str]
+    network: str
+    extra_hosts: list[str]
+    no_cache: bool
+    no_cache_filter: list[str]
+    cache_from: list[str]
+    cache_to: list[str]
+    pull: bool
+    privileged: bool
+    entitlements: list[str]
+    isolation: str
+    provenance: str
+    sbom: str
+    shm_size: str
+    ulimits: dict[str, int | Ulimit]
+
+
+class Healthcheck(TypedDict, total=False):
+    """A health check. ``test`` starts with CMD, CMD-SHELL or NONE."""
+
+    test: list[str]
+    disable: bool
+    retries: int
+    interval: str
+    timeout: str
+    start_period: str
+    start_interval: str
+
+
+class Hook(TypedDict, total=False):
+    """A command that runs in a service's container: after its start, before it stops, or after a sync."""
+
+    command: list[str] | None
+    user: str
+    working_dir: str
+    privileged: bool
+    environment: Variables
+
+
+class WatchRule(TypedDict, total=False):
+    """An item of ``develop.watch``. Only the commands that watch files validate it."""
+
+    path: str
+    action: str
+    target: str
+    ignore: list[str]
+    include: list[str]
+    initial_sync: bool
+    exec: Hook
+
+
+class Develop(TypedDict, total=False):
+    """The settings of ``ctl compose watch`` and ``ctl dev``."""
+
+    watch: list[WatchRule]
+
+
+class Dependency(TypedDict, total=False):
+    """An item of ``depends_on``, or a dependency that a link or a shared namespace implies."""
+
+    condition: Required[str]
+    required: Required[bool]
+    restart: bool
+
+
+class Endpoint(TypedDict, total=False):
+    """A service's connection to a network."""
+
+    aliases: list[str]
+    ipv4_address: str
+    ipv6_address: str
+    link_local_ips: list[str]
+    mac_address: str
+    interface_name: str
+    priority: int
+    gw_priority: int
+    driver_opts: Labels
+
+
+class Device(TypedDict):
+    """A device of the host, or a CDI device if ``source`` contains ``=``."""
+
+    source: str
+    target: str
+    permissions: str
+
+
+class DeviceRequest(TypedDict, total=False):
+    """A request for devices such as GPUs. A ``count`` of -1 means all."""
+
+    driver: str
+    count: int
+    device_ids: list[str]
+    capabilities: list[str]
+    options: Labels
+
+
+class Resources(TypedDict, total=False):
+    """The limits or the reservations of a service."""
+
+    cpus: float
+    memory: str
+    pids: int
+    devices: list[DeviceRequest]
+    generic_resources: Any
+
+
+class RestartPolicy(TypedDict, total=False):
+    """Takes precedence over a service's ``restart``."""
+
+    condition: str
+    max_attempts: int
+    delay: str
+    window: str
+
+
+class Deploy(TypedDict, total=False):
+    """Replicas and resources. The fields of type Any are for swarms, and are not validated."""
+
+    replicas: int
+    labels: Labels
+    resources: dict[Literal["limits", "reservations"], Resources]
+    restart_policy: RestartPolicy
+    mode: Any
+    endpoint_mode: Any
+    rollback_config: Any
+    update_config: Any
+    placement: Any
+
+
+class Logging(TypedDict, total=False):
+    """The log driver and its options."""
+
+    driver: str
+    options: Labels
+
+
+class Service(TypedDict, total=False):
+    """A service, after the loader has applied ``extends``, ``env_file`` and ``label_file``."""
+
+    # The image
+    image: str
+    build: Build
+    platform: str
+    pull_policy: str
+    pull_refresh_after: str
+    develop: Develop
+    # The process. None for a command or entrypoint restores the image's own.
+    command: list[str] | None
+    entrypoint: list[str] | None
+    environment: Variables
+    user: str
+    group_add: list[str]
+    working_dir: str
+    init: bool
+    stdin_open: bool
+    tty: bool
+    # The life cycle
+    container_name: str
+    profiles: list[str]
+    depends_on: dict[str, Dependency]
+    scale: int
+    deploy: Deploy
+    restart: str
+    healthcheck: Healthcheck
+    post_start: list[Hook]
+    pre_stop: list[Hook]
+    stop_signal: str
+    stop_grace_period: str
+    attach: bool
+    logging: Logging
+    labels: Labels
+    annotations: Labels
+    # The network. A service has either ``networks`` or a ``network_mode``.
+    networks: dict[str, Endpoint]
+    network_mode: str
+    ports: list[Port]
+    expose: list[str]
+    hostname: str
+    domainname: str
+    mac_address: str
+    dns: list[str]
+    dns_opt: list[str]
+    dns_search: list[str]
+    extra_hosts: list[str]
+    links: list[str]
+    external_links: list[str]
+    # Files and devices
+    volumes: list[Mount]
+    volumes_from: list[str]
+    tmpfs: list[str]
+    shm_size: str
+    secrets: list[FileUse]
+    configs: list[FileUse]
+    storage_opt: Labels
+    devices: list[Device]
+    device_cgroup_rules: list[str]
+    gpus: list[DeviceRequest]
+    # Isolation
+    privileged: bool
+    read_only: bool
+    cap_add: list[str]
+    cap_drop: list[str]
+    security_opt: list[str]
+    sysctls: Labels
+    ipc: str
+    pid: str
+    uts: str
+    userns_mode: str
+    cgroup: str
+    cgroup_parent: str
+    runtime: str
+    isolation: str
+    # Limits
+    cpus: float
+    cpuset: str
+    cpu_count: int
+    cpu_percent: int
+    cpu_shares: int
+    cpu_quota: int
+    cpu_period: int
+    cpu_rt_period: int
+    cpu_rt_runtime: int
+    mem_limit: str
+    mem_reservation: str
+    memswap_limit: str
+    mem_swappiness: int
+    oom_kill_disable: bool
+    oom_score_adj: int
+    pids_limit: int
+    ulimits: dict[str, int | Ulimit]
+    # Not supported, so not validated: see ``supported_keys.REFUSED``
+    use_api_socket: bool
+    blkio_config: Any
+    credential_spec: Any
+    provider: Any
+    models: Any
+    pre_start: Any
+
+
+class Resource(TypedDict, total=False):
+    """A volume, and the fields that networks, secrets and configs share with it.
+
+    ``name`` is the engine's name for it. Compose neither creates nor removes an ``external`` resource.
+    """
+
+    name: Required[str]
+    external: bool
+    driver: str
+    driver_opts: Labels
+    labels: Labels
+
+
+class AddressPool(TypedDict, total=False):
+    """A subnet of a network."""
+
+    subnet: str
+    ip_range: str
+    gateway: str
+    aux_addresses: Labels
+
+
+class Ipam(TypedDict, total=False):
+    """How a network assigns addresses."""
+
+    driver: str
+    options: Labels
+    config: list[AddressPool]
+
+
+class Network(Resource, total=False):
+    """A network. An ``internal`` one has no route out."""
+
+    internal: bool
+    attachable: bool
+    enable_ipv4: bool
+    enable_ipv6: bool
+    ipam: Ipam
+
+
+class FileResource(Resource, total=False):
+    """A secret or config. Its source is a ``file``, the variable that ``environment`` names, or ``content``."""
+
+    file: str
+    environment: str
+    content: str
+    template_driver: str
+
+
+class Model(TypedDict):
+    """The sections of a project. Each maps the key that the files use to its record."""
+
+    services: dict[str, Service]
+    networks: dict[str, Network]
+    volumes: dict[str, Resource]
+    secrets: dict[str, FileResource]
+    configs: dict[str, FileResource]
+
+
+def model_of(services: dict[str, Service]) -> Model:
+    """A model with ``services`` and no resources."""
+    return {"services": services, "networks": {}, "volumes": {}, "secrets": {}, "configs": {}}

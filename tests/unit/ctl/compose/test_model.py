@@ -1,0 +1,43 @@
+"""The types of ``model.py`` describe what ``schema.py`` produces."""
+
+from types import UnionType
+from typing import get_args, get_origin, get_type_hints, is_typeddict
+
+import pytest
+
+from ctl.client.compose import model, schema
+
+APPLIED_BY_LOADER = {"extends", "env_file", "label_file"}
+
+
+def differences(annotation, shape, at):
+    """The keys that only the type or only the shape has, at any depth."""
+    while isinstance(shape, tuple):
+        shape = shape[1]
+    if get_origin(annotation) is UnionType:
+        annotation = get_args(annotation)[0]
+    if isinstance(shape, list):
+        assert get_origin(annotation) is list, at
+        return differences(get_args(annotation)[0], shape[0], at)
+    if not isinstance(shape, dict):
+        return set()
+    if not is_typeddict(annotation):
+        assert get_origin(annotation) is dict, at
+        return {key for inner in shape.values() for key in differences(get_args(annotation)[1], inner, at)}
+    hints = get_type_hints(annotation)
+    nested = [differences(hints[key], shape[key], f"{at}{key}.") for key in hints.keys() & shape.keys()]
+    return {at + key for key in hints.keys() ^ shape.keys()}.union(*nested)
+
+
+@pytest.mark.parametrize(
+    ("section", "expected"),
+    [
+        ("services", APPLIED_BY_LOADER),
+        ("networks", set()),
+        ("volumes", set()),
+        ("secrets", {"content"}),  # only a config has it
+        ("configs", set()),
+    ],
+)
+def test_types_and_schema_have_the_same_keys(section, expected):
+    assert differences(get_type_hints(model.Model)[section], schema.FILE[section], "") == expected
