@@ -140,6 +140,7 @@ async def serve(config: Config) -> None:
         server = metrics_server(lambda text: metrics.describe(text, server))
         info = {
             **config.describe(),
+            "build_contexts": str(images.builder.contexts.root.absolute()),
             "started_at": time.time_ns(),
             "unreadable_records": [*map(str, runtime.unreadable)],
         }

@@ -8,15 +8,18 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from cri_runtime.build.cache import BuildCache, Record
 from cri_runtime.build.cache_miss import BELOW, FILE, TEXT, explain_miss
 from cri_runtime.build.diff import layer_of
+from cri_runtime.build.download import is_url
 from cri_runtime.build.errors import BuildError, StepFailed
 from cri_runtime.build.files import Files
 from cri_runtime.build.fingerprint import fingerprint, fingerprint_of
+from cri_runtime.build.git import parse_repository
 from cri_runtime.build.items import Items, write_layer
 from cri_runtime.build.mounts import MountSource, RunMount
 from cri_runtime.build.request import BuildRequest, BuildServices
@@ -28,6 +31,7 @@ from cri_runtime.images.layers.tree import Stack, Tree, split
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import Platform, chain_ids
 from cri_runtime.linux.binfmt import can_run
+from cri_runtime.shielding import shielded
 from knarr.linux import resolver
 from knarr.linux.trees import remove_tree
 
@@ -40,6 +44,8 @@ _LAST_LINES = 10
 _LAYER = "files"
 """Part of the cache keys. Change it whenever a new version would write another layer for the same items."""
 _FILES_NOTED_MAX = 2000
+
+T = TypeVar("T")
 
 
 class Step(Protocol):
@@ -103,20 +109,26 @@ class ActionExecutor:
     async def _copy(self, step: Step, action: CopyFiles, diff_ids: Sequence[Digest]) -> Record:
         with ExitStack() as opened:
             stage = self._open(opened, chain_ids(diff_ids))
-            return await self._layer_of(
-                step, await self._files.plan_copy(opened, action, stage), diff_ids, action.linked
-            )
+            items = await self._files.plan_copy(opened, action, stage)
+            is_local = not (action.from_ or any(is_url(text) or parse_repository(text) for text in action.sources))
+            key = self._key(_LAYER, chain_ids(diff_ids), repr(action)) if is_local else ""
+            return await self._layer_of(step, items, diff_ids, action.linked, key)
 
     async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
         """The files of a stage or image."""
         return self._open(opened, await self._source_chain(name, line))
 
-    async def _layer_of(self, step: Step, items: Items, diff_ids: Sequence[Digest], linked: bool = False) -> Record:
-        """Write a layer with these items, or take it from the cache. A ``linked`` layer can be used on any stage."""
+    async def _layer_of(
+        self, step: Step, items: Items, diff_ids: Sequence[Digest], linked: bool = False, context_key: str = ""
+    ) -> Record:
+        """Write a layer with these items, or take it from the cache. A ``linked`` layer can be used on any stage.
+
+        ``context_key``: see :meth:`_fingerprint`.
+        """
         if (epoch := self._epoch) is not None:
             items = items.changed(lambda i: replace(i, mtime_ns=min(i.mtime_ns, epoch * 10**9)))
         chain = chain_ids(diff_ids)
-        files_digest, file_digests = await asyncio.to_thread(fingerprint, items, _FILES_NOTED_MAX)
+        files_digest, file_digests = await self._fingerprint(context_key, partial(fingerprint, items, _FILES_NOTED_MAX))
         key = self._key(_LAYER, () if linked else chain, files_digest)
         files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
@@ -124,6 +136,16 @@ class ActionExecutor:
             record = self._to_record(await asyncio.to_thread(self._write, items), diff_ids)
             await asyncio.to_thread(self._tools.cache.put, key, record)
         return record
+
+    async def _fingerprint(self, context_key: str, compute: Callable[[], T]) -> T:
+        """Compute a fingerprint, or take it from a kept context that has not changed.
+
+        ``context_key`` identifies all of its inputs but the context. It is empty if they cannot be identified.
+        """
+        if (kept := self._tools.kept_context) and context_key:
+            # The context must stay locked until the thread has stored its result.
+            return await shielded(asyncio.to_thread(kept.remember, context_key, compute))
+        return await asyncio.to_thread(compute)
 
     def _write(self, items: Items) -> WrittenLayer:
         with LayerWriter(self._store.blobs) as writer:
@@ -249,7 +271,7 @@ class ActionExecutor:
                 raise StepFailed(line, f'--mount: "{mount.source}" is not in {mount.from_ or "the build context"}')
             mark = f"{''.join(chain[-1:])} {mount.source}"
             if not mount.from_:
-                mark = await asyncio.to_thread(fingerprint_of, stack, place)
+                mark = await self._fingerprint(self._key("bind", (), place), partial(fingerprint_of, stack, place))
             return MountSource(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark
 
     async def _run_uncached(

@@ -1,4 +1,4 @@
-"""Keeps the build cache within its size limit, by removing the least recently used records and cache mounts.
+"""Keeps the build cache within its size limit, by removing the least recently used records, mounts and contexts.
 
 A layer that belongs to an image takes no space of its own, so its record neither counts nor is removed.
 """
@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from cri_runtime.build.cache import BuildCache, CacheMounts
+from cri_runtime.build.kept_contexts import KeptContexts
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
 
@@ -21,7 +22,7 @@ _RECORD_BYTES = 4096
 
 @dataclass(frozen=True, order=True)
 class Entry:
-    """A record or a cache mount. Entries sort by their last use, in seconds since the epoch."""
+    """A record, cache mount or context. Entries sort by their last use, in seconds since the epoch."""
 
     used_s: float
     name: str
@@ -45,14 +46,17 @@ def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
 class CacheLimit:
     """Applies ``bytes_max``, which is 0 for no limit, to the build cache of one store."""
 
-    def __init__(self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, bytes_max: int) -> None:
-        self._store, self._cache, self._mounts, self.bytes_max = store, cache, mounts, bytes_max
+    def __init__(
+        self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, contexts: KeptContexts, bytes_max: int
+    ) -> None:
+        self._store, self._cache, self._mounts, self._contexts = store, cache, mounts, contexts
+        self.bytes_max = bytes_max
         self._lock = asyncio.Lock()
-        self._checked: tuple[int, int] | None = None
+        self._checked: tuple[int, int, int] | None = None
 
     async def after_build(self) -> None:
         """As :meth:`enforce`, unless the cache has not grown since the last call."""
-        if (growth := (self._cache.additions, self._mounts.uses)) != self._checked:
+        if (growth := (self._cache.additions, self._mounts.uses, self._contexts.updated_ns)) != self._checked:
             self._checked = growth
             await self.enforce()
 
@@ -66,13 +70,14 @@ class CacheLimit:
                 if not (names := select_evictions(await asyncio.to_thread(self._entries, shared), self.bytes_max)):
                     return 0
                 await asyncio.to_thread(self._cache.clear, names)
-                return await asyncio.to_thread(self._mounts.clear, names) + await self._store.sweep()
+                freed = await asyncio.to_thread(self._contexts.clear, names)
+                return freed + await asyncio.to_thread(self._mounts.clear, names) + await self._store.sweep()
             except OSError as err:
                 log.warning("cannot limit the build cache", extra={"cause": str(err)})
                 return 0
 
     def _entries(self, shared: set[Digest]) -> list[Entry]:
-        entries = [Entry(used_s, name, size) for name, size, used_s in self._mounts.sizes()]
+        entries = [Entry(used_s, name, size) for name, size, used_s in (*self._mounts.sizes(), *self._contexts.sizes())]
         for key, record, used_s in self._cache.records():
             if record.chain_id not in shared:
                 snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None

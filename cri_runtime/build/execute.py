@@ -3,7 +3,7 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.download import download
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
+from cri_runtime.build.kept_contexts import CONTEXT_LIMITS, KeptContext, KeptContexts
 from cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
 from cri_runtime.build.runner import Runner
 from cri_runtime.build.stages import Stages
@@ -24,7 +25,7 @@ from cri_runtime.images.client.remote import Session
 from cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
 from cri_runtime.images.layers.layer import LayerReader
 from cri_runtime.images.layers.tree import Stack, Tree, split
-from cri_runtime.images.layers.unpack import Limits, unpack
+from cri_runtime.images.layers.unpack import unpack
 from cri_runtime.images.oci.manifest import OCI_INDEX, Descriptor, ImageConfig, Index, Platform, dump
 from cri_runtime.images.oci.reference import Reference, normalize
 from cri_runtime.images.storage.image import Image
@@ -33,8 +34,6 @@ from knarr.linux.trees import remove_tree
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]
 """Pulls an image from a registry, with the given login or the runtime's own."""
-
-_CONTEXT_LIMITS = Limits(free_bytes=1 << 42)  # the context is the user's own files: only the disk limits its size
 
 
 class Builder:
@@ -49,7 +48,8 @@ class Builder:
         """Runs the commands of RUN; None: RUN is not supported."""
         self.cache = BuildCache(store.root / "build-cache")
         self.cache_mounts = CacheMounts(store.root / "build-mounts")
-        self.cache_limit = CacheLimit(store, self.cache, self.cache_mounts, DEFAULT_BYTES)
+        self.contexts = KeptContexts(store.root / "build-contexts")
+        self.cache_limit = CacheLimit(store, self.cache, self.cache_mounts, self.contexts, DEFAULT_BYTES)
         store.root_sources.append(self.cache.digests)
 
     async def build(self, request: BuildRequest, report: Report = lambda *step, **more: None) -> Image:
@@ -65,25 +65,28 @@ class Builder:
     async def _build(self, request: BuildRequest, report: Report) -> Image:
         names = [str(normalize(tag)) for tag in request.tags]
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
-        async with self._store.holding() as hold, self._open_context(request) as context:
+        async with self._store.holding() as hold, self._open_context(request) as (context, kept):
+            base = partial(self._base, request.logins, "," in request.platform)
+            tools = BuildServices(self._store, self.cache, self.runner, base, self.download, self.cache_mounts, kept)
             dockerfile = parser.parse(_dockerfile_text(request, context))
             for warning in dockerfile.warnings:
                 report("", "warning", warning)
-            if request.hide_ignored:
+            if request.hide_ignored and not kept:
                 _hide_ignored(request.dockerfile_path, context)
             if len(platforms) < 2:
                 platform = platforms[0] if platforms else Platform.host()
-                built = await self._build_for_platform(request, dockerfile, context, hold, report, platform)
+                built = await self._build_for_platform(tools, request, dockerfile, context, hold, report, platform)
                 return await self._store.add_config(*built, names)
             manifests = []
             for platform in dict.fromkeys(platforms):
                 progress = partial(_report_for_platform, platform, report)
-                built = await self._build_for_platform(request, dockerfile, context, hold, progress, platform)
+                built = await self._build_for_platform(tools, request, dockerfile, context, hold, progress, platform)
                 manifests.append(replace(await self._store.put_config(*built), platform=platform))
             return await self._add_index(manifests, names)
 
     async def _build_for_platform(
         self,
+        tools: BuildServices,
         request: BuildRequest,
         dockerfile: parser.Dockerfile,
         context: Tree,
@@ -95,8 +98,6 @@ class Builder:
         build_plan = plan.plan_build(
             read(dockerfile), request.build_args, request.target, platform, dockerfile.escape, request.contexts
         )
-        base = partial(self._base, request.logins, "," in request.platform)
-        tools = BuildServices(self._store, self.cache, self.runner, base, self.download, self.cache_mounts)
         return await Stages(tools, request, build_plan, context, hold, report, platform, dockerfile.escape).finish()
 
     async def _add_index(self, manifests: Sequence[Descriptor], names: Sequence[str]) -> Image:
@@ -115,16 +116,20 @@ class Builder:
         return await self._store.add(replace(native, platform=None), dict.fromkeys(names, index))
 
     @asynccontextmanager
-    async def _open_context(self, request: BuildRequest) -> AsyncIterator[Tree]:
-        """Unpack the context for the duration of the build, and remove it at the end.
+    async def _open_context(self, request: BuildRequest) -> AsyncIterator[tuple[Tree, KeptContext | None]]:
+        """Open a kept context. Otherwise unpack the context for the duration of the build, and remove it at the end.
 
         After a success the removal continues in the background.
         """
+        if request.kept_context:
+            with closing(self.contexts.open(request.kept_context)) as kept, Tree(kept.files) as tree:
+                yield tree, kept
+            return
         scratch = self._store.blobs.scratch()
         try:
             await asyncio.to_thread(_unpack_context, request.context, scratch)
             with Tree(scratch) as tree:
-                yield tree
+                yield tree, None
         except BaseException:
             await asyncio.to_thread(remove_tree, scratch)
             raise
@@ -187,7 +192,7 @@ def _unpack_context(tar: Path | None, scratch: Path) -> None:
     scratch.mkdir(mode=0o700)
     if tar is not None:
         with tar.open("rb") as file, LayerReader(decompress(file)) as reader:
-            unpack(reader, scratch, limits=_CONTEXT_LIMITS, whiteouts=False)
+            unpack(reader, scratch, limits=CONTEXT_LIMITS, whiteouts=False)
 
 
 def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:

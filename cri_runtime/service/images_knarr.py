@@ -119,6 +119,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         if entries or not request.images:
             await asyncio.to_thread(self._builder.cache.clear, entries)
             mounts = await asyncio.to_thread(self._builder.cache_mounts.clear, entries)
+            mounts += await asyncio.to_thread(self._builder.contexts.clear, entries)
         if entries:
             return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
         await self._workloads.refresh()
@@ -146,7 +147,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     async def ListBuildCache(
         self, request: pb.ListBuildCacheRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListBuildCacheResponse:
-        """List the records of the build cache, and the cache mounts."""
+        """List the records of the build cache, the cache mounts, and the kept contexts."""
         shared = {None, *(layer.chain_id for image in self._store.images() for layer in image.layers)}
         response = pb.ListBuildCacheResponse()
         for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
@@ -155,6 +156,8 @@ class Images(images_pb2_grpc.ImagesServicer):
             response.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=int(used_s))
         for name, size, used_s in await asyncio.to_thread(self._builder.cache_mounts.sizes):
             response.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
+        for name, size, used_s in await asyncio.to_thread(self._builder.contexts.sizes):
+            response.entries.add(id=name, is_context=True, size_bytes=size, used_s=int(used_s))
         return response
 
     @translate_image_errors
@@ -402,6 +405,7 @@ def _build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
         shm_bytes=max(start.shm_bytes, 0),
         no_cache_stages=[name.lower() for name in start.no_cache_stages],
         hide_ignored=start.hide_ignored,
+        kept_context=start.kept_context,
     )
 
 

@@ -150,11 +150,11 @@ async def prune(request: web.Request) -> web.Response:
 @routes.post("/session")
 async def session(request: web.Request) -> web.StreamResponse:
     """Hijack the connection for a BuildKit session."""
-    from cri_runtime.engine.build.buildkit.session import ID_HEADER, serve_session
+    from cri_runtime.engine.build.buildkit.session import serve_session
 
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):
-        await serve_session(request.headers.get(ID_HEADER, ""), writer.transport, _chunks(reader))
+        await serve_session(request.headers, writer.transport, _chunks(reader))
     return HijackedResponse()
 
 

@@ -225,3 +225,20 @@ def test_the_cache_is_listed_and_pruned(buildx: Buildx) -> None:
     buildx("prune", "--force", "--filter=type=exec.cachemount")
     output = buildx("du", "--verbose")
     assert ("exec.cachemount" in output, "regular" in output) == (False, True)
+
+
+def test_a_context_is_kept_until_it_is_pruned(buildx: Buildx, folder: Path) -> None:
+    def is_sent(*words: str) -> bool:
+        output = buildx("build", "--progress=plain", f"--output={folder.parent / 'out'}", *words, ".")
+        return any("MB" in line for line in output.splitlines() if "transferring context" in line)
+
+    (folder / "Dockerfile").write_text("FROM scratch\nCOPY . /")
+    (folder / "big").write_bytes(os.urandom(2 << 20))
+    (folder / "small").write_text("old")
+    assert is_sent()
+    (folder / "small").write_text("new")
+    assert not is_sent()
+    assert (folder.parent / "out/small").read_text() == "new"
+    assert "source.local" in buildx("du", "--verbose")
+    buildx("prune", "--force", "--filter=type=source.local")
+    assert is_sent()

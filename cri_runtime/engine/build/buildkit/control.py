@@ -180,10 +180,10 @@ class _Services:
     async def _session(self, requests: AsyncIterator[bk.Bytes], call: Call) -> None:
         """Serve a session inside a call. ``buildx bake`` opens one for a directory that several targets share."""
         tunnel = _Tunnel()
-        session_id = dict(call.invocation_metadata()).get(session.ID_HEADER, "")
+        headers = {name: str(value) for name, value in call.invocation_metadata()}
 
         async def receive() -> None:
-            await session.serve_session(session_id, tunnel, (message.data async for message in requests))
+            await session.serve_session(headers, tunnel, (message.data async for message in requests))
             tunnel.close()
 
         async def send() -> None:
@@ -257,7 +257,7 @@ def _record(entry: pb.CacheEntry) -> bk.CacheRecord:
     used = bk.Time(seconds=entry.used_s)
     return bk.CacheRecord(
         id=entry.id[:25],
-        mutable=entry.is_mount,
+        mutable=entry.is_mount or entry.is_context,
         size_bytes=entry.size_bytes,
         created=used,
         used=used,

@@ -1,13 +1,16 @@
 """Directory transfer to and from a client with the fsutil protocol. The engine stores directories as tar archives."""
 
-import itertools
+import asyncio
 import os
 import posixpath
 import shutil
 import tarfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import IO, BinaryIO, cast
+from itertools import islice
+from typing import IO, Any, BinaryIO, cast
+
+import grpc
 
 from cri_runtime.build.context.packing import CHUNK_BYTES
 from cri_runtime.build.errors import BuildError
@@ -22,7 +25,19 @@ _DIRECTORY, _SYMLINK = 1 << 31, 1 << 27
 _SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
 """Devices, pipes, sockets and irregular files. They are omitted from a build context."""
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
+_TYPE_TAG = bk.Packet.TYPE_FIELD_NUMBER << 3
 _REPORT_BYTES = 4 << 20
+_REQUESTS_MAX = 256
+"""How many files are requested at a time."""
+
+Select = Callable[[Sequence[bytes]], Iterable[int]]
+"""Gets the encoded entries of a directory's listing, and returns the indexes of those to receive. It may block."""
+
+
+class _Encoded:
+    """A Packet that is received without decoding it: most entries of a listing are only compared."""
+
+    SerializeToString, FromString = bk.Packet.SerializeToString, bytes
 
 
 @dataclass
@@ -41,41 +56,83 @@ async def receive(
     report: Callable[..., None],
     only: Iterable[str] = (),
     without: Iterable[str] = (),
+    select: Select | None = None,
 ) -> None:
     """Write a client directory to ``spool`` as a tar archive. ``report`` is called like ``Step.transfer``.
 
     The client applies the patterns ``only`` and ``without``. It sends several files concurrently, so each is written to
     a range reserved for its size. Raises BuildError, AioRpcError, OSError.
     """
-    fd, end, received, is_listed = spool.fileno(), 0, 0, False
+    fd, received = spool.fileno(), 0
     gaps: dict[int, _Gap] = {}
-    numbers = itertools.count()
     options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
-    with session.stream("/moby.filesync.v1.FileSync/DiffCopy", bk.Packet, **options) as stream:
-        async for packet in stream:
-            if packet.type == bk.Packet.DATA:
-                _fill(fd, gaps, packet)
-                received += len(packet.data)
-                if received % _REPORT_BYTES < len(packet.data):
-                    report(received)
-            elif packet.type != bk.Packet.STAT:
-                raise BuildError(0, f"the client cannot send its files: {packet.data.decode(errors='replace')}")
-            elif not packet.HasField("file"):
-                is_listed = True
-            elif packet.file.mode & _SPECIAL:
-                next(numbers)
-            else:
-                number, entry = next(numbers), _entry(packet.file)
-                end += os.pwrite(fd, header_bytes(entry), end)
-                if entry.size:
-                    gaps[number] = _Gap(entry.name, end, end + entry.size)
-                    end += entry.size + -entry.size % tarfile.BLOCKSIZE
+    with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
+        listing = await _read_listing(stream)
+        pending = _write_headers(
+            fd, listing, await asyncio.to_thread(select, listing) if select else range(len(listing))
+        )
+        while True:
+            if len(gaps) <= _REQUESTS_MAX // 2:
+                for number, gap in islice(pending, _REQUESTS_MAX // 2):
+                    gaps[number] = gap
                     await stream.write(bk.Packet(type=bk.Packet.REQUEST, id=number))
-            if is_listed and not gaps:
+            if not gaps:
                 break
+            packet = _decode(await stream.read(), bk.Packet.DATA)
+            _fill(fd, gaps, packet)
+            received += len(packet.data)
+            if received % _REPORT_BYTES < len(packet.data):
+                report(received)
         await _finish(stream)
-    os.ftruncate(fd, end + 2 * tarfile.BLOCKSIZE)
     report(received, is_done=True)
+
+
+async def _read_listing(stream: Stream) -> list[bytes]:
+    """Return the STAT packets. An empty packet ends them, and only those of other types begin with the type's tag."""
+    listing = []
+    while (encoded := await stream.read()) != b"":
+        if encoded is grpc.aio.EOF or encoded[0] == _TYPE_TAG:
+            _decode(encoded, bk.Packet.STAT)
+        listing.append(encoded)
+    return listing
+
+
+def _decode(encoded: Any, expected: int) -> bk.Packet:
+    """Decode the result of ``Stream.read``. Raises BuildError unless it is a packet of the ``expected`` type."""
+    if encoded is grpc.aio.EOF:
+        raise BuildError(0, "the client has stopped sending its files")
+    packet = bk.Packet.FromString(encoded)
+    if packet.type != expected:
+        raise BuildError(0, f"the client cannot send its files: {packet.data.decode(errors='replace')}")
+    return packet
+
+
+def parse_entry(encoded: bytes) -> bk.File:
+    """Decode an entry of a listing."""
+    return bk.Packet.FromString(encoded).file
+
+
+def is_directory(file: bk.File) -> bool:
+    """Whether an entry is a directory."""
+    return bool(file.mode & _DIRECTORY)
+
+
+def is_special(file: bk.File) -> bool:
+    """Whether an entry is of a kind that build contexts omit."""
+    return bool(file.mode & _SPECIAL)
+
+
+def _write_headers(fd: int, listing: Sequence[bytes], selected: Iterable[int]) -> Iterator[tuple[int, _Gap]]:
+    """Write the headers and the end of a tar archive. Yield the index and the range of each file that has content."""
+    end = 0
+    for number in selected:
+        if not is_special(file := parse_entry(listing[number])):
+            entry = _entry(file)
+            end += os.pwrite(fd, header_bytes(entry), end)
+            if entry.size:
+                yield number, _Gap(entry.name, end, end + entry.size)
+                end += entry.size + -entry.size % tarfile.BLOCKSIZE
+    os.ftruncate(fd, end + 2 * tarfile.BLOCKSIZE)
 
 
 def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:

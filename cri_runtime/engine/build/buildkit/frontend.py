@@ -1,11 +1,12 @@
 """The equivalent of BuildKit's ``dockerfile.v0`` frontend: fetches the inputs of a build, then runs the builder."""
 
 import asyncio
+import json
 import posixpath
 import re
 import tempfile
-from collections.abc import AsyncIterable, Iterable, Mapping
-from contextlib import AsyncExitStack, ExitStack, aclosing
+from collections.abc import AsyncIterable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, aclosing, closing
 from functools import partial
 from pathlib import Path
 from typing import IO
@@ -15,9 +16,11 @@ from cri_runtime.build import parser
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
+from cri_runtime.build.kept_contexts import KeptContext, KeptContexts
 from cri_runtime.build.plan import plan_build
 from cri_runtime.engine.build import builder
 from cri_runtime.engine.build.buildkit import filesync, session
+from cri_runtime.engine.build.buildkit.context_update import ContextUpdate
 from cri_runtime.engine.build.buildkit.inputs import EVERYTHING, BuildInputs
 from cri_runtime.engine.build.buildkit.options import IMAGE
 from cri_runtime.engine.build.buildkit.progress import Feed, InstructionProgress, Step, error_message
@@ -25,6 +28,7 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
 from cri_runtime.images.oci.reference import Reference, normalize
+from cri_runtime.shielding import shielded
 from knarr.redaction import redact
 from knarr.rpc.blocking_client import CallFailed
 from knarr.tasks import gather
@@ -34,6 +38,9 @@ from protos.knarr import images_pb2 as pb
 _AT_LINE = re.compile(r"Dockerfile:(\d+): (.*)", re.DOTALL)
 _UPLOADS = "buildkit-session"
 """The host name in the URL of an archive that the client reads from its stdin."""
+
+Context = IO[bytes] | KeptContext
+"""The files of a build: a tar archive, or a directory on the node."""
 
 
 class DockerfileError(EngineError):
@@ -63,8 +70,9 @@ class Frontend:
         async with self._cleanup:
             steps = None
             try:
-                context = await self._maybe_context_archive(archive)
-                ignore = await self._read_dockerfile(context)
+                tar = await self._maybe_context_archive(archive)
+                ignore = await self._read_dockerfile(tar)
+                context: Context | None = tar
                 needs = await self._plan_inputs()
                 if context is None and needs.paths:
                     context = await self._receive_directory(
@@ -84,11 +92,15 @@ class Frontend:
                 raise
 
     async def _run(
-        self, start: pb.BuildStart, context: IO[bytes] | None, steps: InstructionProgress | None = None
+        self, start: pb.BuildStart, context: Context | None, steps: InstructionProgress | None = None
     ) -> str:
-        result = ""
+        result, kept = "", None
+        if isinstance(context, KeptContext):
+            kept, context, start.kept_context = context, None, context.name
         async with aclosing(builder.build(self._engine, start, builder.chunks_of(context))) as messages:
             async for progress in messages:
+                if kept:  # the builder has its own lock now, and may have to evict the context when it is done
+                    kept.close()
                 result = progress.result
                 if steps is not None:
                     steps.show(progress)
@@ -138,9 +150,7 @@ class Frontend:
         self._start.dockerfile = text or lowercase_text or b""
         return None if ignore is None else Ignore.read(ignore, paths[2])
 
-    async def _receive_directory(
-        self, name: str, title: str, paths: set[str], ignore: Ignore | None = None
-    ) -> IO[bytes]:
+    async def _receive_directory(self, name: str, title: str, paths: set[str], ignore: Ignore | None = None) -> Context:
         """Receive ``paths`` from a client directory. Without ``ignore``, the directory's .dockerignore applies."""
         if ignore is None:
             with self._feed.step(f"{title.partition('] ')[0]}] load {DOCKERIGNORE}") as step:
@@ -148,14 +158,41 @@ class Frontend:
                     filesync.read(await self._receive(name, step, [DOCKERIGNORE]), DOCKERIGNORE)[0] or b""
                 )
         with self._feed.step(title) as step:
-            return await self._receive(name, step, () if EVERYTHING in paths else sorted(paths), ignore.patterns)
+            only = [] if EVERYTHING in paths else sorted(paths)
+            if root := self._engine.runtime.config.get("build_contexts"):  # an older runtime keeps none
+                return await self._update_context(KeptContexts(Path(root)), name, step, only, ignore.patterns)
+            return await self._receive(name, step, only, ignore.patterns)
 
-    async def _receive(self, name: str, step: Step, only: Iterable[str], without: Iterable[str] = ()) -> IO[bytes]:
-        shared = self._options.get(f"local-sessionid:{name}")  # a session that serves a directory to several builds
-        client = await session.find(shared) if shared else self._client
-        spool = builder.new_spool(self._engine, self._open_files)
-        await filesync.receive(client, name, spool, partial(step.transfer, f"transferring {name}:"), only, without)
+    async def _update_context(
+        self, contexts: KeptContexts, name: str, step: Step, only: Sequence[str], without: Sequence[str]
+    ) -> KeptContext:
+        """Receive what has changed in a client directory since the last build. With ``--no-cache``, receive all."""
+        key = json.dumps([(await self._session_of(name)).shared_key, name, only, without])
+        context = self._open_files.enter_context(closing(contexts.acquire(key)))
+        update = ContextUpdate(context, trusts_listing=not self._start.no_cache)
+        with await self._receive(name, step, only, without, update.select) as changes:
+            await shielded(asyncio.to_thread(update.apply, changes))  # the lock must outlast the thread
+        context.share()
+        return context
+
+    async def _receive(
+        self,
+        name: str,
+        step: Step,
+        only: Iterable[str],
+        without: Iterable[str] = (),
+        select: filesync.Select | None = None,
+    ) -> IO[bytes]:
+        spool, report = (
+            builder.new_spool(self._engine, self._open_files),
+            partial(step.transfer, f"transferring {name}:"),
+        )
+        await filesync.receive(await self._session_of(name), name, spool, report, only, without, select)
         return spool
+
+    async def _session_of(self, directory: str) -> session.Session:
+        shared = self._options.get(f"local-sessionid:{directory}")  # it serves the directory to several builds
+        return await session.find(shared) if shared else self._client
 
     # --- images, secrets and agents
 
@@ -223,6 +260,7 @@ class Frontend:
     async def _create_context_image(self, name: str, source: str) -> str:
         """Create an image with the files of a named context, until the end of the build. Return its id."""
         title = f"[context {name}] load from client"
+        archive: Context
         if source.startswith("local:"):
             archive = await self._receive_directory(source.removeprefix("local:"), title, {EVERYTHING})
         else:

@@ -1,7 +1,7 @@
 """A client's session: a connection on which the client is the gRPC server, and offers files, secrets and agents."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -17,6 +17,8 @@ from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
 ID_HEADER = "x-docker-expose-session-uuid"
+KEY_HEADER = "x-docker-expose-session-sharedkey"
+"""Identifies the client's directory. It is the same in the next session."""
 WAIT_S = 30.0
 """How long a build waits for its session. The client opens both at the same time."""
 _CHUNK_BYTES = 64 << 10
@@ -29,10 +31,10 @@ _sessions: dict[str, "asyncio.Future[Session]"] = {}
 class Session(Channel):
     """A gRPC channel to one client. Calls raise AioRpcError."""
 
-    def __init__(self, caller: ClientConnection | None) -> None:
+    def __init__(self, caller: ClientConnection | None, shared_key: str = "") -> None:
         """``caller`` is None for a build without a session."""
         super().__init__("client")
-        self._session_caller = caller
+        self._session_caller, self.shared_key = caller, shared_key
 
     async def _connect(self) -> ClientConnection:
         if self._session_caller is None or not self._session_caller.is_open:
@@ -141,13 +143,13 @@ async def find(session_id: str) -> Session:
     return waiting.result()
 
 
-async def serve_session(session_id: str, transport: Any, chunks: AsyncIterator[bytes]) -> None:
+async def serve_session(headers: Mapping[str, str], transport: Any, chunks: AsyncIterator[bytes]) -> None:
     """Make a session available to builds until its connection closes. ``chunks`` is the data from the client."""
-    caller = ClientConnection(PING_INTERVAL_S, PING_TIMEOUT_S)
+    session_id, caller = headers.get(ID_HEADER, ""), ClientConnection(PING_INTERVAL_S, PING_TIMEOUT_S)
     waiting = _sessions.setdefault(session_id, asyncio.get_running_loop().create_future())
     if waiting.done():
         raise BadRequest(f"session {session_id} already exists")
-    waiting.set_result(Session(caller))
+    waiting.set_result(Session(caller, headers.get(KEY_HEADER, "")))
     try:
         await run(caller, transport, chunks)
     finally:

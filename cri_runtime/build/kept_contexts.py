@@ -1,0 +1,158 @@
+"""Build contexts that stay on disk between builds, so that a client sends only the files that have changed.
+
+The container engine updates a context, and the runtime builds from it and evicts it. Each context is a directory::
+
+    files/          the context
+    listing         the client's description of the files; only the engine interprets it
+    fingerprints/   what builds have computed from the files
+    state.json      present only while all of the above agree
+
+The two processes coordinate with flock(2) on that directory: an exclusive lock to update or remove it, a shared lock
+to build from it. Neither waits for a lock: if a context is in use, the next build uses another copy.
+
+An update removes ``state.json`` first and writes it last, so a context whose writer was killed starts empty again.
+Nothing is synced to disk. Instead, ``state.json`` is valid only until the next boot.
+"""
+
+import fcntl
+import itertools
+import json
+import os
+import re
+from collections.abc import Callable, Collection, Iterator
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from cri_runtime.build.errors import BuildError
+from cri_runtime.images.layers.unpack import Limits
+from cri_runtime.images.oci.digest import Digest
+from knarr.files import make_directory, replace_file
+from knarr.linux.trees import disk_usage, remove_tree
+from knarr.process import boot_id
+
+FORMAT = 1
+CONTEXT_LIMITS = Limits(free_bytes=1 << 42)
+"""The limits for unpacking a context. It has the user's own files, so only the disk limits its size."""
+
+T = TypeVar("T")
+
+
+class KeptContext:
+    """A locked context. :meth:`close` releases the lock. The methods block, and raise OSError."""
+
+    def __init__(self, path: Path, operation: int) -> None:
+        """Lock ``path``. Raises BlockingIOError if it is in use, and FileNotFoundError if it has been removed."""
+        self.name, self.files, self._path = path.name, path / "files", path
+        self._fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(self._fd, operation | fcntl.LOCK_NB)
+            if not os.path.samestat(os.fstat(self._fd), path.stat()):
+                raise FileNotFoundError(path)
+        except OSError:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Release the lock. Idempotent."""
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
+
+    def listing(self) -> bytes | None:
+        """The listing of the last update; None if the context is new or incomplete."""
+        state = _read_json(self._path / "state.json") or {}
+        if (state.get("format"), state.get("boot_id")) != (FORMAT, boot_id()):
+            return None
+        return (self._path / "listing").read_bytes()
+
+    @contextmanager
+    def updating(self, listing: bytes, size_bytes: int, from_scratch: bool) -> Iterator[None]:
+        """The block changes ``files`` to match ``listing``. ``from_scratch``: it begins with an empty directory."""
+        (self._path / "state.json").unlink(missing_ok=True)
+        for directory in (self._path / "fingerprints", *([self.files] if from_scratch else [])):
+            remove_tree(directory)
+            directory.mkdir(0o700)
+        try:
+            yield
+            (self._path / "listing").write_bytes(listing)
+            state = {"format": FORMAT, "boot_id": boot_id(), "size_bytes": size_bytes + len(listing)}
+            replace_file(self._path / "state.json", json.dumps(state), durable=False)
+        finally:
+            os.utime(self._path.parent)
+
+    def share(self) -> None:
+        """Let builds read the context, and mark it as used. It still cannot be updated or removed."""
+        fcntl.flock(self._fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        os.utime(self._fd)
+
+    def remember(self, key: str, compute: Callable[[], T]) -> T:
+        """Return ``compute()``, or its JSON from an earlier call with this key if no file has changed since."""
+        path = self._path / "fingerprints" / key
+        result: T | None = _read_json(path)
+        if result is None:
+            result = compute()
+            replace_file(path, json.dumps(result), durable=False, shared=True)
+        return result
+
+
+class KeptContexts:
+    """The contexts below ``root``. The methods block, and raise OSError."""
+
+    def __init__(self, root: Path) -> None:
+        make_directory(root, 0o700)
+        self.root = root
+
+    @property
+    def updated_ns(self) -> int:
+        """When a context was last added, updated or removed."""
+        return self.root.stat().st_mtime_ns
+
+    def acquire(self, key: str) -> KeptContext:
+        """Lock the first unused context with this key for an update. It is created if necessary."""
+        paths = (self.root / Digest.of(f"{number} {key}".encode()).hex for number in itertools.count())
+        while True:
+            (path := next(paths)).mkdir(0o700, exist_ok=True)
+            with suppress(BlockingIOError, FileNotFoundError):
+                return KeptContext(path, fcntl.LOCK_EX)
+
+    def open(self, name: str) -> KeptContext:
+        """Lock a complete context for a build. Raises BuildError."""
+        if re.fullmatch(r"[0-9a-f]{64}", name):
+            with suppress(BlockingIOError, FileNotFoundError):
+                context = KeptContext(self.root / name, fcntl.LOCK_SH)
+                if (self.root / name / "state.json").exists():
+                    return context
+                context.close()
+        raise BuildError(0, f"the build context {name} is not available: start the build again")
+
+    def sizes(self) -> list[tuple[str, int, float]]:
+        """The name of each context, its bytes, and when a build used it last, in seconds since the epoch."""
+        rows = []
+        for path in self.root.iterdir():
+            with suppress(FileNotFoundError):  # it has just been removed
+                rows.append((path.name, _size_of(path), path.stat().st_mtime))
+        return rows
+
+    def clear(self, among: Collection[str] = ()) -> int:
+        """Remove the contexts that no build uses, or those of them in ``among``. Return the bytes freed."""
+        freed = 0
+        for path in [*self.root.iterdir()]:
+            if not among or path.name in among:
+                with suppress(BlockingIOError, FileNotFoundError), closing(KeptContext(path, fcntl.LOCK_EX)):
+                    freed += _size_of(path)
+                    (path / "state.json").unlink(missing_ok=True)
+                    remove_tree(path)
+        return freed
+
+
+def _size_of(path: Path) -> int:
+    recorded = (_read_json(path / "state.json") or {}).get("size_bytes")
+    return recorded + disk_usage(path / "fingerprints")[0] if isinstance(recorded, int) else disk_usage(path)[0]
+
+
+def _read_json(path: Path) -> Any:
+    try:
+        return json.loads(path.read_bytes())
+    except (FileNotFoundError, ValueError):
+        return None

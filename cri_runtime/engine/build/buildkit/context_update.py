@@ -1,0 +1,87 @@
+"""Updates a kept build context from the listing that a client sends.
+
+As in BuildKit, a file is unchanged if its entry in the listing is: path, mode, owner, size and modification time.
+"""
+
+import os
+import struct
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import IO, BinaryIO, cast
+
+from cri_runtime.build.kept_contexts import CONTEXT_LIMITS, KeptContext
+from cri_runtime.engine.build.buildkit.filesync import is_directory, is_special, parse_entry
+from cri_runtime.images.layers.layer import LayerReader
+from cri_runtime.images.layers.tree import Tree
+from cri_runtime.images.layers.unpack import unpack
+from cri_runtime.images.layers.validation import names_of
+from protos.buildkit import buildkit_pb2 as bk
+
+_LENGTH = struct.Struct("<I")
+_BLOCK_BYTES = 4096
+
+
+class ContextUpdate:
+    """One update: call :meth:`select`, receive the selected entries as a tar archive, and pass it to :meth:`apply`.
+
+    Without ``trusts_listing`` all files are received again. The methods block, and raise OSError and UnsafeLayer.
+    """
+
+    def __init__(self, context: KeptContext, trusts_listing: bool) -> None:
+        self._context = context
+        self._previous = context.listing() if trusts_listing else None
+        self._listing, self._size_bytes = b"", 0
+        self._obsolete: list[bk.File] = []
+
+    def select(self, entries: Sequence[bytes]) -> list[int]:
+        """Return the indexes of the entries to receive.
+
+        After any change these include all directories, whose times the change resets, and all links, whose targets it
+        may replace. Neither has content to transfer.
+        """
+        self._listing = b"".join([_LENGTH.pack(len(entry)) + entry for entry in entries])
+        if self._listing == self._previous:
+            return []
+        previous = dict.fromkeys(_split(self._previous or b""))
+        selected, directories = [], set()
+        for index, entry in enumerate(entries):
+            file = parse_entry(entry)
+            self._size_bytes += _BLOCK_BYTES if is_directory(file) else file.size + -file.size % _BLOCK_BYTES
+            if is_directory(file):
+                directories.add(file.path)
+            if entry in previous and not (file.link or is_directory(file)):
+                del previous[entry]
+            else:
+                selected.append(index)
+        self._obsolete = [
+            file
+            for file in map(parse_entry, previous)
+            if not is_special(file) and not (is_directory(file) and file.path in directories)
+        ]
+        return selected
+
+    def apply(self, archive: IO[bytes]) -> None:
+        """Remove what has changed or is gone, and unpack the archive."""
+        if self._listing == self._previous:
+            return
+        with self._context.updating(self._listing, self._size_bytes, from_scratch=self._previous is None):
+            _remove(self._context.files, self._obsolete)
+            archive.seek(0)
+            with LayerReader(cast(BinaryIO, archive)) as reader:
+                unpack(reader, self._context.files, limits=CONTEXT_LIMITS, whiteouts=False)
+
+
+def _split(listing: bytes) -> Iterator[bytes]:
+    end = 0
+    while end < len(listing):
+        start = end + _LENGTH.size
+        end = start + _LENGTH.unpack_from(listing, end)[0]
+        yield listing[start:end]
+
+
+def _remove(root: Path, files: Sequence[bk.File]) -> None:
+    """Remove files and directories, which are listed parents first."""
+    with Tree(root) as tree:
+        for file in reversed(files):
+            *parents, name = names_of(os.fsdecode(file.path))
+            (os.rmdir if is_directory(file) else os.unlink)(name, dir_fd=tree.kept(tuple(parents)))

@@ -1,0 +1,167 @@
+"""Build contexts that are kept between builds: updates from a simulated client, locks and eviction."""
+
+import random
+import tempfile
+from collections import deque
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cri_runtime.build import kept_contexts
+from cri_runtime.build.errors import BuildError
+from cri_runtime.build.execute import Builder
+from cri_runtime.build.kept_contexts import KeptContext, KeptContexts
+from cri_runtime.build.request import BuildRequest
+from cri_runtime.engine.build.buildkit import filesync
+from cri_runtime.engine.build.buildkit.context_update import ContextUpdate
+from cri_runtime.images.storage.store import ImageStore
+from protos.buildkit import buildkit_pb2 as bk
+
+pytestmark = pytest.mark.root
+
+DIRECTORY, SYMLINK, PIPE = 1 << 31, 1 << 27, 1 << 25
+Entry = tuple[bk.File, bytes]
+
+
+def file(path: str, data: bytes, mtime_ns: int = 10**9) -> Entry:
+    return bk.File(path=path.encode(), mode=0o644, size=len(data), mtime_ns=mtime_ns), data
+
+
+class Client:
+    """A session that serves one directory. ``sent`` has the paths whose content was requested."""
+
+    def __init__(self, entries: list[Entry]) -> None:
+        self._entries, self.sent = entries, []
+        self._packets = deque([*(bk.Packet(file=entry) for entry, _ in entries), bk.Packet()])
+
+    @contextmanager
+    def stream(self, *_: object, **__: object) -> Iterator["Client"]:
+        yield self
+
+    async def read(self) -> bytes:
+        return self._packets.popleft().SerializeToString()
+
+    async def write(self, packet: bk.Packet) -> None:
+        if packet.type == bk.Packet.REQUEST:
+            entry, data = self._entries[packet.id]
+            self.sent.append(entry.path.decode())
+            self._packets += [bk.Packet(type=bk.Packet.DATA, id=packet.id, data=part) for part in (data, b"")]
+
+    async def done_writing(self) -> None:
+        pass
+
+    async def __aiter__(self) -> Any:
+        for packet in self._packets:
+            yield packet
+
+
+async def update(context: KeptContext, entries: list[Entry], trusts_listing: bool = True) -> list[str]:
+    client, change = Client(entries), ContextUpdate(context, trusts_listing)
+    with tempfile.TemporaryFile() as spool:
+        await filesync.receive(client, "context", spool, lambda *_, **__: None, select=change.select)
+        change.apply(spool)
+    return client.sent
+
+
+def snapshot(root: Path) -> dict[str, object]:
+    def describe(path: Path) -> object:
+        st = path.lstat()
+        content = path.readlink() if path.is_symlink() else path.is_file() and (path.read_bytes(), st.st_nlink)
+        return st.st_mode, st.st_mtime_ns, content
+
+    return {str(path.relative_to(root)): describe(path) for path in root.rglob("*")}
+
+
+def random_tree(rng: random.Random, prefix: str = "") -> Iterator[Entry]:
+    """Few names and variants, so that a path often keeps its entry, and often changes its kind."""
+    first = None
+    for path in (f"{prefix}{name}" for name in "abc"):
+        kind, variant = (
+            rng.choice(["file", "file", "directory", "directory", "link", "hard", "pipe", ""]),
+            rng.randrange(2),
+        )
+        if kind == "directory" and len(path) < 4:
+            yield bk.File(path=path.encode(), mode=DIRECTORY | (0o755, 0o500)[variant], mtime_ns=10**9), b""
+            yield from random_tree(rng, f"{path}/")
+        elif kind == "file":
+            yield (first := file(path, f"{path}{variant}".encode(), 10**9 + variant))
+        elif kind == "hard" and first:
+            yield bk.File(path=path.encode(), mode=0o644, link=first[0].path), b""
+        elif kind in ("link", "pipe"):
+            mode, link = (SYMLINK, b"missing%d" % variant) if kind == "link" else (PIPE, b"")
+            yield bk.File(path=path.encode(), mode=mode | 0o777, link=link), b""
+
+
+@pytest.fixture
+def contexts(tmp_path: Path) -> KeptContexts:
+    return KeptContexts(tmp_path / "contexts")
+
+
+async def test_an_update_gives_the_same_files_as_a_full_transfer(contexts: KeptContexts) -> None:
+    rng = random.Random(0)
+    with closing(contexts.acquire("updated")) as updated, closing(contexts.acquire("full")) as full:
+        for _ in range(60):
+            entries = list(random_tree(rng))
+            await update(updated, entries)
+            await update(full, entries, trusts_listing=False)
+            assert snapshot(updated.files) == snapshot(full.files)
+
+
+async def test_only_changed_files_are_requested(contexts: KeptContexts) -> None:
+    entries = [file(f"{number:03}", b"old") for number in range(300)]
+    with closing(contexts.acquire("key")) as context:
+        assert len(await update(context, entries)) == 300
+        assert await update(context, entries) == []
+        assert await update(context, [file("000", b"new", 10**9 + 1), *entries[2:]]) == ["000"]
+        assert ((context.files / "000").read_bytes(), (context.files / "001").exists()) == (b"new", False)
+
+
+async def test_an_interrupted_update_and_a_reboot_discard_the_files(
+    contexts: KeptContexts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entries = [file("a", b"a")]
+    with closing(contexts.acquire("key")) as context:
+        await update(context, entries)
+        with pytest.raises(KeyboardInterrupt), context.updating(b"", 0, from_scratch=False):
+            (context.files / "partial").touch()
+            raise KeyboardInterrupt
+        context.share()
+        with pytest.raises(BuildError, match="is not available"):
+            contexts.open(context.name)
+    with closing(contexts.acquire("key")) as context:
+        assert (await update(context, entries), [*snapshot(context.files)]) == (["a"], ["a"])
+        monkeypatch.setattr(kept_contexts, "boot_id", lambda: "another")
+        assert await update(context, entries) == ["a"]
+
+
+async def test_a_context_in_use_is_neither_updated_nor_removed(contexts: KeptContexts) -> None:
+    with closing(contexts.acquire("key")) as first:
+        await update(first, [file("a", b"a")])
+        first.share()
+        building = contexts.open(first.name)
+    with closing(building):
+        with closing(contexts.acquire("key")) as second:
+            assert second.name != first.name
+        contexts.clear()
+        assert [name for name, *_ in contexts.sizes()] == [first.name]
+    assert contexts.clear() > 0 and contexts.sizes() == []
+
+
+async def test_builds_follow_the_context_until_the_size_limit_evicts_it(tmp_path: Path) -> None:
+    builder = Builder(ImageStore(tmp_path / "store"), None)
+
+    async def layer_of(data: bytes, mtime_ns: int, instruction: str = "COPY a /") -> str:
+        with closing(builder.contexts.acquire("key")) as context:
+            await update(context, [file("a", data, mtime_ns)])
+        request = BuildRequest(f"FROM scratch\n{instruction}".encode(), None, kept_context=context.name)
+        return (await builder.build(request)).layers[0].diff_id
+
+    first = await layer_of(b"one", 1)
+    assert await layer_of(b"one", 1) == first
+    assert len({first, await layer_of(b"one", 1, "COPY --chmod=600 a /"), await layer_of(b"two", 2)}) == 3
+    builder.cache_limit.bytes_max = 100_000
+    await layer_of(bytes(200_000), 3)
+    assert builder.contexts.sizes() == []
