@@ -118,6 +118,7 @@ class _Search:
         """Add a library if the host has it."""
         library = self._libraries.find(name, self._first, ()) if self._first else None
         if library is not None:
+            self.used_cache |= library[1]
             self.load(os.path.realpath(library[0]), library[0], ())
 
 

@@ -19,7 +19,7 @@ from cri_runtime.images.host.programs import (
     is_python,
     query_python,
 )
-from cri_runtime.images.host.python import add_python
+from cri_runtime.images.host.python import MANYLINUX_LIBRARIES, add_python
 from cri_runtime.images.layers.layer import LayerWriter, WrittenLayer
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
@@ -93,7 +93,8 @@ class _Packer:
         if is_python(program):
             home = query_python(program, self._search)
             path = home.program
-            self.add_objects([*add_python(self.layout, home, self._libraries)], strict=False)
+            modules = [*add_python(self.layout, home, self._libraries)]
+            self.add_objects([path, *modules], strict=False, optional=MANYLINUX_LIBRARIES)
         self.add_objects([path])
         self._add_data(program.name)
         if os.path.dirname(path) not in _STANDARD_BIN or os.path.basename(path) != program.name:  # noqa: PTH119, PTH120
@@ -105,13 +106,16 @@ class _Packer:
         for name in applets_of(busybox):
             self.layout.put(str(real.with_name(name)), Link(real.name))
 
-    def add_objects(self, paths: Sequence[str], strict: bool = True) -> None:
-        """Add files with the libraries that they load. If ``strict``, raise HostProgramError for a missing library."""
+    def add_objects(self, paths: Sequence[str], strict: bool = True, optional: Sequence[str] = ()) -> None:
+        """Add files with the libraries that they load, and those of the ``optional`` libraries that the host has.
+
+        If ``strict``, raise HostProgramError for a missing library.
+        """
         for path in paths:
             real = self.layout.add(path)
             if self._libraries.elf(real) is None:
                 self._add_interpreter(real)
-        closure = self._libraries.closure(paths, _DLOPENED["libc.so.6"])
+        closure = self._libraries.closure(paths, (*_DLOPENED["libc.so.6"], *optional))
         if closure.missing and strict:
             name, needed_by = closure.missing[0]
             raise HostProgramError(f"{needed_by} needs the library {name}, which is not on this host")

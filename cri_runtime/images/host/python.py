@@ -24,6 +24,13 @@ _EXCLUDED = frozenset(
     ]
 )
 _EXCLUDED_PREFIXES = ("config-", "_test", "_tkinter.", "xxlimited", "_xxtestfuzz", "_ctypes_test.")
+MANYLINUX_LIBRARIES = (
+    *("libc.so.6", "libm.so.6", "libmvec.so.1", "libdl.so.2", "librt.so.1", "libpthread.so.0", "libutil.so.1"),
+    *("libresolv.so.2", "libnsl.so.1", "libanl.so.1", "libgcc_s.so.1", "libstdc++.so.6", "libatomic.so.1"),
+    *("libz.so.1", "libexpat.so.1", "libglib-2.0.so.0", "libgobject-2.0.so.0", "libgthread-2.0.so.0"),
+    *("libGL.so.1", "libX11.so.6", "libXext.so.6", "libXrender.so.1", "libICE.so.6", "libSM.so.6"),
+)
+"""The libraries that a manylinux wheel may link to without bundling them. Source: PEP 600, and auditwheel's policy."""
 
 
 def add_python(layout: Layout, home: PythonHome, libraries: Libraries) -> Iterator[str]:

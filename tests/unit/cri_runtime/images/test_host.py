@@ -124,3 +124,10 @@ async def test_the_same_host_gives_the_same_image(store: ImageStore, tmp_path: P
     two = await from_host(ImageStore(tmp_path / "other"), ["ls", "sh"], "two")
     assert one.layers == two.layers
     assert (await from_host(store, ["sh", "ls"], "three")).id == one.id
+
+
+def test_a_python_image_has_the_libraries_that_manylinux_wheels_link_to() -> None:
+    packed = {Path(path).name for path in plan_image([sys.executable]).layout.nodes}
+    for name in ("libpthread.so.0", "libdl.so.2", "librt.so.1", "libutil.so.1", "libresolv.so.2", "libstdc++.so.6"):
+        is_on_host = subprocess.run([sys.executable, "-Sc", f"import ctypes; ctypes.CDLL({name!r})"]).returncode == 0
+        assert (name in packed) == is_on_host, name
