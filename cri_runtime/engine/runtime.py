@@ -4,20 +4,28 @@ import asyncio
 import json
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
 from contextlib import aclosing, contextmanager
-from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message_factory import GetMessageClass
 
+from cri_runtime.engine import legacy_runtime
+from cri_runtime.pod.extensions import START_FAILURE
 from knarr.rpc.blocking_client import CallFailed, failure_of
 from knarr.rpc.http2.channel import Channel, Stream
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2, pods_pb2
 
 
+class Process(NamedTuple):
+    """The first process of a container. ``pid`` is 0 unless it is running."""
+
+    pid: int = 0
+    cgroup: str = ""
+
+
 class Runtime:
-    """The node's runtime, with the extensions of ``cri_runtime/pod/extensions.py``."""
+    """The node's runtime, with the extensions of ``pods.proto`` and ``cri_runtime/pod/extensions.py``."""
 
     def __init__(self, endpoint: str) -> None:
         self.endpoint = endpoint
@@ -28,12 +36,19 @@ class Runtime:
         self.pods = Stub(endpoint, self._channel, pods_pb2.DESCRIPTOR.services_by_name["Pods"])
         self.config: dict[str, Any] = {}
         """The runtime's flags."""
+        self._is_legacy = False
 
     async def connect(self) -> None:
         """Read the runtime's flags. Raises CallFailed, and OSError for a runtime that is not knarr's."""
         if (name := (await self.cri.Version(cri.VersionRequest())).runtime_name) != "knarr":
             raise OSError(f"Docker containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' instead")
         self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
+        try:
+            await self.pods.InspectContainer(pods_pb2.InspectContainerRequest())  # no container has an empty ID
+        except CallFailed as err:
+            if err.code not in ("NOT_FOUND", "UNIMPLEMENTED"):
+                raise
+            self._is_legacy = err.code == "UNIMPLEMENTED"
 
     async def aclose(self) -> None:
         """Cancel all calls and close the connection."""
@@ -44,18 +59,51 @@ class Runtime:
         """When the runtime's daemon started, in nanoseconds; 0 if it is too old to report that."""
         return int(self.config.get("started_at", 0))
 
-    def container_directory(self, cri_id: str) -> Path:
-        """The directory with the spec of a CRI container, and with its writable layer ``upper``."""
-        return Path(self.config["root"], "containers", cri_id)
-
-    async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, dict[str, Any]]:
-        """The status of a CRI container, and its verbose info: pid, cgroup, spec. Raises CallFailed."""
+    async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, Process]:
+        """The status of a CRI container, and its first process. Raises CallFailed."""
         response = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
-        return response.status, json.loads(response.info.get("info", "{}"))
+        info = json.loads(response.info.get("info", "{}"))
+        return response.status, Process(info.get("pid") or 0, info.get("cgroup", ""))
 
-    async def spec(self, cri_id: str) -> dict[str, Any]:
-        """The spec of a CRI container, which lists its layers and mounts. Raises CallFailed."""
-        return (await self.status(cri_id))[1]["spec"] or {}
+    async def layout(self, cri_id: str) -> pods_pb2.ContainerLayout:
+        """The layers and mounts of a CRI container. Raises CallFailed."""
+        if self._is_legacy:
+            request = cri.ContainerStatusRequest(container_id=cri_id, verbose=True)
+            return legacy_runtime.parse_layout(await self.cri.ContainerStatus(request))
+        layout: pods_pb2.ContainerLayout = await self.pods.InspectContainer(
+            pods_pb2.InspectContainerRequest(container_id=cri_id)
+        )
+        return layout
+
+    async def find_layout(self, cri_id: str) -> pods_pb2.ContainerLayout | None:
+        """Like :meth:`layout`, but None if the runtime has no such container or has lost its layout."""
+        try:
+            return await self.layout(cri_id)
+        except CallFailed as err:
+            if err.code not in ("NOT_FOUND", "FAILED_PRECONDITION"):
+                raise
+        return None
+
+    async def move_writable_layer(self, from_id: str, to_id: str) -> None:
+        """Give the writable layer of one CRI container to another, durably. Idempotent. Raises CallFailed, OSError."""
+        if self._is_legacy:
+            return await legacy_runtime.move_writable_layer(self.config["root"], from_id, to_id)
+        request = pods_pb2.MoveWritableLayerRequest(from_container_id=from_id, to_container_id=to_id)
+        await self.pods.MoveWritableLayer(request)
+
+    def start_failure(self, err: Exception) -> pods_pb2.StartFailure:
+        """Why a container or a command could not start, from the error of that operation."""
+        if not isinstance(err, CallFailed):
+            return pods_pb2.StartFailure()
+        if self._is_legacy:
+            return legacy_runtime.parse_start_failure(err.details)
+        data = err.metadata.get(START_FAILURE)
+        return pods_pb2.StartFailure.FromString(data if isinstance(data, bytes) else b"")
+
+
+def runtime_paths(layout: pods_pb2.ContainerLayout) -> list[str]:
+    """The mount points and links that the runtime has added to a container. They are not changes of its own."""
+    return [*(mount.target for mount in layout.mounts), *layout.runtime_links]
 
 
 class Stub:

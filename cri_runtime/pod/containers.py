@@ -77,7 +77,7 @@ class Containers:
             write_last(str(self._runtime.container_home(container.record.id)), report)
             apply(self._runtime, container, report)
         name = container.record.message.metadata.name
-        return StartFailed(f'cannot start container "{name}": {lifecycle.start_error_text(error)}')
+        return StartFailed(f'cannot start container "{name}": {lifecycle.start_error_text(error)}', err.step, err.errno)
 
     # --- stop
 

@@ -6,6 +6,7 @@
     ├── NotFound            no such sandbox or container
     ├── AmbiguousId         a prefix that several ids share
     ├── InvalidConfig       the request violates CRI's rules; ``field`` names the field
+    │   └── UnknownUser     the user is not in the container's /etc/passwd
     ├── NameTaken           another sandbox or container has this name and attempt
     ├── WrongState          the object is not in the state that the call needs
     ├── ExecTimeout         an ExecSync timed out and was killed
@@ -40,6 +41,14 @@ class InvalidConfig(PodError):
         self.field = field
 
 
+class UnknownUser(InvalidConfig):
+    """The container's /etc/passwd has no user of this name."""
+
+    def __init__(self, user: str) -> None:
+        super().__init__("config.linux.security_context", f'the image has no user "{user}" in /etc/passwd')
+        self.user = user
+
+
 class NameTaken(PodError):
     """Another sandbox or container has this name and attempt; remove it or increase the attempt."""
 
@@ -53,7 +62,11 @@ class ExecTimeout(PodError):
 
 
 class StartFailed(PodError):
-    """The container's program could not be started."""
+    """A program of the container could not be started. ``step`` and ``errno`` are those of the shim's failure."""
+
+    def __init__(self, text: str, step: str = "", errno: int = 0) -> None:
+        super().__init__(text)
+        self.step, self.errno = step, errno
 
 
 class PluginRefused(PodError):

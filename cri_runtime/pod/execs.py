@@ -286,7 +286,8 @@ class Process:
             )
         except ShimFailed as err:
             self.forget()
-            raise StartFailed(f"cannot run {command.process['args'][0]!r} in the container: {err}") from err
+            text = f"cannot run {command.process['args'][0]!r} in the container: {err}"
+            raise StartFailed(text, err.step, err.errno) from err
         self.pid = ok["pid"]
         return received[0] if received else -1
 

@@ -62,6 +62,8 @@ call then reports a failure, the fragment of an exec's URL is its pid, and a con
 TERMINAL_SIZE = "knarr-terminal-size"
 """Metadata of StartContainer and Exec: ``WIDTHxHEIGHT`` of the terminal. CRI's streams bring the size only when the
 program runs already."""
+START_FAILURE = "knarr-start-failure-bin"
+"""Trailing metadata of a failed StartContainer, Exec or ExecSync: a ``StartFailure`` of pods.proto."""
 
 LIMITS = (
     *("core", "cpu", "data", "fsize", "memlock", "msgqueue", "nice", "nofile", "nproc", "rss", "rtprio", "rttime"),

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cri_runtime.pod.errors import InvalidConfig
+from cri_runtime.pod.errors import InvalidConfig, UnknownUser
 from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.paths import Held, openat2
 from knarr.linux.rights import RIGHTS
@@ -44,7 +44,7 @@ def resolve(requested: UserRequest, passwd: str, group: str) -> User:
     name = requested.user or "0"
     row = _find(passwd, name, 7, ids=(2, 3))
     if row is None and not _is_id(name):
-        raise InvalidConfig("config.linux.security_context", f'the image has no user "{name}" in /etc/passwd')
+        raise UnknownUser(name)
     uid = int(row[2]) if row else int(name)
     gid = _group_id(requested.group, group) if requested.group else (int(row[3]) if row else 0)
     member = _memberships(group, row[0]) if row and requested.merge else []

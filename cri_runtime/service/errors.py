@@ -1,5 +1,6 @@
 """Maps the runtime's errors to gRPC status codes. The status text is the error's own."""
 
+import errno
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import wraps
 from inspect import isasyncgenfunction
@@ -13,8 +14,11 @@ from cri_runtime.images.errors import ImageError, ImageInputError, ImageNotFound
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.pod import errors
 from cri_runtime.pod.events import Lagging
+from cri_runtime.pod.extensions import START_FAILURE
 from cri_runtime.service.streaming import TooManyPending
+from cri_runtime.shim import failures
 from knarr.redaction import redact
+from protos.knarr.pods_pb2 import StartFailure
 
 STATUS_CODES: dict[type[Exception], grpc.StatusCode] = {
     errors.NotFound: grpc.StatusCode.NOT_FOUND,
@@ -48,6 +52,26 @@ def code_of(err: Exception) -> grpc.StatusCode:
     return next(STATUS_CODES[kind] for kind in type(err).__mro__ if kind in STATUS_CODES)
 
 
+def start_failure_of(err: Exception) -> StartFailure | None:
+    """Pure: why a process could not start, if that is what ``err`` reports and clients know the cause."""
+    match err:
+        case errors.UnknownUser():
+            return StartFailure(cause=StartFailure.UNKNOWN_USER, user=err.user)
+        case errors.StartFailed(step=failures.EXEC, errno=errno.ENOENT):
+            return StartFailure(cause=StartFailure.PROGRAM_NOT_FOUND)
+        case errors.StartFailed(step=failures.EXEC):
+            return StartFailure(cause=StartFailure.NOT_EXECUTABLE, errno=err.errno)
+        case errors.StartFailed(step=failures.MAKE_CWD | failures.ENTER_CWD):
+            return StartFailure(cause=StartFailure.WORKING_DIRECTORY, errno=err.errno)
+    return None
+
+
+async def _abort(context: grpc.aio.ServicerContext, err: Exception) -> None:
+    if (failure := start_failure_of(err)) is not None:
+        context.set_trailing_metadata(((START_FAILURE, failure.SerializeToString()),))
+    await context.abort(code_of(err), redact(str(err)))
+
+
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any] | AsyncIterator[Any]])
 
 
@@ -61,7 +85,7 @@ def translate_errors(handler: Handler) -> Handler:
                 async for message in handler(self, request, context):
                     yield message
             except HANDLED as err:
-                await context.abort(code_of(err), redact(str(err)))
+                await _abort(context, err)
 
         return stream  # type: ignore[return-value]
 
@@ -70,6 +94,6 @@ def translate_errors(handler: Handler) -> Handler:
         try:
             return await handler(self, request, context)  # type: ignore[misc]
         except HANDLED as err:
-            await context.abort(code_of(err), redact(str(err)))
+            await _abort(context, err)
 
     return unary  # type: ignore[return-value]

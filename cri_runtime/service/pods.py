@@ -1,11 +1,15 @@
-"""The gRPC service for changes to pod sandboxes that CRI has no call for."""
+"""The gRPC service for operations on pod sandboxes and containers that CRI has no call for."""
 
 import asyncio
+import re
 
 import grpc
 
+from cri_runtime.pod.errors import InvalidConfig, WrongState
+from cri_runtime.pod.layout import has_layer, layout_of, move_layer
 from cri_runtime.pod.resources import limit_pod
 from cri_runtime.pod.sandboxes import Sandboxes
+from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.state import RuntimeState
 from cri_runtime.service.errors import translate_errors
 from protos.knarr import pods_pb2
@@ -33,3 +37,34 @@ class PodsService(PodsServicer):
         """Set the limits that the containers of a sandbox share."""
         limit_pod(self._runtime, request.pod_sandbox_id, request.resources)
         return pods_pb2.SetLimitsResponse()
+
+    @translate_errors
+    async def InspectContainer(
+        self, request: pods_pb2.InspectContainerRequest, context: grpc.aio.ServicerContext
+    ) -> pods_pb2.ContainerLayout:
+        """Return where a container's files are."""
+        container_id = self._runtime.container(request.container_id).record.id
+        if not (spec := read_spec(self._runtime.container_home(container_id))):
+            raise WrongState(f'cannot read the spec of container "{container_id[:13]}"')
+        return layout_of(spec)
+
+    @translate_errors
+    async def MoveWritableLayer(
+        self, request: pods_pb2.MoveWritableLayerRequest, context: grpc.aio.ServicerContext
+    ) -> pods_pb2.MoveWritableLayerResponse:
+        """Give the writable layer of one container to another."""
+        if not re.fullmatch("[0-9a-f]{64}", request.from_container_id):  # it becomes part of a path
+            raise InvalidConfig("from_container_id", "must be the complete ID of a container")
+        await asyncio.shield(self._move_layer(request.from_container_id, request.to_container_id))
+        return pods_pb2.MoveWritableLayerResponse()
+
+    async def _move_layer(self, source_id: str, target_name: str) -> None:
+        target = self._runtime.container(target_name)
+        ids = source_id, target.record.id
+        source_home, target_home = map(self._runtime.container_home, ids)
+        async with target.lock:  # it must not start meanwhile
+            if source_home != target_home and has_layer(source_home):
+                for container in filter(None, map(self._runtime.containers.get, ids)):
+                    if container.record.status.state == "running":
+                        raise WrongState(f'container "{container.record.id[:13]}" is running: stop it first')
+            await asyncio.to_thread(move_layer, source_home, target_home)

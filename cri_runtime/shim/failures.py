@@ -2,6 +2,10 @@
 
 import os
 
+EXEC, MAKE_CWD, ENTER_CWD = "exec", "make the working directory", "enter the working directory"
+"""The steps whose failures clients can tell apart (``StartFailure`` in pods.proto). Supervisors outlive an upgrade, so
+these names must not change."""
+
 
 class Failure(Exception):
     """A step failed. Processes send it to each other as a dictionary."""

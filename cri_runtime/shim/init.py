@@ -23,7 +23,7 @@ from cri_runtime.linux import process as this
 from cri_runtime.linux.calls import REPORT_FD
 from cri_runtime.linux.namespace import fork_sibling, setns, unshare
 from cri_runtime.shim import messages, rootfs, volumes
-from cri_runtime.shim.failures import Failure, Steps
+from cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2
@@ -104,7 +104,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     step("close inherited descriptors")
     this.close_all_but([fds.keeper], above=REPORT_FD)
     os.umask(0o022)
-    step("enter the working directory", process["cwd"])
+    step(ENTER_CWD, process["cwd"])
     _enter_directory(process["cwd"], make=not process.get("stays_out"))
     step("set resource limits")
     for name, soft, hard in process["rlimits"]:
@@ -263,7 +263,7 @@ def _execute(process: "Process", step: Steps) -> None:
     """Execute the container's program. If that fails, raise the first error other than "not found"."""
     name, environment, failures = process["args"][0], environment_of(process), []
     for path in candidate_paths(process):
-        step("exec", path)
+        step(EXEC, path)
         try:
             os.execve(path, process["args"], environment)
         except (FileNotFoundError, NotADirectoryError):
@@ -286,4 +286,4 @@ def candidate_paths(process: "Process") -> list:
 
 def not_found_failure(program: str) -> Failure:
     """The failure for a program that is in none of its candidate paths. Pure."""
-    return Failure("exec", errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))
+    return Failure(EXEC, errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))

@@ -13,7 +13,7 @@ from cri_runtime.linux import calls
 from cri_runtime.linux.calls import REPORT_FD, Call
 from cri_runtime.linux.elf import sealed_memfd
 from cri_runtime.shim import init, messages
-from cri_runtime.shim.failures import Failure
+from cri_runtime.shim.failures import EXEC, Failure
 from knarr.linux.constants import F_SETFD, FD_CLOEXEC, PR_SET_PDEATHSIG, SIG_SETMASK
 
 TYPE_CHECKING = False
@@ -56,7 +56,7 @@ def executable(process: "Process") -> int:
     ]
     # The second round finds a cause other than absence, such as a missing permission.
     for tolerated in (calls.ANY, calls.errnos(errno.ENOENT, errno.ENOTDIR)):
-        child += [execute(path, tolerated, Failure("exec", 0, path, "")) for path in init.candidate_paths(process)]
+        child += [execute(path, tolerated, Failure(EXEC, 0, path, "")) for path in init.candidate_paths(process)]
     child.append(execute("", 0, init.not_found_failure(process["args"][0])))
     machine = os.uname().machine
     return sealed_memfd("init", calls.program(child, machine, CODE[machine]))

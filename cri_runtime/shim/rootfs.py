@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from cri_runtime.linux.namespace import setns, unshare
-from cri_runtime.shim.failures import Steps
+from cri_runtime.shim.failures import MAKE_CWD, Steps
 from cri_runtime.shim.volumes import devpts_options, map_ids, taken_by
 from knarr.linux.constants import (
     CLONE_NEWCGROUP,
@@ -197,7 +197,7 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
             with Held(fd) as target:
                 change(target)
     if spec["readonly_rootfs"]:
-        step("make the working directory", spec["process"]["cwd"])
+        step(MAKE_CWD, spec["process"]["cwd"])
         os.close(ensure(root, spec["process"]["cwd"]))
         step("make the root file system read-only")
         mount("", _fd_path(root), "", MS_BIND | MS_REMOUNT | MS_RDONLY | MS_RELATIME)

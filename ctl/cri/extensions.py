@@ -31,7 +31,7 @@ async def diff(cri: Cri, container_id: str, form: str) -> None:
 
     response = await status_of(cri, container_id, verbose=True)
     upper, lowers, mounts = _layers(info_of(response), response.status)
-    differences = changes_in({"upper": upper, "lower": lowers, "mounts": mounts})
+    differences = changes_in(upper, lowers, mounts)
     if form != "table":
         formatting.print_data({"changes": [{"kind": kind, "path": path} for kind, path in differences]}, form)
     else:
@@ -44,16 +44,16 @@ def info_of(response: Any) -> dict[str, Any]:
     return info if isinstance(info, dict) else {}
 
 
-def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list[dict[str, str]]]:
-    """(upper, lowers, mounts): from the runtime if it reports them, else from the kernel while the container runs."""
-    mounts = [{"target": mount.container_path} for mount in status.mounts]
+def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list[str]]:
+    """(upper, lowers, mount points): from the runtime if it reports them, else from the kernel while it runs."""
+    mounts = [mount.container_path for mount in status.mounts]
     spec = info.get("spec", {})
     if spec.get("upper"):
-        return spec["upper"], spec["lower"], [*mounts, *spec.get("mounts", [])]
+        return spec["upper"], spec["lower"], [*mounts, *(mount["target"] for mount in spec.get("mounts", []))]
     layers = procfs.root_layers(int(info.get("pid") or 0))
     if layers is None or not layers[0]:
         raise CtlError(f'container "{status.id}": its layers are only visible while it is running on this host')
-    return *layers, [*mounts, *({"target": m["destination"]} for m in info.get("runtimeSpec", {}).get("mounts", []))]
+    return *layers, [*mounts, *(mount["destination"] for mount in info.get("runtimeSpec", {}).get("mounts", []))]
 
 
 @cri_command(cri, "top")

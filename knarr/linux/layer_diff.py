@@ -6,10 +6,8 @@ lower layers. A directory with ``trusted.overlay.opaque`` hides all that lower l
 
 import os
 import stat
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from knarr.linux.rights import RIGHTS
 
@@ -18,18 +16,13 @@ RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
 """The runtime creates these mount points if the image lacks them; Docker puts them in a separate layer."""
 
 
-def changes_in(spec: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return (A, C or D; path) for each added, changed or deleted file. ``spec`` has upper, lower and mounts."""
-    hidden = mount_points(spec) | runtime_links(spec)
-    return visible(list(changes(Path(spec["upper"]), [Path(layer) for layer in spec["lower"]])), hidden)
+def changes_in(upper: str, lowers: Iterable[str], runtime_paths: Iterable[str]) -> list[tuple[str, str]]:
+    """Return (A, C or D; path) for each added, changed or deleted file.
 
-
-def runtime_links(spec: dict[str, Any]) -> set[str]:
-    """The links that the runtime has created in the writable layer, unless the container has replaced them."""
-    with suppress(OSError):
-        if spec.get("mtab") and Path(spec["upper"], "etc/mtab").readlink() == Path("/proc/mounts"):
-            return {"/etc/mtab"}
-    return set()
+    ``runtime_paths`` are the mount points and links that the runtime has created. They do not count as changes.
+    """
+    hidden = {*RUNTIME_MOUNTS, "/dev/console", *(f"/{path.strip('/')}" for path in runtime_paths)}
+    return visible(list(changes(Path(upper), [*map(Path, lowers)])), hidden)
 
 
 def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[str, str]]:
@@ -48,11 +41,6 @@ def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[
         visible_changes.append((kind, path))
         changed_dirs.add(parent)
     return visible_changes[::-1]
-
-
-def mount_points(spec: dict[str, Any]) -> set[str]:
-    """Return the mount points, whose contents are not in the layer. Pure."""
-    return {*RUNTIME_MOUNTS, "/dev/console", *(f"/{mount['target'].strip('/')}" for mount in spec.get("mounts", []))}
 
 
 def changes(upper: Path, lowers: Sequence[Path]) -> Iterator[tuple[str, str]]:

@@ -30,6 +30,7 @@ from cri_runtime.engine.networks.endpoints import ENDPOINT, unsupported_options
 from knarr.rpc.blocking_client import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
+from protos.knarr.pods_pb2 import ContainerLayout
 
 routes = web.RouteTableDef()
 
@@ -95,11 +96,11 @@ async def sizes(engine: Engine, container: Container) -> Document:
 
 @routes.get("/containers/{name}/json")
 async def inspect(request: web.Request) -> web.Response:
-    engine, container, spec = engine_of(request), container_of(request), {}
+    engine, container, layout = engine_of(request), container_of(request), ContainerLayout()
     with suppress(CallFailed):  # its attempt is being replaced
-        spec = await engine.runtime.spec(container.cri_id)
+        layout = await engine.runtime.layout(container.cri_id)
     document = views.to_inspect_response(
-        container, spec, engine.networks.settings(container), engine.streams.execs.ids_in(container)
+        container, layout, engine.networks.settings(container), engine.streams.execs.ids_in(container)
     )
     return json_response(document | await sizes(engine, container) if bool_param(request, "size") else document)
 

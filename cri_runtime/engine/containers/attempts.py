@@ -7,11 +7,10 @@ the writable layer of the previous attempt.
 import asyncio
 import json
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 from cri_runtime.engine.containers.rootfs import fill_volumes
 from cri_runtime.engine.errors import BadRequest, NotFound
@@ -24,9 +23,8 @@ from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.pod import extensions
-from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.users import read_from_layers
-from knarr.files import make_directory, replace_file, sync_directory
+from knarr.files import make_directory, replace_file
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.mount import mount, umount2
@@ -70,7 +68,7 @@ class Attempts:
 
     async def repair(self, container: Container) -> None:
         """Replace the last attempt of a stopped container if the runtime cannot read its record or spec."""
-        if not (container.cri_id and read_spec(self._runtime.container_directory(container.cri_id))):
+        if not (container.cri_id and await self._runtime.find_layout(container.cri_id)):
             await self._create_placeholder(container)
             await self.hand_over(container)
             await self.release(container)
@@ -84,7 +82,8 @@ class Attempts:
         await self.networks.attach(container)
 
     async def _renew(self, container: Container) -> None:
-        groups = _group_ids(container, await self._spec(container.attempts[0]) if container.host["GroupAdd"] else {})
+        layout = await self._runtime.find_layout(container.cri_id) if container.host["GroupAdd"] else None
+        groups = _group_ids(container, layout.lower_dirs if layout else [])
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
         await self._make(container, await self._connections(container), await self._resolve_mounts(container), groups)
         await self.hand_over(container)
@@ -106,7 +105,7 @@ class Attempts:
     async def hand_over(self, container: Container) -> None:
         """Move the writable layer to the newest complete attempt, and remove all other attempts. Idempotent.
 
-        The layer moves with a single rename, which is durable before the old attempt is removed. It therefore always
+        The move is atomic, and durable before the old attempt is removed. The layer therefore always
         belongs to exactly one attempt, even if the engine is killed or the power fails.
         """
         while len(attempts := container.attempts) > 1:
@@ -114,8 +113,7 @@ class Attempts:
                 await self._remove(container, attempts[0])
                 continue
             if layer_owner := attempts[-1].cri_id or container.state.cri_id:
-                directories = map(self._runtime.container_directory, (layer_owner, attempts[0].cri_id))
-                await container.on_disk(_move_layer, *directories)
+                await self._runtime.move_writable_layer(layer_owner, attempts[0].cri_id)
             await self._remove(container, attempts[-1])
 
     async def _make(
@@ -135,10 +133,6 @@ class Attempts:
         except Exception:
             await self._remove(container, attempt)
             raise
-
-    async def _spec(self, attempt: Attempt) -> dict[str, Any]:
-        """Return the runtime's spec of an attempt, which lists its layers; empty if it has no container."""
-        return await self._runtime.spec(attempt.cri_id) if attempt.cri_id else {}
 
     async def _resolve_mounts(self, container: Container) -> list[Mount]:
         """Return a container's mounts with sources that exist on the node. Missing directories are created."""
@@ -160,7 +154,7 @@ class Attempts:
         try:
             paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
-                await asyncio.to_thread(fill_volumes, await self._spec(container.attempts[0]), empty)
+                await asyncio.to_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
                 for _, path in empty:
                     await asyncio.to_thread(sync_tree, Path(path))
         finally:
@@ -212,20 +206,11 @@ def _end_last_line(log: Path) -> None:
             file.write(b"\n")
 
 
-def _move_layer(source: Path, target: Path) -> None:
-    """Move the writable layer between the directories of two CRI containers, unless already done. Blocks."""
-    with suppress(FileNotFoundError):
-        (source / "upper").rename(target / "upper")  # over an empty directory
-    sync_directory(target)
-    with suppress(FileNotFoundError):
-        sync_directory(source)
-
-
-def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
-    """Resolve GroupAdd to IDs, since CRI accepts no names. ``spec`` lists the image's layers. Raises BadRequest."""
+def _group_ids(container: Container, layers: Sequence[str]) -> list[int]:
+    """Resolve GroupAdd to IDs, since CRI accepts no names. ``layers`` are those of the image. Raises BadRequest."""
     ids = []
     for name in container.host["GroupAdd"] or ():
-        table = "" if translate.is_id(name) else read_from_layers([*map(Path, spec.get("lower", ()))], "etc/group")
+        table = "" if translate.is_id(name) else read_from_layers([*map(Path, layers)], "etc/group")
         rows = [line.split(":") for line in table.splitlines()]
         number = next((row[2] for row in rows if row[0] == name and len(row) > 2), name)
         if not translate.is_id(number):

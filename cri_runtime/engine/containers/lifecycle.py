@@ -63,7 +63,8 @@ from cri_runtime.engine.events import Events
 from cri_runtime.engine.model import restarts
 from cri_runtime.engine.model.record import Container, Mount
 from cri_runtime.engine.model.settings import parse_signal
-from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.model.start_errors import CANNOT_START, container_error
+from cri_runtime.engine.runtime import Process, Runtime
 from cri_runtime.pod.lifecycle import LOST_CODE
 from cri_runtime.shielding import run_all, shielded
 from knarr.linux import compat
@@ -158,19 +159,20 @@ class Lifecycle:
             await container.commit_state()  # the next engine needs the ports and restart count
             await self._attempts.start(container)
         except EXPECTED_ERRORS as err:
-            text, state.exit_code = translate_start_error(str(to_engine_error(err)), container.command[0])
+            error, failure = to_engine_error(err), self._runtime.start_failure(err)
+            text, state.exit_code = container_error(failure, str(error), container.command[0])
             state.error, state.finished_at = text, time.time_ns()
-            raise (BadRequest if state.exit_code < 128 else type(to_engine_error(err)))(text) from err
-        status, info = await self._runtime.status(container.cri_id)
-        self._mark_running(container, status, info)
+            raise (type(error) if state.exit_code == CANNOT_START else BadRequest)(text) from err
+        status, process = await self._runtime.status(container.cri_id)
+        self._mark_running(container, status, process)
         self.announce(container, "start", status.started_at)
         await container.commit_state()
 
-    def _mark_running(self, container: Container, status: cri.ContainerStatus, info: dict[str, Any]) -> None:
+    def _mark_running(self, container: Container, status: cri.ContainerStatus, process: Process) -> None:
         state = container.state
         state.status, state.started_at = "running", status.started_at
         state.exit_code, state.error, state.is_oom_killed = 0, "", False
-        container.pid, container.cgroup = info.get("pid") or 0, info.get("cgroup", "")
+        container.pid, container.cgroup = process
         for observer in self.observers:
             observer.started(container)
 
@@ -185,13 +187,13 @@ class Lifecycle:
             if container.id not in self._table or not (is_recovery or container.is_running):
                 return
             state = container.state
-            status, info = await self._status(container)
+            status, process = await self._status(container)
             if is_recovery and status.state == cri.CONTAINER_CREATED:
                 await self._attempts.release(container)  # the previous engine may have begun to start it
-                status, info = await self._status(container)
+                status, process = await self._status(container)
             if status.state == cri.CONTAINER_RUNNING:
                 if is_recovery:
-                    self._mark_running(container, status, info)
+                    self._mark_running(container, status, process)
                     state.status = "paused" if container.cgroup and detect().is_frozen(container.cgroup) else "running"
             elif container.is_running or status.started_at > state.started_at:
                 self._record_exit(container, status)
@@ -199,20 +201,20 @@ class Lifecycle:
             elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
                 await self._after_exit(container)
 
-    async def _status(self, container: Container) -> tuple[cri.ContainerStatus, dict[str, Any]]:
+    async def _status(self, container: Container) -> tuple[cri.ContainerStatus, Process]:
         """The runtime's status. A container that another client has removed counts as killed."""
         try:
             if container.cri_id:
-                status, info = await self._runtime.status(container.cri_id)
+                status, process = await self._runtime.status(container.cri_id)
                 if status.state == cri.CONTAINER_CREATED and container.is_running:  # a power failure lost the start
                     status.state, status.exit_code = cri.CONTAINER_EXITED, LOST_CODE
                     status.finished_at = max(self._runtime.started_at - 1, 0)
-                return status, info
+                return status, process
         except CallFailed as err:
             if err.code != "NOT_FOUND":
                 raise
             container.attempts[0] = replace(container.attempts[0], cri_id="")
-        return cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=128 + signal.SIGKILL), {}
+        return cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=128 + signal.SIGKILL), Process()
 
     def _record_exit(self, container: Container, status: cri.ContainerStatus) -> None:
         state, container.pid = container.state, 0
@@ -492,20 +494,3 @@ def _stop_signal(container: Container) -> int:
     with suppress(BadRequest):  # unset, or the image specifies an invalid signal
         return parse_signal(container.config["StopSignal"])
     return signal.SIGTERM
-
-
-def translate_start_error(text: str, program: str) -> tuple[str, int]:
-    """Pure: convert the runtime's start error to Docker's message and exit code.
-
-    Clients derive their own exit code from the wording of the message.
-    """
-    if "working directory" in text:
-        return f"{text}: permission denied or no such directory", 126
-    if "no such program" in text or "executable file not found" in text:
-        return f'{text}: exec: "{program}": executable file not found in $PATH', 127
-    if "cannot exec" in text or "exec: " in text:
-        for phrase, code in (("no such file or directory", 127), ("permission denied", 126), ("is a directory", 126)):
-            if phrase in text.lower():
-                return f'{text}: exec: "{program}": {phrase}', code
-        return text, 126
-    return text, 128

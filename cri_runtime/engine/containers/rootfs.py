@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import Any
 
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.linux.namespace import unshare
@@ -17,6 +16,7 @@ from knarr.linux.mount import make_all_readonly, make_readonly, mount, move_moun
 from knarr.linux.overlay import mount_layers, mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
 from knarr.linux.trees import remove_tree
+from protos.knarr.pods_pb2 import ContainerLayout
 
 Bind = tuple[str, str, bool]
 """(source on the host, target in the container, read-only)."""
@@ -28,40 +28,40 @@ async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | 
     """Open the root as the container's processes see it; None if it is not running. Raises CallFailed."""
     with ExitStack() as stack:
         root = None
-        if pid := (await runtime.status(cri_id))[1].get("pid"):
+        if pid := (await runtime.status(cri_id))[1].pid:
             try:
                 root = stack.enter_context(Held(os.open(f"/proc/{pid}/root", _DIRECTORY)))
             except (FileNotFoundError, ProcessLookupError):
                 pid = 0
-        is_same = pid and (await runtime.status(cri_id))[1].get("pid") == pid  # so the pid was not reused
+        is_same = pid and (await runtime.status(cri_id))[1].pid == pid  # so the pid was not reused
         yield root if is_same else None
 
 
 @contextmanager
-def mount_root(spec: dict[str, Any], binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
-    """Mount the layers of ``spec`` as one tree, with ``binds`` in it. Raises OSError.
+def mount_root(layout: ContainerLayout, binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
+    """Mount the layers of a container as one tree, with ``binds`` in it. Raises OSError.
 
     While the container is running, only a read-only tree without binds may be opened.
     """
     with ExitStack() as stack:
         with ThreadPoolExecutor(1, "root") as thread:  # a dedicated thread, because it unshares its mount namespace
-            root = thread.submit(stack.enter_context, _mount_privately(spec, binds, writable)).result()
+            root = thread.submit(stack.enter_context, _mount_privately(layout, binds, writable)).result()
         yield root
 
 
 @contextmanager
-def _mount_privately(spec: dict[str, Any], binds: Sequence[Bind], writable: bool) -> Iterator[int]:
+def _mount_privately(layout: ContainerLayout, binds: Sequence[Bind], writable: bool) -> Iterator[int]:
     """Mount the tree in a private namespace of the calling thread, so it is invisible and a crash leaves no mount."""
-    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(spec["upper"]).parent))  # overlayfs needs one disk
+    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(layout.upper_dir).parent))  # overlayfs needs one disk
     try:
         unshare(CLONE_NEWNS)
         mount("", "/", "", MS_REC | MS_PRIVATE)
         for name in ("work", "root"):
             (scratch / name).mkdir()
         if writable or binds:
-            mount_overlay(spec["lower"], spec["upper"], str(scratch / "work"), str(scratch / "root"))
+            mount_overlay([*layout.lower_dirs], layout.upper_dir, str(scratch / "work"), str(scratch / "root"))
         else:
-            mount_layers([spec["upper"], *spec["lower"]], "", str(scratch / "root"))
+            mount_layers([layout.upper_dir, *layout.lower_dirs], "", str(scratch / "root"))
         with (
             Held(os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)),
             Held(os.open(scratch / "root", _DIRECTORY)) as root,
@@ -84,12 +84,12 @@ def _bind(root: int, source: str, target: str, readonly: bool) -> None:
             make_all_readonly(tree)
 
 
-def fill_volumes(spec: dict[str, Any], volumes: Sequence[tuple[str, str]]) -> None:
+def fill_volumes(layout: ContainerLayout, volumes: Sequence[tuple[str, str]]) -> None:
     """Populate new volumes with the image's content, owner and mode at their mount points.
 
     ``volumes`` holds pairs of (target, host directory). Raises OSError.
     """
-    with mount_root(spec) as root:
+    with mount_root(layout) as root:
         for target, source in volumes:
             _fill(root, target, source)
 

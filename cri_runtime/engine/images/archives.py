@@ -10,9 +10,9 @@ from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
 from cri_runtime.engine.model import settings
 from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.runtime import runtime_paths
 from cri_runtime.images.docker_format import familiar
 from cri_runtime.shielding import shielded
-from knarr.linux.layer_diff import runtime_links
 from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
 
@@ -28,12 +28,12 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
 
     async def work() -> str:
         async with engine.containers.locked(container):  # a start would move its layer
-            spec = await engine.runtime.spec(container.cri_id)
+            layout = await engine.runtime.layout(container.cri_id)
             request = pb.CommitRequest(
                 image=new,
                 base=container.image_id,
-                upper=spec["upper"],
-                mount_points=[*(mount["target"] for mount in spec.get("mounts", [])), *runtime_links(spec)],
+                upper=layout.upper_dir,
+                mount_points=runtime_paths(layout),
                 config=json.dumps(merged).encode(),
             )
             with _paused(engine, container, pause):

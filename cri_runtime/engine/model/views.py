@@ -10,6 +10,7 @@ from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.model.record import Container, Document, Mount
 from cri_runtime.engine.model.settings import parse_port
 from knarr.units import human_duration
+from protos.knarr.pods_pb2 import ContainerLayout
 
 STATES = ("created", "running", "paused", "restarting", "removing", "exited", "dead")
 FILTERS = (
@@ -22,12 +23,14 @@ HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
 """The same for HostConfig."""
 
 
-def to_inspect_response(container: Container, spec: Document, network: Document, exec_ids: list[str]) -> Document:
-    """Return the inspect response. ``spec`` is the runtime's spec, and ``network`` is the NetworkSettings."""
+def to_inspect_response(
+    container: Container, layout: ContainerLayout, network: Document, exec_ids: list[str]
+) -> Document:
+    """Return the inspect response. ``network`` is the NetworkSettings."""
     state, pid = container.state, container.pid
-    files = {mount["target"]: mount["source"] for mount in spec.get("mounts", ())}
-    layers = {"LowerDir": ":".join(spec.get("lower", [])), "UpperDir": spec.get("upper", "")}
-    layers |= {"WorkDir": spec.get("work", ""), "MergedDir": f"/proc/{pid}/root" if pid else ""}
+    files = {mount.target: mount.source for mount in layout.mounts}
+    layers = {"LowerDir": ":".join(layout.lower_dirs), "UpperDir": layout.upper_dir}
+    layers |= {"WorkDir": layout.work_dir, "MergedDir": f"/proc/{pid}/root" if pid else ""}
     attempt = container.attempts[0].number if container.attempts else 0
     return {
         "Id": container.id,
@@ -59,7 +62,7 @@ def to_inspect_response(container: Container, spec: Document, network: Document,
         "Platform": "linux",
         "MountLabel": "",
         "ProcessLabel": "",
-        "AppArmorProfile": spec.get("process", {}).get("apparmor", ""),
+        "AppArmorProfile": layout.apparmor_profile,
         "ExecIDs": exec_ids or None,
         "HostConfig": _host_config(container.host),
         "GraphDriver": {"Name": "overlay2", "Data": layers},

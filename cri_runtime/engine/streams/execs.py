@@ -12,6 +12,7 @@ from cri_runtime.engine.containers.lifecycle import Lifecycle
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
 from cri_runtime.engine.json_schema import NoAction, StringOrList, conform
 from cri_runtime.engine.model.record import Container
+from cri_runtime.engine.model.start_errors import exec_error
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
 from cri_runtime.engine.streams.connection import AT_ONCE, StreamConnection, open_connection
@@ -34,7 +35,7 @@ RETENTION_S = 300.0
 RESIZE_TIMEOUT_S = 10.0
 OPTIONS_BYTES_MAX = 6000
 """The options are sent as gRPC metadata, and oversized metadata closes the connection to the runtime."""
-NOT_FOUND, CANNOT_INVOKE, LOST = 127, 126, 255
+LOST = 255
 
 
 @dataclass
@@ -196,7 +197,12 @@ class Execs:
         try:
             code = await self._execute(command, tap, stays)
         except EXPECTED_ERRORS as err:
-            command.failure, code = failure_of(command.config, str(to_engine_error(err)), bool(command.pid))
+            message, config = str(to_engine_error(err)), command.config
+            if command.pid:
+                command.failure = f"the runtime has lost the command: {message}"
+            else:
+                failure = self._runtime.start_failure(err)
+                command.failure, code = exec_error(failure, message, config["Cmd"][0], config["WorkingDir"])
         finally:
             command.exit_code, command.link, command.used_at = code, None, time.monotonic()
             command.begun.set()
@@ -250,27 +256,6 @@ def _require_runnable(container: Container) -> None:
     require_running(container)
     if container.is_paused:
         raise Conflict(f"Container {container.id} is paused, unpause the container before exec")
-
-
-def failure_of(config: dict[str, Any], cause: str, has_run: bool) -> tuple[str, int]:
-    """Pure: Docker's text and exit code for a command that the runtime reports as failed."""
-    program, cwd, code = config["Cmd"][0], config["WorkingDir"], CANNOT_INVOKE
-    if has_run:
-        return f"the runtime has lost the command: {cause}", LOST
-    if user := cause.partition('has no user "')[2].partition('"')[0]:
-        return f"unable to find user {user}: no matching entries in passwd file", code
-    if cwd and not cwd.startswith("/"):
-        return "OCI runtime exec failed: exec failed: Cwd must be an absolute path", code
-    if "no such program" in cause or "executable file not found" in cause:
-        reason = (
-            f"stat {program}: no such file or directory" if "/" in program else "executable file not found in $PATH"
-        )
-        cause, code = f'exec: "{program}": {reason}', NOT_FOUND
-    elif reason := cause.partition("in the container: exec: ")[2].partition(":")[0]:
-        cause = f'exec: "{program}": {reason.lower()}'
-    elif reason := cause.partition("enter the working directory: ")[2].partition(":")[0]:
-        cause = f'chdir to cwd ("{cwd}"), the working directory, failed: {reason.lower()}'
-    return f"OCI runtime exec failed: exec failed: unable to start container process: {cause}", code
 
 
 def _overrides(config: dict[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from cri_runtime.engine.containers.rootfs import Bind, mount_root, root_of_runni
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.model.views import timestamp
-from cri_runtime.engine.runtime import Runtime
+from cri_runtime.engine.runtime import Runtime, runtime_paths
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layers.tree import Rel, resolve, split
@@ -67,7 +67,7 @@ class Files:
                     root = await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
                 if root is None:
                     if durable:
-                        layer = self._runtime.container_directory(container.cri_id) / "upper"
+                        layer = Path((await self._runtime.layout(container.cri_id)).upper_dir)
                         stack.push_async_callback(_in_thread, partial(sync_tree, layer, time.time_ns()))
                     root = await self._mount_root(container, stack)
                 else:
@@ -75,7 +75,7 @@ class Files:
             yield root
 
     async def _mount_root(self, container: Container, stack: AsyncExitStack) -> int:
-        spec = await self._runtime.spec(container.cri_id)
+        layout = await self._runtime.layout(container.cri_id)
         binds: list[Bind] = []
         for mount in container.mounts:
             source = Path(mount.source)
@@ -85,7 +85,7 @@ class Files:
                 source = resolve_subpath(Path(volume), mount.subpath)
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
-        return await _open_tree(stack, mount_root(spec, binds, writable=not container.host["ReadonlyRootfs"]))
+        return await _open_tree(stack, mount_root(layout, binds, writable=not container.host["ReadonlyRootfs"]))
 
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
         """Extract an archive into the directory ``path``. Raises EngineError, OSError.
@@ -116,13 +116,14 @@ class Files:
         """The container's root without its mounts, read-only. Raises CallFailed, OSError."""
         async with AsyncExitStack() as stack:
             async with container.lock:
-                root = await _open_tree(stack, mount_root(await self._runtime.spec(container.cri_id)))
+                root = await _open_tree(stack, mount_root(await self._runtime.layout(container.cri_id)))
             yield root
 
     async def changes(self, container: Container) -> list[dict[str, Any]]:
         """List the container's changes relative to its image. Raises CallFailed, OSError."""
         async with container.lock:
-            changes = await asyncio.to_thread(changes_in, await self._runtime.spec(container.cri_id))
+            layout = await self._runtime.layout(container.cri_id)
+            changes = await asyncio.to_thread(changes_in, layout.upper_dir, layout.lower_dirs, runtime_paths(layout))
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
 
 

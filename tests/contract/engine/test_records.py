@@ -7,6 +7,11 @@ from pathlib import Path
 import pytest
 from docker.errors import APIError
 
+from cri_runtime.engine.legacy_runtime import parse_layout
+from cri_runtime.engine.runtime import Runtime
+from knarr.rpc.blocking_client import CallFailed
+from protos.cri import runtime_pb2 as cri
+
 COUNT = ["sh", "-c", "echo run >>/runs; wc -l </runs"]
 
 
@@ -127,3 +132,27 @@ def test_the_next_engine_cleans_up_after_a_killed_one(node, client):
     node.kill_engine()
     assert node.client().ping()
     assert not tmpfs.is_mount() and [*(node.state_dir / "volumes").iterdir()] == []
+
+
+async def test_the_runtime_moves_no_layer_of_a_running_container_or_outside_its_directory(node, client):
+    def create(*command: str) -> tuple[str, str]:
+        container = client.api.create_container("busybox", command)["Id"]
+        return container, client.api.inspect_container(container)["Knarr"]["Container"]
+
+    (container, running), (_, created) = create("sleep", "600"), create("true")
+    client.api.start(container)
+    runtime = Runtime(node.endpoint)
+    try:
+        await runtime.connect()
+        for source, target, code in (
+            (running, created, "FAILED_PRECONDITION"),
+            (created, running, "FAILED_PRECONDITION"),
+            (f"../containers/{running}", created, "INVALID_ARGUMENT"),
+        ):
+            with pytest.raises(CallFailed, match=code):
+                await runtime.move_writable_layer(source, target)
+        await runtime.move_writable_layer("0" * 64, created)  # as if it was already moved
+        request = cri.ContainerStatusRequest(container_id=running, verbose=True)
+        assert parse_layout(await runtime.cri.ContainerStatus(request)) == await runtime.layout(running)
+    finally:
+        await runtime.aclose()

@@ -5,7 +5,6 @@ import random
 
 import pytest
 
-from cri_runtime.engine.containers.lifecycle import translate_start_error
 from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.json_schema import conform
 from cri_runtime.engine.model import legacy_format, names, record, restarts, settings, translate
@@ -164,19 +163,6 @@ def test_names_are_checked_and_random_ones_are_free():
         names.check_name("../web", {})
     first = names.random_name((), random.Random(1))
     assert names.random_name({first}, random.Random(1))[:-1] == first
-
-
-@pytest.mark.parametrize(
-    ("text", "code", "words"),
-    [
-        ("cannot exec: no such program in $PATH: x", 127, "executable file not found"),
-        ("cannot exec: Permission denied: /x", 126, "permission denied"),
-        ("cannot mount: No such file or directory", 128, "cannot mount"),
-    ],
-)
-def test_a_start_error_has_the_text_from_which_clients_derive_their_exit_code(text, code, words):
-    message, exit_code = translate_start_error(text, "x")
-    assert exit_code == code and words in message
 
 
 def test_a_record_is_read_from_its_annotation_until_its_settings_change(tmp_path):

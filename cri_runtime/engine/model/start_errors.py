@@ -1,0 +1,49 @@
+"""Docker's messages and exit codes for a process that cannot start. Pure.
+
+Docker's clients derive their own exit code from the wording of these messages.
+"""
+
+import errno
+import os
+
+from protos.knarr.pods_pb2 import StartFailure
+
+CANNOT_INVOKE, NOT_FOUND, CANNOT_START = 126, 127, 128
+_EXEC_FAILED = "OCI runtime exec failed: exec failed"
+
+
+def container_error(failure: StartFailure, message: str, program: str) -> tuple[str, int]:
+    """The message and exit code of a container. ``message`` is that of the runtime."""
+    match failure.cause:
+        case StartFailure.WORKING_DIRECTORY:
+            return f"{message}: permission denied or no such directory", CANNOT_INVOKE
+        case StartFailure.PROGRAM_NOT_FOUND:
+            return f'{message}: exec: "{program}": executable file not found in $PATH', NOT_FOUND
+        case StartFailure.NOT_EXECUTABLE if failure.errno in (errno.EACCES, errno.EISDIR):
+            return f'{message}: exec: "{program}": {_reason(failure)}', CANNOT_INVOKE
+        case StartFailure.NOT_EXECUTABLE:
+            return message, CANNOT_INVOKE
+    return message, CANNOT_START
+
+
+def exec_error(failure: StartFailure, message: str, program: str, cwd: str) -> tuple[str, int]:
+    """The message and exit code of a command in a running container. ``message`` is that of the runtime."""
+    code = CANNOT_INVOKE
+    if cwd and not cwd.startswith("/"):
+        return f"{_EXEC_FAILED}: Cwd must be an absolute path", code
+    match failure.cause:
+        case StartFailure.UNKNOWN_USER:
+            return f"unable to find user {failure.user}: no matching entries in passwd file", code
+        case StartFailure.PROGRAM_NOT_FOUND if "/" in program:
+            message, code = f'exec: "{program}": stat {program}: no such file or directory', NOT_FOUND
+        case StartFailure.PROGRAM_NOT_FOUND:
+            message, code = f'exec: "{program}": executable file not found in $PATH', NOT_FOUND
+        case StartFailure.NOT_EXECUTABLE if failure.errno:
+            message = f'exec: "{program}": {_reason(failure)}'
+        case StartFailure.WORKING_DIRECTORY if failure.errno:
+            message = f'chdir to cwd ("{cwd}"), the working directory, failed: {_reason(failure)}'
+    return f"{_EXEC_FAILED}: unable to start container process: {message}", code
+
+
+def _reason(failure: StartFailure) -> str:
+    return os.strerror(failure.errno).lower()

@@ -1,0 +1,51 @@
+"""A failure in the shim becomes Docker's message and exit code, through the runtime of this or an earlier release."""
+
+import errno
+import os
+
+import pytest
+
+from cri_runtime.engine.legacy_runtime import parse_start_failure
+from cri_runtime.engine.model.start_errors import container_error, exec_error
+from cri_runtime.pod.errors import StartFailed, UnknownUser
+from cri_runtime.pod.lifecycle import start_error_text
+from cri_runtime.service.errors import start_failure_of
+from cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure
+from cri_runtime.shim.init import not_found_failure
+from protos.knarr.pods_pb2 import StartFailure
+
+
+def failed(step: str, number: int) -> Failure:
+    return Failure(step, number, "/x", os.strerror(number))
+
+
+@pytest.mark.parametrize(
+    ("shim", "container_code", "exec_code", "words"),
+    [
+        (not_found_failure("x"), 127, 127, 'exec: "x": executable file not found in $PATH'),
+        (failed(EXEC, errno.EACCES), 126, 126, 'exec: "x": permission denied'),
+        (failed(EXEC, errno.ENOEXEC), 126, 126, "xec format error"),
+        (failed(ENTER_CWD, errno.ENOENT), 126, 126, "working directory"),
+        (failed("mount", errno.ENOENT), 128, 126, "cannot mount"),
+    ],
+)
+def test_the_cause_decides_the_exit_code(shim: Failure, container_code: int, exec_code: int, words: str) -> None:
+    message = start_error_text(shim.to_dict())
+    failure = start_failure_of(StartFailed(message, shim.step, shim.errno)) or StartFailure()
+    assert parse_start_failure(message) == failure
+    text, code = container_error(failure, message, "x")
+    assert code == container_code and words in text
+    text, code = exec_error(failure, message, "x", "/x")
+    assert code == exec_code and words in text
+
+
+def test_the_wording_of_a_message_decides_nothing() -> None:
+    message = "cannot mount: /srv/working directory: no such program"
+    assert start_failure_of(StartFailed(message, "mount", errno.ENOENT)) is None
+    assert container_error(StartFailure(), message, "x") == (message, 128)
+
+
+def test_an_unknown_user_is_named() -> None:
+    failure = start_failure_of(err := UnknownUser("ann"))
+    assert failure == parse_start_failure(str(err))
+    assert exec_error(failure, str(err), "x", "")[0].startswith("unable to find user ann:")
