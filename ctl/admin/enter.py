@@ -25,7 +25,7 @@ def enter(context: Context, words: Sequence[str]) -> int:
     for number in (signal.SIGINT, signal.SIGQUIT):  # the terminal sends them to the command, too
         signal.signal(number, lambda *_: None)
     try:
-        code = subprocess.call(command)
+        code = subprocess.call(command, env={**os.environ, "KNARR_STATE_DIR": str(context.layout.state_dir.absolute())})
     except OSError as err:
         raise CtlError(f"cannot run {command[0]}: {err.strerror}") from err
     return code if code >= 0 else 128 - code

@@ -1,6 +1,6 @@
-"""An operator: it makes a CronJob of every CronTab and keeps it so. Run it with the config that ``ctl up`` wrote:
+"""An operator that maintains a CronJob for each CronTab. Run it with the config that ``ctl up`` wrote:
 
-python examples/operator/crontabs.py /var/lib/knarr/config
+eval "$(ctl env)"; python crontabs.py "$KNARR_STATE_DIR/config"
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from protos.k8s.batch_v1_pb2 import CronJob
 
 
 def cron_job(tab: Any) -> dict[str, Any]:
-    """The CronJob that a CronTab asks for. The CronTab owns the job, which therefore goes with it."""
+    """The desired CronJob of a CronTab. The CronTab owns it, so they are deleted together."""
     spec, owner = to_json(tab)["spec"], to_json(meta.owner_reference(tab))
     container = {"name": "task", "image": spec["image"], "command": spec["command"]}
     pod = {"spec": {"containers": [container], "restartPolicy": "Never"}}
@@ -28,7 +28,7 @@ def cron_job(tab: Any) -> dict[str, Any]:
 
 
 async def sync(client: Client, tab: Any) -> None:
-    """Make the cluster be as ``tab`` says, whatever it is now."""
+    """Apply the desired CronJob of ``tab``, regardless of the current state."""
     name, namespace = tab.metadata.name, tab.metadata.namespace
     await client.patch(CronJob, name, cron_job(tab), namespace, "apply", field_manager="crontabs", force=True)
     await client.patch(type(tab), name, {"status": {"job": name}}, namespace, subresource="status")
@@ -36,7 +36,7 @@ async def sync(client: Client, tab: Any) -> None:
 
 
 async def main(config: Path) -> None:
-    """Follow the CronTabs until stopped."""
+    """Watch the CronTabs until the process is stopped."""
     async with Client.from_config(config) as client, asyncio.TaskGroup() as tasks:
         await client.learn("crontabs")
         tabs: Informer[Any] = Informer(client, kinds.by_name("crontabs").message)

@@ -1,4 +1,7 @@
-"""The commands of ``docs/learn`` work, and print what the lessons show. KNARR_RECORD=1 records their output again."""
+"""The commands of the lessons and the tour print what their pages show, with and without root.
+
+KNARR_RECORD=1 records their output again.
+"""
 
 import json
 import os
@@ -8,12 +11,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 import gatewayapi
 import pytest
+from ordinary import Computer
 
 from ctl.client.context import KUBECONFIG_VARIABLE
 from ctl.local.host.port_offset import free_offset, release_offset
@@ -22,6 +26,8 @@ from ctl.local.state.layout import Layout
 pytestmark = pytest.mark.timeout(400)
 LEARN = Path(__file__).resolve().parents[3] / "docs" / "learn"
 LESSONS = sorted(LEARN.glob("[0-9]*.md"))
+TOUR = LEARN.parent / "tutorials" / "tour.md"
+CLEANUP = ["ctl down --purge", "ctl lab down"]
 IN_A_LAB = ("14", "15")
 """These lessons take minutes, so only ``make test-long`` runs them."""
 BLOCK = re.compile(r"(?<=^```console\n).*?(?=^```$)", re.M | re.S)
@@ -54,30 +60,19 @@ def steps(text: str) -> list[Step]:
 
 
 class Shell:
-    """Runs a lesson's commands in one bash. ``ctl up`` gets ports that no other cluster has."""
+    """Runs a page's commands in one bash, started by the command ``prefix``, after the script ``setup``."""
 
-    def __init__(self, directory: Path) -> None:
-        self.directory, self.state_dir = directory, directory / "s"
-        self.offset = free_offset(Layout(self.state_dir), range(3000, 20000, 100))
-        (directory / "examples").symlink_to(LEARN.parents[1] / "examples")  # as in a checkout
+    def __init__(self, directory: Path, state_dir: Path, prefix: Sequence[str], setup: str = "") -> None:
+        self.directory, self.state_dir, self._prefix, self._setup = directory, state_dir, prefix, setup
         (directory / "standard-install.yaml").write_text("\n".join(map(json.dumps, gatewayapi.crds())))  # a download
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"  # as after 'activate'
-        self._environment = {
-            **os.environ,
-            "PATH": path,
-            "KNARR_STATE_DIR": str(self.state_dir),
-            KUBECONFIG_VARIABLE: "no",
-        }
 
     def run(self, commands: list[str]) -> list[tuple[int, str]]:
         """The exit code and output of each command."""
-        up = f'ctl() {{ [ "$1" = up ] && set -- "$@" --port-offset {self.offset}; command ctl "$@"; }}\n'
+        start = f"trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT; cd {self.directory}; {self._setup}\n"
         marked = "".join(f"{command}\necho; echo '<<'$?'>>'\n" for command in commands)
         with (self.directory / "output").open("w+") as output:  # a pipe would stay open in the processes it starts
             bash = subprocess.Popen(
-                ["bash", "-c", f"trap 'kill $(jobs -p) 2> /dev/null; wait' EXIT; {up}{marked}"],
-                cwd=self.directory,
-                env=self._environment,
+                [*self._prefix, "bash", "-c", start + marked],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -96,14 +91,33 @@ class Shell:
         return [(int(code), text) for text, code in zip(texts, parts[1::2], strict=False)]
 
 
+def variables(state_dir: Path) -> list[str]:
+    """The command prefix for root's shell, as after 'activate'."""
+    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    return ["env", f"PATH={path}", f"KNARR_STATE_DIR={state_dir}", f"{KUBECONFIG_VARIABLE}=no"]
+
+
 @pytest.fixture(scope="module")
 def shell() -> Iterator[Shell]:
+    """Root's shell, in which ``ctl up`` gets ports that no other cluster has."""
     directory = Path(tempfile.mkdtemp(prefix="kl", dir="/tmp"))
-    instance = Shell(directory)
+    state_dir = directory / "s"
+    offset = free_offset(Layout(state_dir), range(3000, 20000, 100))
+    up = f'ctl() {{ [ "$1" = up ] && set -- "$@" --port-offset {offset}; command ctl "$@"; }}'
+    instance = Shell(directory, state_dir, variables(state_dir), up)
     yield instance
-    instance.run(["ctl container rm -f hello web", "ctl down --purge", "ctl lab down"])
-    release_offset(instance.offset)
+    instance.run(CLEANUP)
+    release_offset(offset)
     shutil.rmtree(directory)
+
+
+@pytest.fixture(scope="module")
+def rootless_shell() -> Iterator[Shell]:
+    """The shell of an unprivileged user, with the default state directory and ports."""
+    with Computer() as host:
+        instance = Shell(host.home, host.home / ".local/share/knarr", host.as_user)
+        yield instance
+        instance.run(CLEANUP)
 
 
 @pytest.mark.parametrize(
@@ -112,17 +126,33 @@ def shell() -> Iterator[Shell]:
     ids=lambda path: path.stem,
 )
 def test_a_lesson_does_what_it_shows(shell: Shell, lesson: Path) -> None:
-    text = lesson.read_text()
+    check_page(shell, lesson, records=bool(os.environ.get("KNARR_RECORD")))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("page", [*LESSONS, TOUR], ids=lambda path: path.stem)
+def test_a_page_works_without_root(rootless_shell: Shell, page: Path) -> None:
+    check_page(rootless_shell, page)
+
+
+@pytest.mark.long
+def test_the_tour_works_as_root(shell: Shell) -> None:
+    check_page(shell, TOUR, records=bool(os.environ.get("KNARR_RECORD")))
+
+
+def check_page(shell: Shell, page: Path, records: bool = False) -> None:
+    """Run the commands of a page, and compare their output with the page, or write it there if ``records`` is set."""
+    text = page.read_text()
     expected = steps(text)
     results = shell.run([step.command for step in expected])
     assert len(results) == len(expected) > 0, results
     for step, (code, printed) in zip(expected, results, strict=True):
         assert code == 0, (step.command, printed)
-        if not os.environ.get("KNARR_RECORD"):
+        if not records:
             assert {*WORD.findall(step.shown)} - VARYING <= {*WORD.findall(printed)}, (step.command, printed)
-    if os.environ.get("KNARR_RECORD"):
+    if records:
         outputs = iter(results)
-        lesson.write_text(BLOCK.sub(lambda block: _render_block(block.group(), outputs), text))
+        page.write_text(BLOCK.sub(lambda block: _render_block(block.group(), outputs), text))
 
 
 def _render_block(block: str, outputs: Iterator[tuple[int, str]]) -> str:
