@@ -1,11 +1,16 @@
-"""Paces writes to one per iteration of the event loop, so that reads are served in between.
+"""Starts writes in small batches, and lets the event loop serve everything else in between.
 
-A write takes milliseconds of CPU time, a read a fraction of one. If all waiting writes started in the same iteration,
-a read would have to wait for all of them.
+A write takes several times the CPU time of a read, so a read must not wait behind all queued writes. Yet writes that
+start together are cheaper: they share the system calls, the store's sync, and the wake-ups of watchers.
 """
 
 import asyncio
 from collections import deque
+
+BATCH = 8
+"""How many writes start together."""
+PAUSE = 8
+"""Iterations of the event loop between two batches: about as many as a read takes from its arrival to its response."""
 
 
 class WritePacer:
@@ -14,22 +19,26 @@ class WritePacer:
     def __init__(self) -> None:
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
         """By flow; the first one is next."""
-        self._is_taken = False
-        """Whether a write has started in this iteration of the event loop."""
+        self._started = 0
+        """How many writes the current batch has."""
 
     async def take(self, flow: str) -> None:
-        """Return in an iteration of the event loop in which no other write starts."""
-        loop = asyncio.get_running_loop()
-        if self._is_taken:
-            waiter = loop.create_future()
+        """Return when the write may start: immediately, unless the current batch is full."""
+        if self._started == BATCH:
+            waiter = asyncio.get_running_loop().create_future()
             self._waiting.setdefault(flow, deque()).append(waiter)
             await waiter
-        else:
-            self._is_taken = True
-            loop.call_soon(self._call_next)
+            return
+        if not self._started:
+            self._start_batch_after(PAUSE)
+        self._started += 1
 
-    def _call_next(self) -> None:
-        while self._waiting:
+    def _start_batch_after(self, iterations: int) -> None:
+        if iterations:
+            asyncio.get_running_loop().call_soon(self._start_batch_after, iterations - 1)
+            return
+        self._started = 0
+        while self._waiting and self._started < BATCH:
             flow = next(iter(self._waiting))
             queue = self._waiting.pop(flow)
             waiter = queue.popleft()
@@ -37,6 +46,6 @@ class WritePacer:
                 self._waiting[flow] = queue  # behind the others
             if not waiter.done():  # its client may have disconnected
                 waiter.set_result(None)
-                asyncio.get_running_loop().call_soon(self._call_next)
-                return
-        self._is_taken = False
+                self._started += 1
+        if self._started:
+            self._start_batch_after(PAUSE)

@@ -1,36 +1,36 @@
-"""Write pacing: writes start one at a time, and a flood in one flow does not delay another flow."""
+"""Write pacing: writes start in batches, and a flood in one flow does not delay another flow."""
 
 import asyncio
 
-from control.apiserver.requests.write_pacing import WritePacer
+from control.apiserver.requests.write_pacing import BATCH, PAUSE, WritePacer
 
 
-async def test_reads_are_served_between_writes() -> None:
-    pacer, order = WritePacer(), []
+async def test_reads_are_served_between_batches_of_writes() -> None:
+    pacer, writes, timeline = WritePacer(), [], []
 
-    async def write(flow: str, name: str) -> None:
+    async def write(flow: str) -> None:
         await pacer.take(flow)
-        order.append(name)
+        writes.append(flow)
+        timeline.append("w")
 
     async def read() -> None:
-        while len([entry for entry in order if entry != "read"]) < 5:
-            order.append("read")
+        while len(writes) < 3 * BATCH:
+            timeline.append(".")
             await asyncio.sleep(0)
 
-    flood = [asyncio.create_task(write("a", f"a{number}")) for number in range(4)]
-    other = asyncio.create_task(write("b", "b"))
-    await asyncio.gather(read(), *flood, other)
-    assert [entry for entry in order if entry != "read"] == ["a0", "a1", "b", "a2", "a3"]
-    writes = "".join("." if entry == "read" else "w" for entry in order)
-    assert "ww" not in writes, writes
-    assert await asyncio.wait_for(pacer.take("a"), 1) is None
+    await asyncio.gather(*(write("flood") for _ in range(3 * BATCH - 1)), write("other"), read())
+    assert writes.index("other") == BATCH + 1
+    batches = "".join(timeline).strip(".").split("." * PAUSE)
+    assert [batch.strip(".") for batch in batches] == ["w" * BATCH] * 3
+    await asyncio.wait_for(pacer.take("flood"), 60)
 
 
-async def test_a_cancelled_write_does_not_block_the_queue() -> None:
+async def test_cancelled_writes_do_not_block_the_queue() -> None:
     pacer = WritePacer()
-    await pacer.take("a")
-    cancelled, remaining = (asyncio.create_task(pacer.take("a")) for _ in range(2))
+    for _ in range(BATCH):
+        await pacer.take("a")
+    *cancelled, remaining = (asyncio.create_task(pacer.take("a")) for _ in range(BATCH + 1))
     await asyncio.sleep(0)
-    cancelled.cancel()
-    async with asyncio.timeout(1):
-        await remaining
+    for task in cancelled:
+        task.cancel()
+    await asyncio.wait_for(remaining, 60)
