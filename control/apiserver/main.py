@@ -282,6 +282,7 @@ def _tls(flags: str, cert: Path | None, key: Path | None, ca: Path | None) -> TL
 async def serve(args: argparse.Namespace) -> None:
     """Serve with the options in the flags until cancelled."""
     gc.freeze()  # a full collection pauses all requests, so exclude the modules from it
+    gc.set_threshold(10_000)  # the objects of most requests are freed before a collection looks at them
     await serve_options(options_of(args))
 
 

@@ -30,6 +30,8 @@ def apply_defaults(pod: core.Pod, ranges: Iterable[core.LimitRange]) -> None:
 def violations(obj: core.Pod | core.PersistentVolumeClaim, ranges: Iterable[core.LimitRange]) -> list[str]:
     """The reasons why ``ranges`` do not allow a pod or claim."""
     ranges = list(ranges)
+    if not ranges:
+        return []
     if isinstance(obj, core.PersistentVolumeClaim):
         requests = _texts(obj.spec.resources.requests)
         return [

@@ -3,6 +3,7 @@
 import re
 import time
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 
 from protos.k8s.meta_v1_pb2 import MicroTime, Time
 
@@ -40,6 +41,7 @@ def format_micros(seconds: int, nanos: int) -> str:
     return f"{_text(seconds)}.{nanos // 1000:06d}Z"
 
 
+@lru_cache(maxsize=256)
 def _text(seconds: int) -> str:
     """Date and time. The year always has four digits, which strftime does not ensure."""
     try:

@@ -2,7 +2,7 @@
 
 import base64
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from google.protobuf.message import Message
@@ -38,64 +38,66 @@ def without_managed_fields(message: Message) -> dict[str, Any]:
 def encode(message: Any) -> Any:
     """The JSON value of a message, without apiVersion and kind."""
     fields = fields_of(message.DESCRIPTOR)
-    if fields.special == "either":
-        return _either(fields.ordered, message)
     if fields.special:
-        return ENCODE[fields.special](message)
-    result: dict[str, JSON] = {}
-    present = {field.name for field, _ in message.ListFields()}
+        return _either(fields.ordered, message) if fields.special == "either" else ENCODE[fields.special](message)
+    present = {field.name: value for field, value in message.ListFields()}
     if "id" in present and message.id == FOLDED and message.DESCRIPTOR.full_name == SCHEMA:
         return json.loads(message.example.raw)
+    result: dict[str, JSON] = {}
     for field in fields.ordered:
-        if field.name not in present and not field.always:
+        if field.name in present:
+            value = present[field.name]
+            if field.repeated or field.map:
+                value = _collection(field, value)
+            elif field.message:
+                value = encode(value)
+            elif field.scalar == "bytes":
+                value = _base64(value)
+        elif field.always:
+            value = _unset(field, message)
+        else:
             continue
         if field.inline:
-            result.update(encode(getattr(message, field.name)) or {})
-        else:
-            _add(result, field, message)
+            result.update(value or {})
+        elif value or field.always or field.pointer:
+            result[field.json] = value
     return result
 
 
 def _either(fields: Sequence[Field], message: Any) -> JSON:
     """The value of the field that is set. If none is, that of the field that is not a pointer."""
-    plain = next(field for field in fields if not field.pointer)
-    result: dict[str, JSON] = {}
     for field in fields:
         if field.pointer and message.HasField(field.name):
             return encode(getattr(message, field.name))
-    _add(result, plain, message)
-    return result[plain.json]
+    plain = next(field for field in fields if not field.pointer)
+    value = getattr(message, plain.name)
+    if plain.repeated or plain.map:
+        return _collection(plain, value) or None
+    return _converter(plain)(value)
 
 
-def _add(result: dict[str, JSON], field: Field, message: Any) -> None:
+def _unset(field: Field, message: Any) -> JSON:
+    """What Go writes for a field that is not set and never omitted."""
     if field.repeated or field.map:
-        _add_many(result, field, getattr(message, field.name))
-    elif field.pointer and not message.HasField(field.name):
-        if field.always:
-            result[field.json] = None
-    else:
-        _add_one(result, field, getattr(message, field.name))
+        return [] if field.json == "items" else None
+    return None if field.pointer else _converter(field)(getattr(message, field.name))
 
 
-def _add_many(result: dict[str, JSON], field: Field, values: Any) -> None:
-    if not values:
-        if field.always:
-            result[field.json] = [] if field.json == "items" else None
-    elif field.map:
-        result[field.json] = {key: _value(field, values[key]) for key in sorted(values)}
-    elif field.json == TYPED:
-        result[field.json] = [to_json(value) for value in values]
-    else:
-        result[field.json] = [_value(field, value) for value in values]
+def _collection(field: Field, values: Any) -> JSON:
+    convert = to_json if field.json == TYPED and field.repeated else _converter(field)
+    if field.map:
+        return {key: convert(values[key]) for key in sorted(values)}
+    return [convert(value) for value in values]
 
 
-def _add_one(result: dict[str, JSON], field: Field, value: Any) -> None:
-    encoded = _value(field, value)
-    if encoded or field.always or field.pointer:
-        result[field.json] = encoded
+def _converter(field: Field) -> Callable[[Any], JSON]:
+    """The function that encodes a single value of the field."""
+    return encode if field.message else _base64 if field.scalar == "bytes" else _unchanged
 
 
-def _value(field: Field, value: Any) -> JSON:
-    if field.message:
-        return encode(value)
-    return base64.b64encode(value).decode() if field.scalar == "bytes" else value
+def _base64(value: bytes) -> str:
+    return base64.b64encode(value).decode()
+
+
+def _unchanged(value: JSON) -> JSON:
+    return value

@@ -3,6 +3,7 @@
 Source: Kubernetes' reference "Managing Service Accounts", the ServiceAccount admission controller.
 """
 
+from functools import cache
 from typing import Any
 
 from protos.k8s import core_v1_pb2 as core
@@ -44,6 +45,7 @@ def _has_token_mount(container: core.Container) -> bool:
     return any(mount.mountPath == MOUNT_PATH for mount in container.volumeMounts)
 
 
+@cache
 def _token_volume_source() -> core.ProjectedVolumeSource:
     namespace = {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}
     root_ca = {"localObjectReference": {"name": ROOT_CA}, "items": [{"key": CA_KEY, "path": CA_KEY}]}

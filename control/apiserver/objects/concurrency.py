@@ -94,9 +94,12 @@ class Decisions:
 
 def has_dynamic_admission(kind: Kind, namespace: str, feed: Feed) -> bool:
     """Whether a webhook, a policy or a quota may apply to new objects of a kind."""
-    return any(len(feed.cache(configuration)) for configuration in DYNAMIC_ADMISSION_KINDS) or bool(
-        admission.quotas_for(kind, namespace, feed)
-    )
+    return has_webhooks_or_policies(feed) or bool(admission.quotas_for(kind, namespace, feed))
+
+
+def has_webhooks_or_policies(feed: Feed) -> bool:
+    """Whether any admission webhook or policy is configured."""
+    return any(len(feed.cache(configuration)) for configuration in DYNAMIC_ADMISSION_KINDS)
 
 
 def _is_contested(kind: Kind, new: Any, old: Any | None) -> bool:

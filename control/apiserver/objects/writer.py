@@ -26,7 +26,7 @@ from control.apiserver.admission.warnings import check_and_warn
 from control.apiserver.admission.webhooks import Webhooks
 from control.apiserver.auth.issuer import Issuer
 from control.apiserver.objects import deletion, ownership
-from control.apiserver.objects.concurrency import Decisions
+from control.apiserver.objects.concurrency import Decisions, has_webhooks_or_policies
 from control.apiserver.objects.event_leases import EventLeases
 from control.apiserver.objects.pod_cidrs import NODES, PodRanges
 from control.apiserver.objects.reader import FRESH_S, Reader, check_stored, check_subresource
@@ -56,6 +56,7 @@ class WriteOptions:
         owned: whether managedFields are final: the change has set them itself, or is not recorded there.
         version: the API version of the request, if objects are stored in another.
         beside: ``(new)`` returns additional operations for the transaction.
+        is_checked: whether the object is known to have a JSON form, because it was decoded from one.
     """
 
     subresource: str = ""
@@ -64,6 +65,7 @@ class WriteOptions:
     owned: bool = False
     version: str = ""
     beside: Callable[[Any], Basis] | None = None
+    is_checked: bool = False
 
 
 @dataclass(frozen=True)
@@ -110,9 +112,11 @@ class Writer(Reader):
 
     # -- creating ------------------------------------------------------------------------------------------------
 
-    async def create(self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False) -> Any:
+    async def create(
+        self, obj: Any, namespace: str = "", user: User = LOCAL, dry_run: bool = False, is_checked: bool = False
+    ) -> Any:
         """Store a new object, or evaluate a review. Raises AlreadyExists, Invalid, NotFound (namespace), Forbidden."""
-        return await self._create_with(obj, namespace, WriteOptions("", user, dry_run))
+        return await self._create_with(obj, namespace, WriteOptions("", user, dry_run, is_checked=is_checked))
 
     async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
         kind, user = self._kind_of(obj), options.user
@@ -150,6 +154,7 @@ class Writer(Reader):
         namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
         basis = self._decisions.admission_basis(kind) | self._decisions.namespace_basis(kind, namespace)
         request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
+        is_checked = options.is_checked and not has_webhooks_or_policies(self.feed)  # they can set any value
 
         def prepare(new: Any) -> None:
             if not options.owned:
@@ -161,7 +166,7 @@ class Writer(Reader):
         async with self._decisions.allocate_shared(kind, obj, None) as allocation:
             _raise_if_invalid(kind, name, await compute(validate_new, obj, kind))
             await self.webhooks.validate(request)
-            findings = await compute(self._check, request)
+            findings = await compute(self._check, request, is_checked)
             async with self._decisions.within_quotas(kind, obj, None) as quota_basis:
                 stored = await self._write_new(kind, obj, options, basis | allocation | quota_basis)
         self._report_unsupported(request, findings)
@@ -197,16 +202,17 @@ class Writer(Reader):
             managedfields.write(new, entries)
 
         await run_hooks(prepare)
-        before = await compute(meta.copy_of, obj)
-        await self.webhooks.mutate(request, lambda: run_hooks(restore_all))
+        if has_webhooks_or_policies(self.feed):
+            before = await compute(meta.copy_of, obj)
+            await self.webhooks.mutate(request, lambda: run_hooks(restore_all))
         return basis
 
-    def _check(self, request: admission.Request) -> list[Finding]:
-        """Collect the warnings about a valid object, and check its JSON form and the rules of its namespace.
+    def _check(self, request: admission.Request, is_checked: bool) -> list[Finding]:
+        """Collect the warnings about a valid object, and check the rules of its namespace.
 
-        Returns the unsupported settings that the request adds.
+        Also checks its JSON form, unless ``is_checked``. Returns the unsupported settings that the request adds.
         """
-        if request.subresource != "binding":
+        if not is_checked:
             check_written(request.obj, request.subresource)
         can_add_settings = request.subresource in ("", "ephemeralcontainers")
         findings = check_and_warn(request.kind, request.obj, request.old) if can_add_settings else []
@@ -329,7 +335,7 @@ class Writer(Reader):
             _raise_if_invalid(
                 kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, warnings.add)
             )
-            findings = await compute(self._check, request)
+            findings = await compute(self._check, request, subresource == "binding")
             await self.webhooks.validate(request)
             async with self._decisions.within_quotas(kind, new, old.obj) as quota_basis:
                 stored = await self._store_changed(kind, old, new, options, admitted | allocation | quota_basis)
@@ -337,7 +343,7 @@ class Writer(Reader):
         return stored
 
     async def _store_changed(self, kind: Kind, old: Stored, new: Any, options: WriteOptions, basis: Basis) -> Any:
-        if await compute(ownership.is_unchanged, new, old.obj):
+        if options.subresource != "binding" and await compute(ownership.is_unchanged, new, old.obj):
             managedfields.copy(old.obj, new)
             if not old.is_stale:
                 return new

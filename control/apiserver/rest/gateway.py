@@ -327,7 +327,7 @@ class Gateway:
     async def _create(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, target.kind.message)
         dry_run = is_dry_run(request.query, "CreateOptions")
-        obj = await self._registry.create(body.obj, target.namespace, user, dry_run)
+        obj = await self._registry.create(body.obj, target.namespace, user, dry_run, is_checked=True)
         return await _object_response(request, target.kind, obj, 201, body.warnings)
 
     async def _update(self, request: web.Request, target: Target, user: User) -> web.Response:

@@ -13,11 +13,12 @@ from control.api.serialization.encode import encode
 
 BYTES_MAX = 32 << 20
 """The maximum size of the cache."""
+_ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False)
 
 
 def dumps(data: Any) -> bytes:
     """Compact JSON text."""
-    return json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
+    return _ENCODER.encode(data).encode()
 
 
 class JsonCache:

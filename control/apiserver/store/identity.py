@@ -76,6 +76,7 @@ def user_of(auth_context: Mapping[str, Any]) -> User:
     return LOCAL
 
 
+@lru_cache(maxsize=256)
 def user_of_der(certificate: bytes) -> User:
     """The user of a certificate in DER. Raises Unauthorized if it has no name."""
     return _user_of_certificate(x509.load_der_x509_certificate(certificate))
