@@ -36,7 +36,7 @@ from ctl.local.host.processes import find, log_tail
 from ctl.local.host.readiness import wait_adjusted_for_load, waiting_for
 from ctl.local.host.restart import find_outdated, restart_components
 from ctl.local.host.rootless.namespaces import as_root, print_limitations
-from ctl.local.membership import kubeadm, members
+from ctl.local.membership import kubeadm, members, registry_hosting
 from ctl.local.membership.pod_ranges import check_ranges
 from ctl.local.membership.upgrade_lock import upgrade_lock
 from ctl.local.membership.worker_certificates import renew_worker
@@ -297,6 +297,8 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
 
         if not settings.joined:
             await members.announce(cluster)
+        if settings.began_here:
+            await _publish_registry(cluster, report)
 
     async def start_remaining(started: Sequence[str]) -> None:
         is_new = settings.has_members and await members.reconcile_own_member(cluster, report)
@@ -325,6 +327,16 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
         await converge(layout, first, report, start_remaining, supervisor_client.launch_when_ready)
     else:
         await start_remaining(())
+
+
+async def _publish_registry(cluster: LocalCluster, report: Reporter) -> None:
+    from control.client import errors
+
+    try:
+        async with client_of(cluster) as client:
+            await registry_hosting.publish(client, cluster.settings)
+    except errors.ApiError as err:  # an admission webhook may deny it, or not be running yet
+        report(f"warning: cannot publish the ConfigMap {registry_hosting.NAME}: {err}")
 
 
 async def wait_for_node(cluster: LocalCluster, node: Node, since_s: int) -> None:

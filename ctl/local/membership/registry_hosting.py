@@ -1,0 +1,41 @@
+"""Publishes the address of the local registry, so that tools such as Tilt push their images there.
+
+Source: KEP-1755, "Standard for communicating a local registry".
+"""
+
+from typing import TYPE_CHECKING
+
+from control.api.errors import NotFound
+from ctl.local.state.settings import Settings
+from protos.k8s.core_v1_pb2 import ConfigMap
+
+if TYPE_CHECKING:
+    from control.client import Client
+
+NAME, NAMESPACE, KEY = "local-registry-hosting", "kube-public", "localRegistryHosting.v1"
+MANAGED_BY, MANAGER = "app.kubernetes.io/managed-by", "knarr"
+
+
+async def publish(client: "Client", settings: Settings) -> None:
+    """Create or update the ConfigMap; delete it if the registry accepts no pushes. Raises ApiError.
+
+    A ConfigMap without knarr's label describes the user's own registry, and stays unchanged.
+    """
+    # There is no hostFromClusterNetwork, because the registry listens only on loopback.
+    address = settings.address("registry")
+    text = f'host: "{address}"\nhostFromContainerRuntime: "{address}"\n'
+    accepts_pushes = settings.pushes != "nobody"
+    try:
+        current = await client.get(ConfigMap, NAME, NAMESPACE)
+    except NotFound:
+        if accepts_pushes:
+            metadata = {"name": NAME, "namespace": NAMESPACE, "labels": {MANAGED_BY: MANAGER}}
+            await client.create(ConfigMap(metadata=metadata, data={KEY: text}))
+        return
+    if current.metadata.labels.get(MANAGED_BY) != MANAGER:
+        return
+    if not accepts_pushes:
+        await client.delete(ConfigMap, NAME, NAMESPACE)
+    elif current.data.get(KEY) != text:
+        current.data[KEY] = text
+        await client.update(current)

@@ -1,0 +1,25 @@
+"""The ConfigMap in which ``ctl up`` publishes the local registry, against a real API server."""
+
+import pytest
+import yaml
+
+from control.api.errors import NotFound
+from control.client import Client
+from ctl.local.membership.registry_hosting import publish
+from ctl.local.state.settings import Settings
+from protos.k8s.core_v1_pb2 import ConfigMap
+
+NAME, NAMESPACE, KEY = "local-registry-hosting", "kube-public", "localRegistryHosting.v1"
+
+
+async def test_the_config_map_follows_the_settings_unless_it_is_the_users_own(client: Client) -> None:
+    async def hosting_after(**settings: object) -> dict[str, str]:
+        await publish(client, Settings(node_name="node", node_ip="192.0.2.1", **settings))
+        return yaml.safe_load((await client.get(ConfigMap, NAME, NAMESPACE)).data[KEY])
+
+    assert await hosting_after() == {"host": "127.0.0.1:5000", "hostFromContainerRuntime": "127.0.0.1:5000"}
+    assert (await hosting_after(port_offset=100))["host"] == "127.0.0.1:5100"
+    with pytest.raises(NotFound):
+        await hosting_after(pushes="nobody")
+    await client.create(ConfigMap(metadata={"name": NAME, "namespace": NAMESPACE}, data={KEY: "host: mine:1"}))
+    assert await hosting_after() == await hosting_after(pushes="nobody") == {"host": "mine:1"}
