@@ -1,8 +1,14 @@
-"""``python -m control COMPONENT``: run one component, such as the apiserver, in a process of its own."""
+"""``python -m control COMPONENT``: run one component, such as the apiserver, in a process of its own.
+
+``python -m control scheduler FLAGS + controllers FLAGS`` runs several in one process, which starts faster.
+"""
 
 import argparse
+import asyncio
 import importlib
+import socket
 import sys
+from itertools import groupby
 from pathlib import Path
 from runpy import run_path
 
@@ -11,6 +17,7 @@ if __name__ == "__main__":  # first, because another package of the same name ma
 
 from knarr.rpc.serving import add_flags, configure_logging, run
 
+POLL_S = 0.01
 COMPONENTS = {
     "apiserver": "the Kubernetes API, with an etcd store",
     "scheduler": "assigns pods to nodes",
@@ -21,8 +28,32 @@ COMPONENTS = {
 
 
 def main(argv: list[str] | None = None) -> None:
-    """Parse the command line and run the chosen component until SIGTERM."""
+    """Parse the command line and run the chosen components until SIGTERM."""
     arguments = sys.argv[1:] if argv is None else argv
+    groups = [[*group] for is_separator, group in groupby(arguments, "+".__eq__) if not is_separator]
+    first, *others = map(_parse, groups or [[]])
+    configure_logging(first.component, first.log_format, first.log_level)
+    run(_serve_together([first, *others]) if others else first.serve(first))
+
+
+async def _serve_together(components: list[argparse.Namespace]) -> None:
+    async with asyncio.TaskGroup() as tasks:
+        for args in components:
+            tasks.create_task(_serve_when_reachable(args), name=args.component)
+
+
+async def _serve_when_reachable(args: argparse.Namespace) -> None:
+    """Start a component as soon as its API server listens. Its own retries would notice that seconds later."""
+    host, _, port = getattr(args, "server", "").rpartition(":")
+    while host == "127.0.0.1" and args.kubeconfig is None:
+        with socket.socket() as probe:
+            if probe.connect_ex((host, int(port))) == 0:
+                break
+        await asyncio.sleep(POLL_S)
+    await args.serve(args)
+
+
+def _parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m control", description="knarr's control plane and node agent")
     commands = parser.add_subparsers(dest="component", required=True, metavar="COMPONENT")
     chosen = next((word for word in arguments if word in COMPONENTS), None)
@@ -32,9 +63,8 @@ def main(argv: list[str] | None = None) -> None:
             module = importlib.import_module(f"control.{name}.main")
             module.add_arguments(command)
             add_flags(command)
-    args = parser.parse_args(arguments)
-    configure_logging(args.component, args.log_format, args.log_level)
-    run(importlib.import_module(f"control.{args.component}.main").serve(args))
+            command.set_defaults(serve=module.serve)
+    return parser.parse_args(arguments)
 
 
 if __name__ == "__main__":

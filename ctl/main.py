@@ -38,6 +38,7 @@ SECTIONS = {
         "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
         "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
         "lab": ("ctl.lab.commands:lab", "Simulate machines on this host, and partition, kill or pause them"),
+        "test-cluster": ("ctl.testkit.command:test_cluster", "Run a test suite with a temporary cluster"),
     },
     "Objects": {
         "get": ("ctl.verbs.fastpath.get:get", "Display one or many resources"),

@@ -1,7 +1,8 @@
 """knarr, a container cluster: the public Python API, and the code that all its packages share.
 
-``Cluster`` runs a cluster for the duration of a ``with`` block; ``Client`` is a client for any cluster's API. See
-docs/guides/python.md. Both are imported on first use, so that ``import knarr`` stays fast.
+``Cluster`` runs a cluster for the duration of a ``with`` block; ``Client`` is a client for any cluster's API
+(docs/guides/python.md). ``TemporaryCluster`` and ``Namespace`` are the test kit (docs/guides/testing.md). All but the
+client raise ``CtlError``. They are imported on first use, so that ``import knarr`` stays fast.
 """
 
 TYPE_CHECKING = False
@@ -10,9 +11,18 @@ if TYPE_CHECKING:
 
     from control.client import Client as Client
     from ctl.lab.cluster import Cluster as Cluster
+    from ctl.lib.errors import CtlError as CtlError
+    from ctl.testkit.cluster import TemporaryCluster as TemporaryCluster
+    from ctl.testkit.namespace import Namespace as Namespace
 
-_LAZY_MODULES = {"Client": "control.client", "Cluster": "ctl.lab.cluster"}
-__all__ = ["Client", "Cluster"]
+_LAZY_MODULES = {
+    "Client": "control.client",
+    "Cluster": "ctl.lab.cluster",
+    "CtlError": "ctl.lib.errors",
+    "Namespace": "ctl.testkit.namespace",
+    "TemporaryCluster": "ctl.testkit.cluster",
+}
+__all__ = ["Client", "Cluster", "CtlError", "Namespace", "TemporaryCluster"]
 
 
 def __getattr__(name: str) -> "Any":

@@ -9,6 +9,7 @@ from control.client import Client, Informer
 from control.client.events import EventRecorder
 from control.client.flags import add_client_flags, client_of
 from control.hollow.node import HollowNode, HollowReporter, ReportPacing
+from control.hollow.provisioner import HollowProvisioner
 from control.hollow.runtime import HollowRuntime, addresses_in
 from control.kubelet.decisions.cri_config import Node
 from control.kubelet.node.machine import Machine
@@ -36,6 +37,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help=f"number of nodes, at most {NODES_MAX}; they are named hollow-1, hollow-2 and so on",
     )
     add("--lease-seconds", type=float, default=20.0, help="how often each node renews its lease")
+    add("--no-taint", action="store_true", help="admit all pods, not only those that tolerate hollow nodes")
     add("--listen", default="127.0.0.1:10260", help="address of the gRPC health service (plaintext)")
 
 
@@ -44,10 +46,10 @@ async def serve(args: argparse.Namespace) -> None:
     if not 1 <= args.nodes <= NODES_MAX:
         raise SystemExit(f"error: --nodes {args.nodes} is out of range: 1 to {NODES_MAX}")
     async with client_of(args, "kubelet") as client, running(new_server(), listen=[], insecure=[args.listen]):
-        await simulate(client, args.nodes, args.lease_seconds)
+        await simulate(client, args.nodes, args.lease_seconds, is_tainted=not args.no_taint)
 
 
-async def simulate(client: Client, number: int, lease_s: float) -> None:
+async def simulate(client: Client, number: int, lease_s: float, is_tainted: bool = True) -> None:
     """Run ``number`` nodes until cancelled."""
     recorder = EventRecorder(client, "kubelet")
     known: Informer[core.Node] = Informer(client, core.Node, label_selector=HOLLOW)
@@ -59,7 +61,7 @@ async def simulate(client: Client, number: int, lease_s: float) -> None:
             runtime = HollowRuntime(
                 addresses_in(FIRST_ADDRESS + index * ADDRESSES_PER_NODE + 1, ADDRESSES_PER_NODE - 2)
             )
-            identity = _identity(index)
+            identity = _identity(index, is_tainted)
             services = _services(client, runtime, recorder, identity.name)
             reporter = HollowReporter(services, identity, _machine(identity.name), known, pacing)
             nodes[identity.name] = HollowNode(services, runtime, reporter, tasks.create_task)
@@ -85,12 +87,13 @@ async def simulate(client: Client, number: int, lease_s: float) -> None:
             tasks.create_task(node.reporter.run(), name="node")
         pods.add_handler(pod_changed)
         tasks.create_task(pods.run(), name="informer-pods")
+        tasks.create_task(HollowProvisioner(client, recorder, nodes).run(), name="provisioner")
 
 
-def _identity(index: int) -> Identity:
+def _identity(index: int, is_tainted: bool) -> Identity:
     cidr = f"{next(addresses_in(FIRST_ADDRESS + index * ADDRESSES_PER_NODE, 1))}/{33 - ADDRESSES_PER_NODE.bit_length()}"
-    taint = core.Taint(key=HOLLOW, value="true", effect="NoSchedule")
-    return Identity(f"hollow-{index + 1}", "", 0, labels=((HOLLOW, "true"),), pod_cidr=cidr, taints=(taint,))
+    taints = (core.Taint(key=HOLLOW, value="true", effect="NoSchedule"),) if is_tainted else ()
+    return Identity(f"hollow-{index + 1}", "", 0, labels=((HOLLOW, "true"),), pod_cidr=cidr, taints=taints)
 
 
 def _machine(name: str) -> Machine:

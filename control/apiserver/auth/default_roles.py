@@ -155,6 +155,9 @@ ROLES: dict[str, tuple[rbac.PolicyRule, ...]] = {
         rule("create update patch", "", "nodes nodes/status pods/status"),
         rule("get create update", "coordination.k8s.io", "leases"),
         rule("get", "node.k8s.io", "runtimeclasses"),
+        rule("list watch", "", "persistentvolumeclaims"),
+        rule("list watch create delete", "", "persistentvolumes"),
+        rule("get", "storage.k8s.io", "storageclasses"),
     ),
 }
 

@@ -28,7 +28,7 @@ class Provisioner:
     def __init__(self, client: Client, recorder: EventRecorder, node: str, root: Path) -> None:
         self.client, self.recorder, self.node, self.root = client, recorder, node, root
         self.queue = WorkQueue()
-        selector = f"{claims.NODE_FIELD}={node}"
+        selector = f"{claims.NODE_FIELD}={node}" if node else ""
         self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=selector)
         self.volumes = Informer(client, core.PersistentVolume, field_selector=selector)
         self.claims.add_handler(self._claim_changed)
@@ -44,12 +44,15 @@ class Provisioner:
             while True:
                 await self._next()
 
+    def _serves(self, node: str) -> bool:
+        return node == self.node
+
     def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:
         if new is not None and self._needs_volume(new):
             self.queue.add(f"make {meta.key(new)}")
 
     def _needs_volume(self, claim: core.PersistentVolumeClaim) -> bool:
-        return claims.selected_node(claim) == self.node and not claim.spec.volumeName and not meta.is_deleting(claim)
+        return self._serves(claims.selected_node(claim)) and not claim.spec.volumeName and not meta.is_deleting(claim)
 
     def _volume_changed(self, old: core.PersistentVolume | None, new: core.PersistentVolume | None) -> None:
         if new is not None and self._is_reclaimable(new):
@@ -58,7 +61,7 @@ class Provisioner:
     def _is_reclaimable(self, volume: core.PersistentVolume) -> bool:
         is_local = volume.spec.persistentVolumeSource.local.path == str(self.root / volume.metadata.name)
         released = volume.status.phase == "Released" and volume.spec.persistentVolumeReclaimPolicy == "Delete"
-        return is_local and released and claims.node_of(volume) == self.node
+        return is_local and released and self._serves(claims.node_of(volume))
 
     async def _next(self) -> None:
         key = await self.queue.get()
@@ -82,17 +85,24 @@ class Provisioner:
             return
         if storage_class.provisioner != claims.NODE_DISK:
             return
-        volume = volume_for(claim, storage_class, self.node, self.root)
-        path = Path(volume.spec.persistentVolumeSource.local.path)
-        if claims.has_data_source(claim):
-            await self._clone(claim, path)
-        else:
-            await asyncio.to_thread(_create_directory, path)
+        volume = volume_for(claim, storage_class, claims.selected_node(claim), self.root)
+        await self._create_storage(claim, Path(volume.spec.persistentVolumeSource.local.path))
         try:
             await self.client.create(volume)
         except errors.AlreadyExists:
             return
         self.recorder.normal(claim, "ProvisioningSucceeded", f"Successfully provisioned volume {volume.metadata.name}")
+
+    async def _create_storage(self, claim: core.PersistentVolumeClaim, path: Path) -> None:
+        if claims.has_data_source(claim):
+            await self._clone(claim, path)
+        else:
+            await asyncio.to_thread(_create_directory, path)
+
+    async def _remove_storage(self, path: Path) -> None:
+        await asyncio.to_thread(remove_tree, path)
+        with suppress(FileNotFoundError):
+            await asyncio.to_thread(sync_directory, self.root)
 
     async def _clone(self, claim: core.PersistentVolumeClaim, path: Path) -> None:
         """Copy the claim's data source to ``path``. Raises DataSourceError and OSError, after recording an event."""
@@ -108,9 +118,7 @@ class Provisioner:
         volume = self.volumes.get(name)
         if volume is None or not self._is_reclaimable(volume):
             return
-        await asyncio.to_thread(remove_tree, self.root / name)
-        with suppress(FileNotFoundError):
-            await asyncio.to_thread(sync_directory, self.root)
+        await self._remove_storage(self.root / name)
         try:
             await self.client.delete(core.PersistentVolume, name)
         except errors.NotFound:

@@ -66,7 +66,7 @@ async def port_forward(context: Context, client: Client, name: str, ports: Seque
 
 async def _listen(client: Client, name: str, namespace: str, address: str, local: int, port: int, target: int) -> None:
     try:
-        server = await asyncio.start_server(partial(_serve, client, name, namespace, port), address, local)
+        server = await asyncio.start_server(partial(serve_connection, client, name, namespace, port), address, local)
     except OSError as err:
         raise CtlError(f"unable to listen on port {local}: {err.strerror}") from err
     async with server:
@@ -75,7 +75,7 @@ async def _listen(client: Client, name: str, namespace: str, address: str, local
         await server.serve_forever()
 
 
-async def _serve(
+async def serve_connection(
     client: Client,
     name: str,
     namespace: str,

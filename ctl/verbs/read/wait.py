@@ -17,6 +17,7 @@ from ctl.client.objects.targets import Target, find_targets, selection
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
+from ctl.verbs.read.readiness import wait_until_ready
 
 FOREVER_S = 7 * 24 * 3600.0
 
@@ -39,7 +40,8 @@ def parse_goal(text: str) -> Goal:
         path, value = match[1], match[2]
         return lambda obj: obj is not None and _field(obj, path, value)
     raise CtlError(
-        f'unrecognized condition: "{text}"; use condition=NAME[=VALUE], jsonpath={{PATH}}[=VALUE], create or delete'
+        f'unrecognized condition: "{text}"; '
+        f"use condition=NAME[=VALUE], jsonpath={{PATH}}[=VALUE], ready, create or delete"
     )
 
 
@@ -68,7 +70,7 @@ def _field(obj: Any, path: str, value: str | None) -> bool:
     "goal_text",
     required=True,
     metavar="GOAL",
-    help="Condition to wait for: delete, create, condition=NAME, jsonpath=...",
+    help="Condition to wait for: ready, delete, create, condition=NAME, jsonpath=...",
 )
 @cli.option(
     "--timeout",
@@ -84,11 +86,17 @@ async def wait(
 
     GOAL is condition=NAME[=VALUE], jsonpath={PATH}[=VALUE], create or delete, as in 'ctl wait rc/x
     --for=jsonpath={.status.readyReplicas}=3'. If an object does not exist yet, the command waits for it.
+
+    GOAL ready waits for rollouts, Jobs, pods and the Ready condition of other kinds: 'ctl wait -f k8s/ --for=ready'.
+    It fails early if a pod cannot start or keeps crashing.
     """
-    goal, seconds = parse_goal(goal_text), parse_duration(timeout)
+    goal, seconds = None if goal_text == "ready" else parse_goal(goal_text), parse_duration(timeout)
     targets = await find_targets(context, client, words, **which)
     if not targets:
         raise CtlError("no matching resources found")
+    if goal is None:
+        await wait_until_ready(client, targets, FOREVER_S if seconds < 0 else seconds)
+        return cli.echo("\n".join(f"{format_name(target.kind, target.name)} condition met" for target in targets))
     async with asyncio.TaskGroup() as tasks:
         for target in targets:
             tasks.create_task(_wait(client, target, goal, FOREVER_S if seconds < 0 else seconds))

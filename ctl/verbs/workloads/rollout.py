@@ -22,10 +22,9 @@ from ctl.lib.parsing.durations import parse_duration
 from ctl.lib.printing import tabwriter
 from ctl.verbs.common.bulk_write import write_each
 from ctl.verbs.common.pods import selector_text
-from ctl.verbs.workloads.rollout_status import progress
+from ctl.verbs.common.rollout_status import REVISION, progress
 from protos.k8s import core_v1_pb2 as core
 
-REVISION = "deployment.kubernetes.io/revision"
 CHANGE_CAUSE = "kubernetes.io/change-cause"
 RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
 PRESERVED_ANNOTATIONS = (

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from ctl.lib.errors import CtlError
+from ctl.verbs.common.rollout_status import progress
 from ctl.verbs.workloads.rollout import REVISION, annotations_with, revision_of, template_in
-from ctl.verbs.workloads.rollout_status import progress
 
 
 @pytest.fixture

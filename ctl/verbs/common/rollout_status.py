@@ -5,6 +5,8 @@ from typing import Any
 
 from ctl.lib.errors import CtlError
 
+REVISION = "deployment.kubernetes.io/revision"
+
 
 def progress(obj: Any) -> tuple[str, bool]:
     """A message about what remains to be done, and whether the rollout is complete. Raises CtlError if it cannot

@@ -1,0 +1,26 @@
+"""Provisions the volumes of all hollow nodes, so that pods with claims start there."""
+
+from collections.abc import Container
+from pathlib import Path
+
+from control.client import Client
+from control.client.events import EventRecorder
+from control.kubelet.storage.provisioner import Provisioner
+from protos.k8s import core_v1_pb2 as core
+
+
+class HollowProvisioner(Provisioner):
+    """The kubelet's provisioner for several nodes. Its volumes have no directories."""
+
+    def __init__(self, client: Client, recorder: EventRecorder, nodes: Container[str]) -> None:
+        super().__init__(client, recorder, "", Path("/hollow"))
+        self._nodes = nodes
+
+    def _serves(self, node: str) -> bool:
+        return node in self._nodes
+
+    async def _create_storage(self, claim: core.PersistentVolumeClaim, path: Path) -> None:
+        """There is nothing to create."""
+
+    async def _remove_storage(self, path: Path) -> None:
+        """There is nothing to remove."""

@@ -1,0 +1,1 @@
+"""The test kit: temporary clusters and namespaces for tests, from pytest, Python and the command line."""

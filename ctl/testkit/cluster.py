@@ -1,0 +1,192 @@
+"""``knarr.TemporaryCluster``: a cluster for tests, which is removed even if the program is killed."""
+
+import fcntl
+import json
+import os
+import re
+import signal
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from pathlib import Path
+from typing import Self
+
+from ctl.client.context import RUNTIME_CHOICES
+from ctl.lib import defaults
+from ctl.lib.errors import CtlError
+from ctl.local.state.layout import Layout
+from ctl.testkit.keeper import READY, STATE
+from ctl.testkit.namespace import Namespace
+from ctl.testkit.rest import RestClient
+
+TEMP_PATH_MAX = 24
+"""The length of the longest temporary directory that leaves room for the paths of sockets."""
+WITHOUT_CONTAINERS = (
+    "note: a cluster without containers runs anywhere: 'pytest --knarr-no-containers', "
+    "'ctl test-cluster --no-containers' or TemporaryCluster(containers=False)"
+)
+OVERRIDING_VARIABLES = ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", *RUNTIME_CHOICES)
+DOCKER_VARIABLES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
+
+
+class TemporaryCluster:
+    """A cluster for tests. Use it as a context manager, or call :meth:`start` and :meth:`close`.
+
+    It has its own directory, ports and networks, and changes neither your cluster nor your kubeconfig. It starts with
+    your images and your build cache; what it builds, pulls or removes stays its own. If the program is killed, the
+    cluster is removed all the same.
+
+    Args:
+        nodes: the number of nodes.
+        containers: whether pods run containers. If False, the nodes are hollow: pods become ready, but nothing runs.
+            Such a cluster needs no privileges and no kernel namespaces.
+
+    Example::
+
+        with TemporaryCluster(containers=False) as cluster, cluster.namespace() as namespace:
+            namespace.apply("k8s/")
+    """
+
+    def __init__(self, nodes: int = 1, containers: bool = True) -> None:
+        if nodes < 1:
+            raise CtlError(f"a cluster needs at least one node, not {nodes}")
+        self.nodes, self.containers = nodes, containers
+        self.share(os.urandom(6).hex(), os.getpid())
+        self.namespaces: list[Namespace] = []
+        """The namespaces whose :meth:`namespace` block is active."""
+
+    def share(self, key: str, owner: int) -> None:
+        """Use the same cluster as other processes that call this with the same arguments, before :meth:`start`.
+
+        Args:
+            key: a random word of at most 12 characters.
+            owner: the ID of the process that calls :meth:`close`. The cluster is also removed when it exits.
+        """
+        parent = tempfile.gettempdir()
+        if len(parent) > TEMP_PATH_MAX and os.access("/tmp", os.W_OK):
+            parent = "/tmp"
+        self._directory, self._owner = Path(parent, f"knarr-test-{key}"), owner
+
+    def __enter__(self) -> Self:
+        try:
+            self.start()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def start(self) -> None:
+        """Start the cluster unless it runs, and wait until it is ready. Raises CtlError."""
+        self._directory.mkdir(mode=0o711, exist_ok=True)
+        status_file = self._directory / "status"
+        with status_file.open("ab") as status:
+            fcntl.flock(status, fcntl.LOCK_EX)
+            if not self._pid_file.exists():
+                self._start_keeper(status.fileno())
+        with status_file.open() as result:
+            fcntl.flock(result, fcntl.LOCK_SH)
+            text = result.read() or self._keeper_log.read_text()
+        if text != READY:
+            hint = f"\n{WITHOUT_CONTAINERS}" if self.containers else ""
+            raise CtlError(f"the test cluster did not start: {text}{hint}")
+
+    def _start_keeper(self, status: int) -> None:
+        """Start the keeper, which inherits the locks on its output files."""
+        images = Path(os.environ.get("KNARR_STATE_DIR") or defaults.STATE_DIR).absolute()
+        options = {"owner": self._owner, "nodes": self.nodes, "containers": self.containers, "images": str(images)}
+        argv = [sys.executable, "-P", "-m", "ctl.testkit.keeper", str(self._directory), json.dumps(options)]
+        with self._keeper_log.open("ab") as log:
+            fcntl.flock(log, fcntl.LOCK_EX)
+            streams = [
+                (os.POSIX_SPAWN_DUP2, status, 1),
+                (os.POSIX_SPAWN_DUP2, log.fileno(), 2),
+                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            ]
+            pid = os.posix_spawn(
+                argv[0], argv, os.environ, file_actions=streams, setsid=True, setsigmask=[signal.SIGTERM]
+            )
+        self._pid_file.write_text(str(pid))
+
+    def close(self) -> None:
+        """Remove the cluster and its files, if it was started. Raises CtlError if something remains."""
+        try:
+            pid, log = int(self._pid_file.read_text()), self._keeper_log.open()
+        except FileNotFoundError:
+            return
+        with log:
+            try:
+                fcntl.flock(log, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:  # the keeper runs, so the pid is still its own
+                os.kill(pid, signal.SIGTERM)
+                fcntl.flock(log, fcntl.LOCK_SH)
+            with suppress(ChildProcessError):  # another process has started it
+                os.waitpid(pid, 0)
+            problem = log.read().strip()
+        if self._directory.exists():
+            remedy = f"ctl --state-dir {self.state_dir} down --purge"
+            raise CtlError(f"the test cluster was not removed completely; run '{remedy}'\n{problem}".rstrip())
+
+    @property
+    def _pid_file(self) -> Path:
+        return self._directory / "keeper.pid"
+
+    @property
+    def _keeper_log(self) -> Path:
+        return self._directory / "keeper.log"
+
+    @cached_property
+    def _api(self) -> RestClient:
+        return RestClient(Layout(self.state_dir))
+
+    @property
+    def state_dir(self) -> Path:
+        """The state directory, for ``ctl --state-dir``. The logs of the components are in its ``logs``."""
+        return self._directory / STATE
+
+    @property
+    def kubeconfig(self) -> Path:
+        """The administrator's kubeconfig file, with the namespace ``default``."""
+        return Layout(self.state_dir).kubeconfig
+
+    @property
+    def env(self) -> dict[str, str | None]:
+        """The environment variables that point clients to this cluster. Those that must be unset are None."""
+        variables: dict[str, str | None] = dict.fromkeys(OVERRIDING_VARIABLES)
+        variables |= {"KUBECONFIG": str(self.kubeconfig), "KNARR_STATE_DIR": str(self.state_dir)}
+        variables |= {"KNARR_KUBECONFIG": "no", "USE_EXISTING_CLUSTER": "true"}  # the latter is envtest's
+        if self.containers:
+            variables |= dict.fromkeys(DOCKER_VARIABLES)
+            variables["DOCKER_HOST"] = f"unix://{Layout(self.state_dir).engine_socket}"
+            variables["TESTCONTAINERS_RYUK_DISABLED"] = "true"  # the containers are removed with the cluster
+            variables["TESTCONTAINERS_HOST_OVERRIDE"] = "127.0.0.1"  # in a container, it would use a gateway
+            variables["TESTCONTAINERS_CONNECTION_MODE"] = "docker_host"
+        return variables
+
+    @contextmanager
+    def namespace(self, prefix: str = "test") -> Iterator[Namespace]:
+        """Create a namespace for a ``with`` block, and delete it afterwards. Its name is ``prefix`` with a suffix."""
+        name = f"{re.sub('[^a-z0-9]+', '-', prefix.lower())[:40].strip('-') or 'test'}-{os.urandom(4).hex()}"
+        self._api.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+        namespace = Namespace(self, name)
+        self.namespaces.append(namespace)
+        try:
+            yield namespace
+        finally:
+            self.namespaces.remove(namespace)
+            namespace.close()
+            self._delete_namespace(name)
+
+    def _delete_namespace(self, name: str) -> None:
+        """Release host names and ports for the next test at once. Finalizers may delay the rest."""
+        if self._api.request("GET", f"/api/v1/namespaces/{name}") is None:
+            return
+        with suppress(CtlError):  # a test's webhook may deny this; the objects are then removed with the cluster
+            self._api.request("DELETE", f"/api/v1/namespaces/{name}")
+            self._api.request("DELETE", f"/apis/networking.k8s.io/v1/namespaces/{name}/ingresses")
+            self._api.request("DELETE", f"/api/v1/namespaces/{name}/services")
+            self._api.request("DELETE", f"/api/v1/namespaces/{name}/pods?gracePeriodSeconds=1")

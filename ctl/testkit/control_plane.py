@@ -1,0 +1,147 @@
+"""A cluster without containers: three ordinary processes on loopback ports, which need no privileges.
+
+They are the store, the API server, and one process for the scheduler, the controllers and the hollow nodes. All start
+at once, because most of their start time is spent on imports.
+"""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+
+from cri_runtime.linux.process import prctl
+from ctl.lib.errors import CtlError
+from ctl.local.state.layout import PEER, STORE_CLIENT, Layout
+from ctl.local.state.pki import ensure_key, ensure_pki, write_private
+from ctl.local.state.settings import Settings
+from knarr.linux.constants import PR_SET_PDEATHSIG
+
+LOOPBACK = "127.0.0.1"
+POLL_S = 0.02
+START_TIMEOUT_S = 300.0
+
+Children = dict[str, "subprocess.Popen[bytes]"]
+
+
+@contextmanager
+def control_plane(layout: Layout, nodes: int, is_cancelled: Callable[[], bool]) -> Iterator[None]:
+    """Run the cluster during the block, which starts when all nodes are ready. Raises CtlError, OSError."""
+    layout.logs.mkdir(parents=True)
+    ensure_pki(layout.pki, Settings("control-plane", LOOPBACK, hollow=nodes))
+    ensure_key(layout.signing_key)
+    with ExitStack() as stack:
+        store, peer, grpc, rest = (stack.enter_context(_reserve_address()) for _ in range(4))
+        commands = {
+            "apiserver": _apiserver(layout, store, grpc, rest),
+            "store": _store(layout, store, peer),
+            "controllers": _controllers(layout, grpc, nodes),
+        }
+        children = {name: stack.enter_context(_run(layout, name, argv)) for name, argv in commands.items()}
+        _write_configs(layout, grpc, rest)
+        _wait_until_ready(layout, children, nodes, is_cancelled)
+        yield
+
+
+@contextmanager
+def _reserve_address() -> Iterator[str]:
+    """A free port. The kernel assigns a bound port to no other socket, but lets a server listen on it."""
+    with socket.socket() as reservation:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reservation.bind((LOOPBACK, 0))
+        yield f"{LOOPBACK}:{reservation.getsockname()[1]}"
+
+
+def _store(layout: Layout, address: str, peer: str) -> list[str]:
+    tls = layout.tls(PEER)
+    argv = ["raftstore", f"--data-dir={layout.state_dir / 'store'}", "--client-cert-auth"]
+    argv += [f"--listen-client-urls=https://{address}", f"--listen-peer-urls=https://{peer}"]
+    for prefix in ("--", "--peer-"):
+        argv += [f"{prefix}cert-file={tls.cert}", f"{prefix}key-file={tls.key}", f"{prefix}trusted-ca-file={tls.ca}"]
+    return argv
+
+
+def _apiserver(layout: Layout, store: str, grpc: str, rest: str) -> list[str]:
+    server, client = layout.tls("apiserver"), layout.tls(STORE_CLIENT)
+    return [
+        *("control", "apiserver", f"--listen={grpc}", f"--rest-listen={rest}", f"--store-endpoints=https://{store}"),
+        *(f"--store-cafile={client.ca}", f"--store-certfile={client.cert}", f"--store-keyfile={client.key}"),
+        *(f"--tls-cert-file={server.cert}", f"--tls-private-key-file={server.key}", f"--client-ca-file={server.ca}"),
+        f"--service-account-signing-key-file={layout.signing_key}",
+    ]
+
+
+def _controllers(layout: Layout, server: str, nodes: int) -> list[str]:
+    def component(name: str) -> list[str]:
+        tls = layout.tls(name)
+        files = [f"--client-certificate={tls.cert}", f"--client-key={tls.key}", f"--certificate-authority={tls.ca}"]
+        return [name, f"--server={server}", f"--listen={LOOPBACK}:0", *files]
+
+    ca = layout.tls("ca")
+    return [
+        *("control", *component("hollow"), f"--nodes={nodes}", "--no-taint", "+", *component("scheduler"), "+"),
+        *(*component("controllers"), f"--cluster-signing-cert-file={ca.cert}", f"--cluster-signing-key-file={ca.key}"),
+    ]
+
+
+@contextmanager
+def _run(layout: Layout, name: str, argv: list[str]) -> Iterator["subprocess.Popen[bytes]"]:
+    """Run a module during the block. It is killed afterwards, since its data is discarded, or with this process."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
+    with layout.log(name).open("ab") as log:
+        child = subprocess.Popen(
+            [sys.executable, "-P", "-m", *argv],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            env=environment | {"GRPC_ENABLE_FORK_SUPPORT": "0"},
+            preexec_fn=lambda: prctl(PR_SET_PDEATHSIG, signal.SIGKILL),
+        )
+    try:
+        yield child
+    finally:
+        child.kill()
+        child.wait()
+
+
+def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
+    from control.client.kubeconfig import extension  # imported while the components start
+    from ctl.client.config import render_config
+
+    tls = layout.admin_tls()
+    for path, server, marks in (
+        (layout.config, grpc, []),
+        (layout.kubeconfig, f"https://{rest}", extension(grpc, layout.state_dir)),
+    ):
+        config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
+        write_private(path, json.dumps(config, indent=2).encode(), durable=False)
+
+
+def _wait_until_ready(layout: Layout, children: Children, nodes: int, is_cancelled: Callable[[], bool]) -> None:
+    from ctl.testkit.rest import RestClient
+
+    api, deadline = RestClient(layout), time.monotonic() + START_TIMEOUT_S
+    while not is_cancelled():
+        with suppress(CtlError):
+            if sum(map(_is_ready, api.request("GET", "/api/v1/nodes")["items"])) == nodes:
+                return
+        for name, child in children.items():
+            if child.poll() is not None:
+                raise CtlError(f"{name} exited with code {child.returncode}:\n{_log_tail(layout, name)}")
+        if time.monotonic() > deadline:
+            raise CtlError(f"the cluster is not ready after {START_TIMEOUT_S:g}s:\n{_log_tail(layout, 'apiserver')}")
+        time.sleep(POLL_S)
+
+
+def _is_ready(node: dict) -> bool:
+    return any(item["type"] == "Ready" and item["status"] == "True" for item in node["status"].get("conditions", ()))
+
+
+def _log_tail(layout: Layout, name: str) -> str:
+    from ctl.local.host.processes import log_tail
+
+    return "\n".join(log_tail(layout.log(name)))

@@ -1,0 +1,332 @@
+"""``knarr.Namespace``: what a test does in its namespace. This is the value of the pytest fixture ``knarr``.
+
+The methods run ``ctl`` in a child process. So they behave like its commands, work in async tests too, and load nothing
+into the test's process that could conflict with the packages of the project under test.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from functools import cached_property
+from itertools import groupby
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
+
+from ctl.lib.errors import CtlError, explain
+from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+from ctl.testkit import report
+from ctl.testkit.environment import apply_variables
+
+if TYPE_CHECKING:
+    from control.client import Client
+
+Manifest = str | os.PathLike[str] | Mapping[str, Any]
+POLL_S = 0.1
+
+
+class _Cluster(Protocol):
+    """What a namespace needs of its ``TemporaryCluster``."""
+
+    containers: bool
+
+    @property
+    def kubeconfig(self) -> Path: ...
+
+    @property
+    def env(self) -> dict[str, str | None]: ...
+
+
+class Namespace:
+    """A namespace of a :class:`TemporaryCluster`, with the helpers of a test.
+
+    A ``target`` is an object as kubectl names it, such as ``"deployment/shop"``. Every method raises
+    ``knarr.CtlError`` if it fails, with the cause.
+    """
+
+    def __init__(self, cluster: _Cluster, name: str) -> None:
+        self._cluster = cluster
+        self.namespace = name
+        """The name of the namespace."""
+        self.timeout = 120.0
+        """How many seconds the methods wait by default."""
+        self._others: dict[str, Namespace] = {}
+        self._cleanup = ExitStack()
+
+    def __repr__(self) -> str:
+        return f"<Namespace {self.namespace}>"
+
+    def close(self) -> None:
+        """Stop forwarding the ports of :meth:`url`. This is done for you when the namespace is deleted."""
+        self._cleanup.close()
+
+    def in_namespace(self, name: str) -> "Namespace":
+        """The same helpers for another namespace, such as one that a manifest names. It is not created or deleted."""
+        if name != self.namespace and name not in self._others:
+            self._others[name] = other = Namespace(self._cluster, name)
+            self._cleanup.callback(other.close)
+        return self._others.get(name, self)
+
+    # -- deploying -------------------------------------------------------------------------------------------------
+
+    def build(
+        self,
+        tag: str,
+        context: str | os.PathLike[str] = ".",
+        *,
+        dockerfile: str | os.PathLike[str] | None = None,
+        target: str = "",
+        build_args: Mapping[str, str] | None = None,
+    ) -> None:
+        """Build an image for all nodes. Without containers this does nothing: hollow nodes have every image.
+
+        Args:
+            tag: the image's name. Avoid the tag ``latest``, which pods pull from a registry by default.
+            context: the directory of the build.
+            dockerfile: another file than the context's ``Dockerfile``.
+            target: the stage to build.
+            build_args: the values of ``ARG`` instructions.
+        """
+        if not self._cluster.containers:
+            return
+        flags = [f"--build-arg={name}={value}" for name, value in (build_args or {}).items()]
+        flags += _flags(file=dockerfile and os.fspath(dockerfile), target=target)
+        self.ctl("image", "build", f"--tag={tag}", *flags, os.fspath(context))
+
+    def apply(
+        self, *manifests: Manifest | Iterable[Manifest], wait: bool = True, timeout: float | None = None
+    ) -> list[dict[str, Any]]:
+        """Create or update objects, and wait until they are ready, as ``ctl wait --for=ready`` does.
+
+        The wait fails early if a pod cannot start or keeps crashing. Cluster-scoped objects, and objects that name
+        another namespace, stay until the cluster is removed.
+
+        Args:
+            manifests: files, directories, directories with a kustomization, objects as dicts, or lists of these.
+            wait: False returns as soon as the objects are stored.
+            timeout: how many seconds to wait.
+
+        Returns:
+            The objects as they were stored.
+        """
+        __tracebackhide__ = True
+        objects: list[dict[str, Any]] = []
+        for flags, stdin in _inputs(manifests):
+            result = json.loads(self.ctl("apply", *flags, "--output=json", stdin=stdin))
+            objects += result["items"] if result["kind"] == "List" else [result]
+        if not objects:
+            raise CtlError("there is nothing to apply: specify a path or a dict")
+        for obj in objects:
+            self.in_namespace(obj["metadata"].get("namespace") or self.namespace)
+        if wait:
+            self._wait(["--filename=-", "--for=ready"], timeout, _to_stream(map(_reference, objects)))
+        return objects
+
+    def delete(self, target: str, *, wait: bool = True, timeout: float | None = None) -> None:
+        """Delete an object, and by default wait until it is gone."""
+        __tracebackhide__ = True
+        self.ctl("delete", target, "--wait=false")
+        if wait:
+            self._wait([target, "--for=delete"], timeout)
+
+    # -- observing -------------------------------------------------------------------------------------------------
+
+    def get(self, target: str, *, selector: str = "") -> Any:
+        """Return an object as a dict. For a type, such as ``"pods"``, return a list, filtered by a label selector."""
+        __tracebackhide__ = True
+        result = json.loads(self.ctl("get", target, *_flags(selector=selector), "--output=json"))
+        return result if "/" in target else result["items"]
+
+    def wait(self, target: str, until: str | Callable[[Any], object] = "ready", *, timeout: float | None = None) -> Any:
+        """Wait for an object, which need not exist yet, and return it; None after ``"delete"``.
+
+        Args:
+            target: the object. With a function, it may also be a type, as in :meth:`get`.
+            until: ``"ready"``, ``"create"``, ``"delete"``, ``"condition=NAME"``, ``"jsonpath={PATH}=VALUE"``, or a
+                function that gets the object and returns whether the wait is over. A KeyError in it counts as False,
+                so it may read a status that is not set yet.
+            timeout: how many seconds to wait.
+        """
+        __tracebackhide__ = True
+        if isinstance(until, str):
+            self._wait([target, f"--for={until}"], timeout)
+            return None if until == "delete" else self.get(target)
+        seconds = self._seconds(timeout)
+        deadline = time.monotonic() + seconds
+        if "/" in target:
+            self._wait([target, "--for=create"], timeout)
+        while True:
+            obj, missing = self.get(target), ""
+            try:
+                if until(obj):
+                    return obj
+            except KeyError as err:
+                missing = f" (KeyError: {err})"
+            if time.monotonic() >= deadline:
+                state = [item.get("status") for item in obj] if isinstance(obj, list) else obj.get("status")
+                raise CtlError(f"timed out after {seconds:g}s waiting for {target}{missing}; its status: {state}")
+            time.sleep(POLL_S)
+
+    def _wait(self, words: Sequence[str], timeout: float | None, stdin: str | None = None) -> None:
+        __tracebackhide__ = True
+        result = self.run("wait", *words, f"--timeout={self._seconds(timeout):f}s", stdin=stdin)
+        if result.returncode:
+            raise CtlError(result.stderr.strip().removeprefix("error: "))
+
+    def _seconds(self, timeout: float | None) -> float:
+        return self.timeout if timeout is None else timeout
+
+    def url(self, target: str, port: int | str | None = None, *, timeout: float | None = None) -> str:
+        """Return a URL that works from this process, as soon as the pods behind it accept connections.
+
+        For an Ingress or a route with a host name, send that name in the ``Host`` header. For a pod or a workload, and
+        for a Service that this process cannot reach, a local port is forwarded to one pod until the test ends.
+
+        Args:
+            target: a Service, an Ingress, a Gateway, a route, a pod or a workload.
+            port: the number or name of a port of the Service or the pod; by default the first.
+            timeout: how many seconds to wait.
+        """
+        __tracebackhide__ = True
+        self._require_containers("a URL")
+        argv = [sys.executable, "-P", "-m", "ctl.testkit.url", str(self.kubeconfig), target, str(port or "")]
+        with tempfile.TemporaryFile("w+", errors="replace") as errors:
+            child = subprocess.Popen(
+                [*argv, str(self._seconds(timeout))],
+                stdin=subprocess.PIPE,  # the child exits when this is closed
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                env=self._environment(),
+                text=True,
+            )
+            self._cleanup.enter_context(child)
+            self._cleanup.callback(child.kill)
+            assert child.stdout is not None
+            if url := child.stdout.readline().strip():
+                return str(url)
+            child.wait()
+            errors.seek(0)
+            raise CtlError(errors.read().strip().removeprefix("error: "))
+
+    def logs(self, target: str, *, container: str = "", previous: bool = False, tail: int | None = None) -> str:
+        """Return the log of a pod, or of one pod of a workload or Service.
+
+        Args:
+            target: the pod, workload or Service.
+            container: another container than the pod's default one.
+            previous: return the log of the container's previous run.
+            tail: return only this many of the last lines.
+        """
+        __tracebackhide__ = True
+        self._require_containers("logs")
+        return self.ctl("logs", target, *_flags(container=container, tail=tail), *["--previous"] * previous)
+
+    def exec(self, target: str, *command: str, container: str = "", stdin: str | None = None) -> str:
+        """Run a command in a pod, or in one pod of a workload, and return its standard output.
+
+        It is an error if the command fails. To get its exit code instead, use ``run("exec", target, "--", ...)``.
+        """
+        __tracebackhide__ = True
+        self._require_containers("exec")
+        flags = _flags(container=container) + ["--stdin"] * (stdin is not None)
+        return self.ctl("exec", target, *flags, "--", *command, stdin=stdin)
+
+    def _require_containers(self, what: str) -> None:
+        __tracebackhide__ = True
+        if not self._cluster.containers:
+            raise CtlError(f"this cluster runs no containers, so it cannot provide {what}: use one with containers")
+
+    def diagnose(self) -> str:
+        """Return what a failed test's report shows: ``ctl why``, the events, and the last log lines of the pods."""
+        return "\n\n".join(
+            report.diagnose(item.run, item.namespace, self._cluster.containers)
+            for item in (self, *self._others.values())
+        )
+
+    # -- other clients ---------------------------------------------------------------------------------------------
+
+    def run(self, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
+        """Run ``ctl words...`` in this namespace and return the finished process, also if it failed."""
+        return subprocess.run(
+            [sys.executable, "-P", "-m", "ctl", f"--config={self.kubeconfig}", *words],
+            env=self._environment(),
+            input=stdin or "",
+            capture_output=True,
+            encoding="utf-8",
+            errors="replace",
+        )
+
+    def ctl(self, *words: str, stdin: str | None = None) -> str:
+        """Run ``ctl words...`` in this namespace and return its standard output. It is an error if it fails."""
+        __tracebackhide__ = True
+        result = self.run(*words, stdin=stdin)
+        if result.returncode:
+            output = f"{result.stdout}{result.stderr}".rstrip()
+            raise CtlError(f"ctl {' '.join(words)}: exit code {result.returncode}\n{output}")
+        return result.stdout
+
+    def client(self) -> "Client":
+        """Return an asyncio client of the API, with the administrator's permissions. Use it with ``async with``."""
+        try:
+            from control.client import Client
+        except ImportError as err:
+            raise CtlError((explain(err) or str(err)).removeprefix("error: ")) from err
+        return Client.from_config(self.kubeconfig)
+
+    @cached_property
+    def kubeconfig(self) -> Path:
+        """A kubeconfig file whose current context has this namespace."""
+        config = json.loads(self._cluster.kubeconfig.read_text())
+        config["contexts"][0]["context"]["namespace"] = self.namespace
+        descriptor, path = tempfile.mkstemp(prefix="kubeconfig-", dir=self._cluster.kubeconfig.parent.parent)
+        with os.fdopen(descriptor, "w") as file:
+            json.dump(config, file)
+        return Path(path)
+
+    @property
+    def env(self) -> dict[str, str | None]:
+        """The environment variables that point clients to this namespace. Those that must be unset are None."""
+        return self._cluster.env | {"KUBECONFIG": str(self.kubeconfig)}
+
+    def _environment(self) -> dict[str, str]:
+        environment = dict(os.environ)
+        apply_variables(environment, self.env)
+        return environment
+
+
+def _flags(**values: object) -> list[str]:
+    return [f"--{name}={value}" for name, value in values.items() if value not in (None, "")]
+
+
+def _inputs(manifests: Iterable[Any]) -> Iterator[tuple[list[str], str | None]]:
+    """The flags and the standard input of each ``ctl apply``, in the order of ``manifests``."""
+    for is_object, group in groupby(_flatten(manifests), lambda manifest: isinstance(manifest, Mapping)):
+        if is_object:
+            yield ["--filename=-"], _to_stream(group)
+            continue
+        for path in map(os.fspath, group):
+            is_kustomization = any(Path(path, name).is_file() for name in KUSTOMIZATIONS)
+            yield ["-k" if is_kustomization else "-f", path], None
+
+
+def _flatten(manifests: Iterable[Any]) -> Iterator[Manifest]:
+    for manifest in manifests:
+        if isinstance(manifest, str | os.PathLike | Mapping):
+            yield manifest
+        elif isinstance(manifest, Iterable) and not isinstance(manifest, bytes):
+            yield from _flatten(manifest)
+        elif manifest is not None:  # as yaml.safe_load_all() yields for an empty document
+            raise CtlError(f"cannot apply a value of type {type(manifest).__name__}: specify a path or a dict")
+
+
+def _to_stream(objects: Iterable[Any]) -> str:
+    return "\n".join(map(json.dumps, objects))
+
+
+def _reference(obj: dict[str, Any]) -> dict[str, Any]:
+    metadata = {key: value for key, value in obj["metadata"].items() if key in ("name", "namespace")}
+    return {"apiVersion": obj["apiVersion"], "kind": obj["kind"], "metadata": metadata}

@@ -1,0 +1,253 @@
+"""``ctl wait --for=ready``: waits until a set of objects is ready, and gives up early when it cannot become so.
+
+Each object that is not ready has one of these states:
+
+| state | examples | the wait fails |
+| --- | --- | --- |
+| progressing | a pod starts; a rollout is not complete | at the timeout |
+| blocked | a Secret is missing; no node fits; a container is crash-looping | if nothing progresses for ``SETTLE_S`` |
+| failed | an image cannot be pulled; a Job or a pod has failed | at once |
+
+A blocked object may depend on one that still progresses, as an app does on its database. For the same reason a crash
+counts only if it happened after the last object became ready. A container without a readiness probe is ready as soon as
+it runs, even if it is about to crash, so it must keep running for ``STABLE_S``.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from enum import IntEnum
+from typing import Any, NamedTuple
+
+from control.api import meta
+from control.api.codec import to_json
+from control.api.formats.selectors import selector_of
+from control.client import Client, errors
+from ctl.client.objects.targets import Target
+from ctl.lib.errors import CtlError
+from ctl.verbs.common.rollout_status import REVISION, progress
+from protos.k8s.apps_v1_pb2 import ReplicaSet
+from protos.k8s.core_v1_pb2 import Pod
+from protos.k8s.discovery_v1_pb2 import EndpointSlice
+
+POLL_S, POLL_S_MAX = 0.05, 0.5
+SETTLE_S, STABLE_S = 5.0, 1.0
+RESTARTS_MIN = 2
+"""The first restart is immediate and the second comes after 10 s, so a short outage of a dependency is tolerated."""
+IMAGE_ERRORS = ("ErrImageNeverPull", "InvalidImageName", "ErrImagePull", "ImagePullBackOff")
+START_ERRORS = ("CreateContainerConfigError", "CreateContainerError")
+CONTROLLERS = ("Deployment", "StatefulSet", "DaemonSet", "ReplicaSet", "ReplicationController", "Job")
+READY_CONDITIONS = ("Ready", "Established")
+
+
+class State(IntEnum):
+    """See the module. Worse states are greater."""
+
+    READY = 0
+    PROGRESSING = 1
+    BLOCKED = 2
+    FAILED = 3
+
+
+class Verdict(NamedTuple):
+    """A state and its reason. ``crash`` identifies a container's last run, if that is the reason.
+
+    ``unprobed`` has the IDs of the containers that are ready only because they run.
+    """
+
+    state: State
+    reason: str = ""
+    crash: str = ""
+    unprobed: tuple[str, ...] = ()
+
+
+READY = Verdict(State.READY)
+
+
+class Progress:
+    """Decides from successive observations whether the wait is over. Pure."""
+
+    def __init__(self, now: float) -> None:
+        self._progressed = now
+        self._ready: set[str] = set()
+        self._old_crashes: set[str] = set()
+        self._running_since: dict[str, float] = {}
+
+    def observe(self, verdicts: Mapping[str, Verdict], now: float) -> dict[str, Verdict]:
+        """Return the objects that are not ready, by name. Raises CtlError if they will not become so."""
+        pending = {name: verdict for name, verdict in verdicts.items() if verdict.state}
+        for name, verdict in verdicts.items():
+            if (
+                min([now - self._running_since.setdefault(id_, now) for id_ in verdict.unprobed] + [STABLE_S])
+                < STABLE_S
+            ):
+                pending[name] = Verdict(State.PROGRESSING, "its containers have just started")
+        if newly_ready := verdicts.keys() - pending.keys() - self._ready:
+            self._ready |= newly_ready
+            self._old_crashes = {verdict.crash for verdict in pending.values() if verdict.crash}
+        if all(item.state > State.PROGRESSING and item.crash not in self._old_crashes for item in pending.values()):
+            is_stuck = bool(pending) and now - self._progressed >= SETTLE_S
+        else:
+            is_stuck, self._progressed = False, now
+        if is_stuck or any(verdict.state == State.FAILED for verdict in pending.values()):
+            raise CtlError(_describe(pending))
+        return pending
+
+
+async def wait_until_ready(client: Client, targets: Sequence[Target], timeout_s: float) -> None:
+    """Return when all targets are ready at the same time. Raises CtlError with the reasons."""
+    has_several = len({target.namespace for target in targets} - {""}) > 1
+    names = [
+        f"{item.kind.singular}/{item.name}" + (f" -n {item.namespace}" if has_several and item.namespace else "")
+        for item in targets
+    ]
+    started = time.monotonic()
+    tracker = Progress(started)
+    while True:
+        verdicts = await asyncio.gather(*(_check(client, target) for target in targets))
+        now = time.monotonic()
+        if not (pending := tracker.observe(dict(zip(names, verdicts, strict=True)), now)):
+            return
+        if now - started >= timeout_s:
+            raise CtlError(f"timed out after {timeout_s:g}s: {_describe(pending)}")
+        await asyncio.sleep(min(max(POLL_S, (now - started) / 10), POLL_S_MAX))
+
+
+def _describe(pending: Mapping[str, Verdict]) -> str:
+    worst_first = sorted(pending.items(), key=lambda item: -item[1].state)
+    return "\n".join(f"{name} is not ready: {verdict.reason}" for name, verdict in worst_first)
+
+
+async def _check(client: Client, target: Target) -> Verdict:
+    try:
+        obj = await client.get(target.kind.message, target.name, target.namespace)
+    except errors.NotFound:
+        return Verdict(State.PROGRESSING, "it does not exist")
+    if target.kind.native == "Service":
+        return await _check_service(client, obj)
+    verdict = check_object(target.kind.native, obj)
+    if target.kind.native not in CONTROLLERS:
+        return verdict
+    pods = await _current_pods(client, target.kind.native, obj)
+    if target.kind.native == "Job":  # it retries by design, and reports when it gives up
+        states = [check_pod(pod) for pod in pods if not meta.pod_is_finished(pod) or verdict.state == State.FAILED]
+        states = [state for state in states if verdict.state and state.state and not state.crash]
+    else:
+        states = [check_pod(pod) for pod in pods if not meta.pod_is_finished(pod)]
+    worst = max([*states, verdict], key=lambda item: item.state)
+    return worst if worst.state else READY._replace(unprobed=tuple(id_ for item in states for id_ in item.unprobed))
+
+
+async def _current_pods(client: Client, kind: str, obj: Any) -> list[Pod]:
+    """The pods of a controller's current template: the failures of older ones are about to be replaced."""
+    namespace, selector = obj.metadata.namespace, selector_of(obj) or ""
+    if kind != "Job" and obj.status.observedGeneration < obj.metadata.generation:
+        return []
+    owners = [obj]
+    if kind == "Deployment":
+        revision = obj.metadata.annotations.get(REVISION)
+        owners = [
+            item
+            for item in (await client.list(ReplicaSet, namespace, selector)).items
+            if meta.is_controlled_by(item, obj) and item.metadata.annotations.get(REVISION) == revision
+        ]
+    elif kind == "StatefulSet":
+        selector += f",controller-revision-hash={obj.status.updateRevision}"
+    elif kind == "DaemonSet" and not obj.status.updatedNumberScheduled:
+        return []
+    pods = (await client.list(Pod, namespace, selector)).items
+    return [pod for pod in pods if not meta.is_deleting(pod) and any(meta.is_controlled_by(pod, o) for o in owners)]
+
+
+async def _check_service(client: Client, service: Any) -> Verdict:
+    """A Service need not have pods, but those that are ready must be its endpoints."""
+    if not service.spec.selector or service.spec.type == "ExternalName":
+        return READY
+    namespace, label = service.metadata.namespace, f"kubernetes.io/service-name={service.metadata.name}"
+    pods = (await client.list(Pod, namespace, selector_of(service) or "")).items
+    slices = (await client.list(EndpointSlice, namespace, label)).items
+    published = {endpoint.targetRef.name for item in slices for endpoint in item.endpoints if endpoint.conditions.ready}
+    for pod in pods:
+        if meta.pod_is_ready(pod) and not meta.is_deleting(pod) and pod.metadata.name not in published:
+            return Verdict(State.PROGRESSING, f"pod {pod.metadata.name} is not one of its endpoints")
+    return READY
+
+
+def check_object(kind: str, obj: Any) -> Verdict:
+    """The state that an object itself reports. ``kind`` is "" for custom resources. Pure."""
+    if kind == "Pod":
+        return check_pod(obj)
+    status = to_json(obj).get("status")
+    status = status if isinstance(status, dict) else {}
+    conditions = {item.get("type"): item for item in status.get("conditions") or () if isinstance(item, dict)}
+    for name, state in (("Failed", State.FAILED), ("ReplicaFailure", State.BLOCKED)) if kind in CONTROLLERS else ():
+        if conditions.get(name, {}).get("status") == "True":
+            return Verdict(state, _condition_text(conditions[name]))
+    if kind == "Job":
+        is_done = obj.spec.suspend or conditions.get("Complete", {}).get("status") == "True"
+        return READY if is_done else Verdict(State.PROGRESSING, "it is not complete")
+    if kind in CONTROLLERS:
+        return _check_controller(kind, obj)
+    if status.get("observedGeneration", obj.metadata.generation) != obj.metadata.generation:
+        return Verdict(State.PROGRESSING, "its controller has not observed the last change")
+    for name in READY_CONDITIONS:
+        if name in conditions and conditions[name].get("status") != "True":
+            return Verdict(State.PROGRESSING, _condition_text(conditions[name]))
+    return READY
+
+
+def _condition_text(condition: dict[str, Any]) -> str:
+    details = [str(condition[key]) for key in ("reason", "message") if condition.get(key)]
+    return ": ".join(details) or f"its condition {condition['type']} is {condition.get('status')}"
+
+
+def _check_controller(kind: str, obj: Any) -> Verdict:
+    if kind == "Deployment" or (kind in ("StatefulSet", "DaemonSet") and obj.spec.updateStrategy.type != "OnDelete"):
+        try:
+            text, is_done = progress(obj)
+        except CtlError as err:
+            return Verdict(State.FAILED, str(err))
+        return READY if is_done else Verdict(State.PROGRESSING, text.rpartition(": ")[2].removesuffix("..."))
+    status = obj.status
+    is_daemon = kind == "DaemonSet"
+    ready = status.numberReady if is_daemon else status.readyReplicas
+    desired = status.desiredNumberScheduled if is_daemon else obj.spec.replicas
+    is_done = ready >= desired and status.observedGeneration >= obj.metadata.generation
+    return READY if is_done else Verdict(State.PROGRESSING, f"{ready} of {desired} pods are ready")
+
+
+def check_pod(pod: Pod) -> Verdict:
+    """The state of a pod. One that has succeeded is ready. Pure."""
+    if pod.status.phase == "Succeeded":
+        return READY
+    if meta.pod_is_ready(pod):
+        names = [container.name for container in pod.spec.containers if not container.HasField("readinessProbe")]
+        ids = (status.containerID for status in pod.status.containerStatuses if status.name in names)
+        return READY._replace(unprobed=tuple(id_ for id_ in ids if not id_.startswith("hollow:")))
+    worst = max(_pod_problems(pod), key=lambda problem: problem.state)
+    return worst._replace(reason=f"pod {pod.metadata.name}: {worst.reason}")
+
+
+def _pod_problems(pod: Pod) -> Iterator[Verdict]:
+    has_failed = pod.status.phase == "Failed"
+    for container in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
+        waiting, name = container.state.waiting, f"container {container.name}"
+        is_terminated = container.state.HasField("terminated")
+        last = (container.state if is_terminated else container.lastState).terminated
+        outcome = f"exit code {last.exitCode}, {': '.join(filter(None, (last.reason, last.message.strip())))}"
+        if waiting.reason in (*IMAGE_ERRORS, *START_ERRORS):
+            state = State.FAILED if waiting.reason in IMAGE_ERRORS else State.BLOCKED
+            yield Verdict(state, f"{name}: {waiting.reason}: {waiting.message}")
+        elif has_failed and last.exitCode:
+            yield Verdict(State.FAILED, f"{name} has failed ({outcome})")
+        elif waiting.reason in ("CrashLoopBackOff", "RunContainerError") or (is_terminated and last.exitCode):
+            state = State.BLOCKED if container.restartCount >= RESTARTS_MIN else State.PROGRESSING
+            crash = f"{pod.metadata.uid}/{container.name}/{container.restartCount}"
+            yield Verdict(state, f"{name} is crash-looping ({outcome})", crash)
+    scheduled = meta.find_condition(pod.status.conditions, "PodScheduled")
+    if scheduled is not None and scheduled.reason == "Unschedulable":
+        yield Verdict(State.BLOCKED, scheduled.message)
+    if has_failed:
+        yield Verdict(State.FAILED, f"it has failed: {pod.status.message or pod.status.reason}")
+    condition = meta.find_condition(pod.status.conditions, "Ready")
+    yield Verdict(State.PROGRESSING, (condition and condition.message) or f"it is {pod.status.phase}")
