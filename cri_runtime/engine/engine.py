@@ -14,16 +14,19 @@ from cri_runtime.engine.volumes import METADATA_FILE, Volumes
 
 
 class Engine:
-    """The components that the API uses. The runtime starts ``program`` when a container exits."""
+    """The components that the API uses. The runtime starts ``program`` when a container exits.
 
-    def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...]) -> None:
+    ``socket`` is the Unix socket of the API, which containers may mount.
+    """
+
+    def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...], socket: Path) -> None:
         self.runtime, self.cri, self.images = runtime, runtime.cri, runtime.images
         self.state_dir = state_dir
         table: dict[str, Container] = {}
         self.events = Events(state_dir / "events.jsonl")
         self.volumes = Volumes(state_dir / "volumes", table, self.events)
         self.networks = Networks(runtime, state_dir, table, self.events)
-        attempts = Attempts(runtime, self.volumes, self.networks, program)
+        attempts = Attempts(runtime, self.volumes, self.networks, program, socket)
         self.containers = Containers(runtime, state_dir / "containers", table, attempts, self.events)
         self.streams = Streams(runtime, self.containers, self.volumes)
         self._health = HealthMonitor(self.containers, self.streams.execs)

@@ -34,13 +34,13 @@ async def serve(
     tls: ssl.SSLContext | None,
     idle_s: float,
 ) -> None:
-    """Serve on ``sockets``. TCP sockets use ``tls``. Raises OSError."""
+    """Serve on ``sockets``, of which the first is a Unix socket. TCP sockets use ``tls``. Raises OSError."""
     async with AsyncExitStack() as stack:
         runtime = Runtime(endpoint)
         stack.push_async_callback(runtime.aclose)
         try:
             await runtime.connect()
-            engine = Engine(runtime, state_dir, program)
+            engine = Engine(runtime, state_dir, program, Path(sockets[0].getsockname()).absolute())
             watching = asyncio.create_task(engine.containers.watch())  # before recovery, so that no exit is missed
             stack.callback(watching.cancel)
             await engine.recover()

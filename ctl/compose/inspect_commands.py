@@ -10,7 +10,7 @@ from ctl.client.compose.labels import FILES, PROJECT
 from ctl.client.compose.progress import report_progress
 from ctl.client.compose.project import RESOURCES
 from ctl.client.compose.schema import Data
-from ctl.client.docker.container_rows import row_of
+from ctl.client.docker.container_rows import format_address, row_of
 from ctl.compose.containers import Container, containers_of
 from ctl.compose.group import INDEX, SERVICES, Session, compose_command
 from ctl.compose.logs import Logs
@@ -133,7 +133,7 @@ def port(session: Session, name: str, inside: int, protocol: str, index: int) ->
     container = session.running(name, index)
     for binding in container.summary["Ports"] or ():
         if (binding["PrivatePort"], binding["Type"]) == (inside, protocol) and binding.get("PublicPort"):
-            return cli.echo(f"{binding['IP']}:{binding['PublicPort']}")
+            return cli.echo(format_address(binding["IP"], binding["PublicPort"]))
     fail(f"{container.name} does not publish the port {inside}/{protocol}")
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from cri_runtime.engine.containers.rootfs import fill_volumes
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.model import translate
-from cri_runtime.engine.model.mounts import with_shm
+from cri_runtime.engine.model.mounts import is_engine_socket, with_shm
 from cri_runtime.engine.model.record import Attempt, Container, Mount
 from cri_runtime.engine.model.settings import SHARED_MODES, security_options
 from cri_runtime.engine.model.translate import SandboxConnections
@@ -37,7 +37,10 @@ RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
 class Attempts:
     """Operations on attempts. The caller holds the container's lock. All raise EngineError, CallFailed, OSError."""
 
-    def __init__(self, runtime: Runtime, volumes: Volumes, networks: Networks, program: tuple[str, ...]) -> None:
+    def __init__(
+        self, runtime: Runtime, volumes: Volumes, networks: Networks, program: tuple[str, ...], engine_socket: Path
+    ) -> None:
+        self._engine_socket = engine_socket
         self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
         self._activation_metadata = [(extensions.AFTERCARE, json.dumps(program))]
 
@@ -141,6 +144,8 @@ class Attempts:
         for index, entry in enumerate(with_shm(container)):
             if entry.kind == "volume":
                 source = resolve_subpath(Path(await self.volumes.mount(entry.name, container.id)), entry.subpath)
+            elif entry.kind == "bind" and is_engine_socket(entry.source):
+                source = self._engine_socket
             elif not (
                 source := _tmpfs_path(container, index) if entry.kind == "tmpfs" else Path(entry.source)
             ).exists():

@@ -9,6 +9,8 @@ from cri_runtime.engine.errors import BadRequest, NotFound, Unsupported
 from cri_runtime.engine.model.record import Container, Document, Mount
 from cri_runtime.engine.model.settings import SHM_BYTES
 
+ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
+"""As with Docker Desktop, these bind sources stand for the engine's own socket, wherever that is."""
 PROPAGATIONS = ("private", "rprivate", "shared", "rshared", "slave", "rslave")
 MODES = ("ro", "rw", "z", "Z", "nocopy", "cached", "delegated", "consistent", *PROPAGATIONS)
 TMPFS_VALUES = ("size", "mode", "uid", "gid", "nr_inodes", "nr_blocks")
@@ -94,7 +96,7 @@ def _parse_mount(spec: Document) -> MountRequest:
             raise BadRequest(f"{invalid}ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict: set only one")
         if not source.startswith("/"):
             raise BadRequest(f"{invalid}invalid mount path: '{source}' mount path must be absolute")
-        if not (options.get("CreateMountpoint") or Path(source).exists()):
+        if not (options.get("CreateMountpoint") or is_engine_socket(source) or Path(source).exists()):
             raise BadRequest(f"{invalid}bind source path does not exist: {source}")
         return MountRequest(Mount(kind, target, source, readonly, propagation=propagation))
     driver, subpath = options.get("DriverConfig") or {}, options.get("Subpath", "")
@@ -104,6 +106,11 @@ def _parse_mount(spec: Document) -> MountRequest:
     nocopy = bool(options.get("NoCopy") or subpath)
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
     return MountRequest(mount, options.get("Labels") or {}, driver.get("Options") or {})
+
+
+def is_engine_socket(source: str) -> bool:
+    """Whether the source of a bind mount stands for the engine's socket."""
+    return os.path.normpath("/" + source.lstrip("/")) in ENGINE_SOCKETS  # Git Bash users write //var/run/docker.sock
 
 
 def _check_driver(name: str) -> None:

@@ -20,6 +20,7 @@ from knarr.dns import server
 from knarr.dns.upstream import PORT, NoAnswer, Upstream
 from knarr.linux import nft, resolver
 from knarr.linux.conntrack import TCP, UDP
+from knarr.linux.host_access import HOST_NAMES
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 from knarr.linux.netns import entered
 
@@ -49,10 +50,12 @@ class View:
     """Whether all its networks are internal, so that its queries must not leave through the host."""
     cluster_dns: str = ""
     """The address of the cluster DNS, if the container uses the cluster's names."""
+    host_address: str = ""
+    """The address of the host, if the container can reach it."""
 
 
 def find(name: str, kind: int, view: View) -> server.Answer | None:
-    """Resolve ``NAME``, ``NAME.NETWORK`` or a reverse name in the first network that has it. Pure."""
+    """Resolve ``NAME``, ``NAME.NETWORK`` or a reverse name in the first network that has it, else the host. Pure."""
     for network, members in view.networks.items():
         if name.endswith(".arpa"):
             for member in members():
@@ -63,6 +66,8 @@ def find(name: str, kind: int, view: View) -> server.Answer | None:
         if ips := [ip for host in members() if candidates.intersection(map(str.lower, host.names)) for ip in host.ips]:
             data = [AAAA(ip) if ":" in ip else A(ip) for ip in ips if kind == (QTYPE.AAAA if ":" in ip else QTYPE.A)]
             return server.Answer(tuple(RR(name, kind, ttl=TTL_S, rdata=rdata) for rdata in data))
+    if name in HOST_NAMES and view.host_address:
+        return server.Answer((RR(name, kind, ttl=TTL_S, rdata=A(view.host_address)),) if kind == QTYPE.A else ())
     return None
 
 

@@ -28,7 +28,7 @@ from cri_runtime.engine.networks.member import Member
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.pod.files import LOCALHOST, write
 from cri_runtime.shim.supervisor import NETNS, SHARED
-from knarr.linux import resolver
+from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
 from protos.cri import runtime_pb2 as cri
 
@@ -265,13 +265,20 @@ class Networks:
         for alias, target, ip in self._resolve_links(container, is_strict=False):
             extra.append((" ".join(dict.fromkeys((alias, target.config["Hostname"], target.name))), ip))
         is_host = HOST in container.endpoints
+        if is_host or (member.gateway and not member.dns):  # in the other networks, the DNS server has these names
+            defined = {name.lower() for names, _ in extra for name in names.split()}
+            extra += [(name, self.host_gateway(ips)) for name in host_access.HOST_NAMES if name not in defined]
         base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
         node = resolver.read() if is_host else resolver.read_for_pods().text
         texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))
         return dict(zip(files.NAMES, texts, strict=True))
 
     def host_gateway(self, ips: list[str]) -> str:
-        """The host's address in the default network, or else the address from which it reaches the container."""
+        """The address at which a container with these addresses reaches the host."""
+        return host_access.host_address(self._node_address(ips))
+
+    def _node_address(self, ips: list[str]) -> str:
+        """The node's address in the default network, or else the address from which it reaches the container."""
         if pools := self.catalog.find(BRIDGE).pools:
             return str(pools[0]["Gateway"])
         return source_address(ips[0] if ips else "127.0.0.1")
@@ -290,7 +297,8 @@ class Networks:
 
         named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
-        return dns.View(named, container.host["Dns"] or (), client.gateway is None, cluster_dns)
+        host_address = self.host_gateway(client.ips(gateway)) if (gateway := client.gateway) else ""
+        return dns.View(named, container.host["Dns"] or (), gateway is None, cluster_dns, host_address)
 
     # --- the API
 
@@ -376,7 +384,7 @@ class Networks:
             ips = member.ips(network) if member and network else []
             settings[name] = endpoints.endpoint_settings(container, endpoint, network, ips)
             if ips and self._uses_cni:
-                settings[name]["Gateway"] = self.host_gateway(ips)
+                settings[name]["Gateway"] = self._node_address(ips)
         if not (member and any(map(member.ips, member.networks))):
             return endpoints.network_settings(settings, [], [], "")
         exposed = ports.exposed([*(container.config["ExposedPorts"] or ()), *container.host["PortBindings"]])

@@ -175,6 +175,12 @@ def test_a_volume_subpath_is_mounted_but_an_escaping_symlink_is_not(client):
     assert_rejected(400, "escapes", client.containers.run, "busybox", "ls /m", mounts=part("out"))
 
 
+def test_a_mount_of_dockers_socket_is_the_engines_socket(client, node):
+    mounts = {"volumes": ["/var/run/docker.sock:/a"], "mounts": [Mount("/b", "//run/docker.sock", "bind")]}
+    output = client.containers.run("busybox", ["stat", "-c", "%F %i", "/a", "/b"], **mounts)
+    assert output.decode().splitlines() == [f"socket {node.socket.stat().st_ino}"] * 2
+
+
 def test_racing_clients_leave_at_most_one_container(client, node):
     def attempt(call):
         try:
