@@ -4,6 +4,7 @@ import asyncio
 import base64
 import json
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
@@ -14,6 +15,7 @@ PROGRAM = shutil.which("chromium")
 FLAGS = (
     *("--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"),
     *("--disable-component-update", "--disable-sync", "--no-sandbox", "--remote-debugging-port=0"),
+    "--disable-lcd-text",
 )
 KEY_CODES = {"Tab": 9, "Enter": 13, "Escape": 27, " ": 32}
 
@@ -23,7 +25,7 @@ class Browser:
 
     def __init__(self, profile: Path) -> None:
         self._profile, self._argv = profile, [PROGRAM or "", *FLAGS, f"--user-data-dir={profile}", "about:blank"]
-        self._answers: dict[int, asyncio.Future[Any]] = {}
+        self._responses: dict[int, asyncio.Future[Any]] = {}
         self._calls = 0
         self.problems: list[str] = []
         """Script errors, and violations of the page's content security policy."""
@@ -54,14 +56,14 @@ class Browser:
         async for message in self._socket:
             document = json.loads(message.data)
             if "id" in document:
-                self._answers.pop(document["id"]).set_result(document)
+                self._responses.pop(document["id"]).set_result(document)
             elif document["method"] == "Runtime.exceptionThrown" or _is_error(document):
                 self.problems.append(json.dumps(document["params"]))
 
     async def call(self, method: str, **parameters: Any) -> Any:
         """Call a method of the protocol."""
         self._calls += 1
-        future = self._answers[self._calls] = asyncio.get_running_loop().create_future()
+        future = self._responses[self._calls] = asyncio.get_running_loop().create_future()
         await self._socket.send_json({"id": self._calls, "method": method, "params": parameters})
         response = await future
         assert "error" not in response, response
@@ -84,6 +86,17 @@ class Browser:
         except TimeoutError:
             pytest.fail(f"{text!r} is not in {selector}: {seen}\n{self.problems}")
 
+    async def sign_in(self, new_link: Callable[[], str]) -> None:
+        """Open the web UI. Chromium aborts loading if a network interface appears meanwhile, so retry in that case."""
+        for _ in range(10):
+            await self.call("Page.navigate", url="about:blank")
+            await self.call("Page.navigate", url=new_link())
+            for _ in range(100):
+                if await self.run("document.getElementById('sign-out')?.title"):
+                    return
+                await asyncio.sleep(0.1)
+        pytest.fail(f"the web UI does not sign in: {self.problems}")
+
     async def press(self, *keys: str) -> None:
         """Press keys, given by their names or characters."""
         for key in keys:
@@ -105,7 +118,7 @@ class Browser:
         """Open another tab as a middle click does, and return who is signed in there."""
         target = (await self.call("Target.createTarget", url=address, background=True))["targetId"]
         url = self._page["webSocketDebuggerUrl"].rpartition("/")[0] + f"/{target}"
-        script = {"expression": "document.getElementById('leave')?.title ?? ''", "returnByValue": True}
+        script = {"expression": "document.getElementById('sign-out')?.title ?? ''", "returnByValue": True}
         async with asyncio.timeout(60), self._http.ws_connect(url) as socket:
             while True:
                 await socket.send_json({"id": 1, "method": "Runtime.evaluate", "params": script})
@@ -114,7 +127,7 @@ class Browser:
                     return str(title)
                 await asyncio.sleep(0.1)
 
-    async def photograph(self, path: Path, width: int = 1440, height: int = 900, is_dark: bool = False) -> None:
+    async def screenshot(self, path: Path, width: int = 1440, height: int = 900, is_dark: bool = False) -> None:
         """Save a screenshot of a window of this size."""
         await self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False

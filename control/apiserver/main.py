@@ -53,6 +53,7 @@ from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import user_of_der
 from control.apiserver.store.storage import NO_ENCRYPTION
 from control.apiserver.store.webhook_client import WebhookClient
+from control.apiserver.ui.host import Host
 from control.apiserver.ui.server import Authenticate, WebUI
 from knarr.metrics import Text
 from knarr.rpc.metrics_server import metrics_server
@@ -87,6 +88,8 @@ class Options:
     insecure_listen: str = ""
     rest_listen: str = ""
     ui_listen: str = ""
+    ui_engine_socket: Path | None = None
+    forwarded_ports_file: Path | None = None
     kubelet_tls: TLS | None = None
     service_cidr: str = SERVICE_CIDR
     signing_key: Path | None = None
@@ -143,6 +146,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="ADDR",
         help="loopback address of the web UI that 'ctl ui' opens; port 0 picks a free port, and an empty address "
         "disables it (default %(default)s)",
+    )
+    add(
+        "--ui-engine-socket",
+        type=Path,
+        metavar="FILE",
+        help="socket of a Docker engine whose containers the web UI shows to users who may open it; default: none",
+    )
+    add(
+        "--forwarded-ports-file",
+        type=Path,
+        metavar="FILE",
+        help="report of a rootless cluster's port forwarder, for the web UI's links; default: no ports are forwarded",
     )
     add("--kubelet-client-certificate", type=Path, metavar="FILE", help="client certificate for kubelets")
     add("--kubelet-client-key", type=Path, metavar="FILE", help="key of --kubelet-client-certificate")
@@ -245,6 +260,8 @@ def options_of(args: argparse.Namespace) -> Options:
         insecure_listen=args.insecure_listen,
         rest_listen=args.rest_listen,
         ui_listen=args.ui_listen,
+        ui_engine_socket=args.ui_engine_socket,
+        forwarded_ports_file=args.forwarded_ports_file,
         kubelet_tls=_tls(
             "--kubelet",
             args.kubelet_client_certificate,
@@ -302,7 +319,8 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
         registry.metrics = partial(page_of, describe)
         server = metrics_server(describe, partial(_metrics_denial, registry.feed))
         gateway, own_name = _gateway(options, registry, relay), f"{socket.gethostname()}/{options.listen}"
-        page = WebUI(options.ui_listen, gateway, registry.store, own_name) if options.ui_listen else None
+        host = Host(options.ui_engine_socket, options.forwarded_ports_file)
+        page = WebUI(options.ui_listen, gateway, registry.store, own_name, host) if options.ui_listen else None
         add_ClusterServicer_to_server(Cluster(registry, relay, page), server)
         add_MaintenanceServicer_to_server(StoreStatus(registry, options.store_apart), server)
         insecure = [options.insecure_listen] if options.insecure_listen else []

@@ -2,13 +2,16 @@
 
 import os
 from collections.abc import Mapping
-from urllib.parse import quote, urlsplit
+from urllib.parse import urlencode, urlsplit
 
 from control.client import Client
 from ctl.client.command import all_namespaces, cluster_command, run_in_loop
 from ctl.client.context import Context
+from ctl.client.urls.lookup import local_state_dir
 from ctl.lib.parsing import cli
-from ctl.local.host.port_forwarder.start import is_forwarded
+from ctl.local.host.port_forwarder.start import forwarded_ports, is_forwarded
+from ctl.local.state.layout import Layout
+from knarr.engine_access import key_file, proof_of
 from knarr.process import boot_id
 
 
@@ -20,12 +23,14 @@ async def ui(context: Context, client: Client, text: bool, no_browser: bool, all
     """Open the cluster's web UI in the browser: nodes and their pods, services, logs, terminals, and why a pod waits.
 
     You are signed in as yourself, and the web UI has your permissions. It shows all namespaces unless -n names one.
+    If you may open the Docker engine's socket, it also shows containers and Compose projects.
     """
     namespace = "" if all_namespaces else context.namespace or ""
+    layout = Layout(state_dir) if (state_dir := local_state_dir(context)) else None
     if text:
         from ctl.ui.live import show
 
-        return run_in_loop(context, lambda client: show(client, namespace))
+        return run_in_loop(context, lambda client: show(client, namespace, lambda: _published_addresses(layout)))
     opens = not no_browser and has_desktop(os.environ, os.geteuid())
     response = await client.open_page(os.geteuid() if opens else None)
     is_local, endpoint = response.boot_id == boot_id(), urlsplit(response.address).netloc
@@ -33,7 +38,10 @@ async def ui(context: Context, client: Client, text: bool, no_browser: bool, all
         response = await client.open_page()  # our UID belongs to another user there
     if is_local and context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint) and opens:
         response = await client.open_page(0)  # in a rootless cluster, its user has this UID
-    address = response.address + "#" + response.secret + (f"&namespace={quote(namespace)}" if namespace else "")
+    is_own_session = is_local and not context.target().act_as.name  # a link for --as may be meant for someone else
+    proof = engine_proof(layout, response.secret) if layout and is_own_session else ""
+    options = urlencode({name: value for name, value in {"engine": proof, "namespace": namespace}.items() if value})
+    address = f"{response.address}#{response.secret}{options and f'&{options}'}"
     port = urlsplit(response.address).port
     if not is_local:
         cli.echo(
@@ -47,6 +55,21 @@ async def ui(context: Context, client: Client, text: bool, no_browser: bool, all
     if is_local and "SSH_CONNECTION" in os.environ:
         cli.echo(f"From another host, first run there: ssh -L {port}:127.0.0.1:{port} {response.machine}")
     return None
+
+
+def engine_proof(layout: Layout, secret: str) -> str:
+    """The proof that this user may open the Docker engine's socket; empty if they may not."""
+    try:
+        return proof_of(key_file(layout.engine_socket).read_bytes(), secret)
+    except OSError:
+        return ""
+
+
+def _published_addresses(layout: Layout | None) -> dict[str, str]:
+    """The host's ``ADDRESS:PORT`` for each of a rootless cluster that is forwarded."""
+    ports = forwarded_ports(layout.logs) if layout and os.geteuid() != 0 else []
+    ports.sort(key=lambda port: not port["machine"].startswith("127.0.0.1:"))  # load balancers compete for localhost
+    return {port["cluster"]: port["machine"] for port in ports if not port["problem"]}
 
 
 def has_desktop(environment: Mapping[str, str], user: int) -> bool:

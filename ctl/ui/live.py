@@ -5,7 +5,8 @@ import contextlib
 import os
 import shutil
 import sys
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from control.client import Client
@@ -22,8 +23,11 @@ ENTER, LEAVE = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
 """Switch to the terminal's alternate screen, without a cursor, and back."""
 
 
-async def show(client: Client, namespace: str) -> None:
-    """Draw the cluster until Ctrl-C, or once if the output is not a terminal. Raises Forbidden."""
+async def show(client: Client, namespace: str, published: Callable[[], Mapping[str, str]]) -> None:
+    """Draw the cluster until Ctrl-C, or once if the output is not a terminal. Raises Forbidden.
+
+    ``published`` returns the current value of ``Objects.published``.
+    """
     namespaces = {core.Node: "", core.Pod: namespace, core.Service: namespace, EndpointSlice: namespace}
     for kind, scope in namespaces.items():
         await client.list(kind, scope, limit=1)  # an informer would retry forever
@@ -35,8 +39,9 @@ async def show(client: Client, namespace: str) -> None:
             await informer.synced()
             informer.add_handler(lambda old, new: changed.set())
 
-        def render(width: int, colours: bool) -> list[str]:
-            return draw(Objects(*(informer.list() for informer in informers)), width, colours)
+        def render(width: int, colors: bool) -> list[str]:
+            nodes, pods, services, slices = (informer.list() for informer in informers)
+            return draw(Objects(nodes, pods, services, slices, published(), time.time()), width, colors)
 
         if sys.stdout.isatty():
             await _follow(render, changed)

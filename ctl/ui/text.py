@@ -2,7 +2,7 @@
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -27,18 +27,22 @@ SYMBOLS = {
 BAR = 12
 """The width of a node's load bar, in characters."""
 
+STABLE_MARGIN_S, FIRST_RUN_S, BACKOFF_RESET_S = 10, 60, 600
+
 
 @dataclass
 class Objects:
-    """The objects to render."""
+    """The objects to render at the time ``now``. ``published`` maps the cluster's addresses to those of the host."""
 
     nodes: Sequence[core.Node] = ()
     pods: Sequence[core.Pod] = ()
     services: Sequence[core.Service] = ()
     slices: Sequence[EndpointSlice] = field(default=())
+    published: Mapping[str, str] = field(default_factory=dict)
+    now: float = 0.0
 
 
-def state_of(pod: core.Pod) -> str:
+def state_of(pod: core.Pod, now: float) -> str:
     """The state of a pod, one of ``SYMBOLS``."""
     if pod.status.phase == "Succeeded":
         return "done"
@@ -49,8 +53,25 @@ def state_of(pod: core.Pod) -> str:
     status = status_of(pod)
     if pod.status.phase == "Failed" or re.search(r"Err|BackOff|OOMKilled|InvalidImage|^Init:Error", status):
         return "failing"
-    is_ready = pod_is_ready(pod)
-    return "ready" if is_ready else "starting"
+    if any(is_between_crashes(container, now) for container in _containers(pod)):
+        return "failing"
+    return "ready" if pod_is_ready(pod) else "starting"
+
+
+def _containers(pod: core.Pod) -> list[core.ContainerStatus]:
+    return [*pod.status.initContainerStatuses, *pod.status.containerStatuses]
+
+
+def is_between_crashes(container: core.ContainerStatus, now: float) -> bool:
+    """Whether a running container has not yet clearly outlived the short run before it, as in status.js."""
+    last = container.lastState.terminated
+    if not (container.state.HasField("running") and container.lastState.HasField("terminated")):
+        return False
+    if last.reason.endswith("Unknown"):  # the node was restarted
+        return False
+    run_s = last.finishedAt.seconds - (last.startedAt.seconds or last.finishedAt.seconds)
+    was_short = run_s < BACKOFF_RESET_S if container.restartCount > 1 else last.exitCode != 0 and run_s < FIRST_RUN_S
+    return was_short and now - container.state.running.startedAt.seconds < 1.5 * run_s + STABLE_MARGIN_S
 
 
 def application(pod: core.Pod) -> str:
@@ -60,18 +81,18 @@ def application(pod: core.Pod) -> str:
     return owner.removesuffix("-" + pod.metadata.labels.get("pod-template-hash", "")) or own
 
 
-def draw(objects: Objects, width: int = 100, colours: bool = False) -> list[str]:
-    """The lines of the view. ``colours``: with ANSI color codes."""
+def draw(objects: Objects, width: int = 100, colors: bool = False) -> list[str]:
+    """The lines of the view. ``colors``: with ANSI color codes."""
 
-    def paint(text: str, colour: str) -> str:
-        return f"\x1b[{colour}m{text}\x1b[0m" if colours and text else text
+    def paint(text: str, color: str) -> str:
+        return f"\x1b[{color}m{text}\x1b[0m" if colors and text else text
 
-    states = {pod.metadata.uid: state_of(pod) for pod in objects.pods}
+    states = {pod.metadata.uid: state_of(pod, objects.now) for pod in objects.pods}
     lines = [summary(objects, states), ""]
     for pod in objects.pods:
         if states[pod.metadata.uid] in ("failing", "waiting"):
-            sign, colour = SYMBOLS[states[pod.metadata.uid]]
-            lines.append(paint(sign, colour) + f" {pod.metadata.name}: {printable(pending_reason(pod))}"[: width - 1])
+            sign, color = SYMBOLS[states[pod.metadata.uid]]
+            lines.append(paint(sign, color) + f" {pod.metadata.name}: {printable(pending_reason(pod))}"[: width - 1])
     lines += [""] * (lines[-1] != "")
     pods_by_node = defaultdict(list)
     for pod in objects.pods:
@@ -115,6 +136,10 @@ def pending_reason(pod: core.Pod) -> str:
         status.state.waiting.message for status in pod.status.containerStatuses if status.state.HasField("waiting")
     )
     message = next(filter(None, waiting), pod.status.message)
+    if not message and (restarted := [container for container in _containers(pod) if container.restartCount]):
+        container = max(restarted, key=lambda container: container.restartCount)
+        last = container.state if container.state.HasField("terminated") else container.lastState
+        message = f"exited with code {last.terminated.exitCode}; restarts: {container.restartCount}"
     return f"{status_of(pod)}{f': {message}' if message else ''}"
 
 
@@ -170,8 +195,18 @@ def _services(objects: Objects) -> Iterable[str]:
     shown = [service for service in objects.services if service.spec.selector]
     longest = max((len(service.metadata.name) for service in shown), default=0)
     for service in shown:
-        external = [ingress.ip or ingress.hostname for ingress in service.status.loadBalancer.ingress]
-        address = f"{next(iter(external), service.spec.clusterIP)}:{','.join(str(p.port) for p in service.spec.ports)}"
+        address = _address(service, objects.published)
         count = ready_endpoints[service.metadata.namespace, service.metadata.name]
         readiness = f"{count} pod{'s' * (count > 1)} ready" if count else "no pods ready"
         yield f"{service.metadata.name:<{longest}}  {address:<24}  {readiness}"
+
+
+def _address(service: core.Service, published: Mapping[str, str]) -> str:
+    if service.spec.type == "ExternalName":
+        return str(service.spec.externalName)
+    if service.spec.clusterIP == "None":
+        return "headless"
+    external = (ingress.ip or ingress.hostname for ingress in service.status.loadBalancer.ingress)
+    host, ports = next(external, service.spec.clusterIP), [str(port.port) for port in service.spec.ports]
+    forwarded = [published[f"{host}:{port}"] for port in ports if f"{host}:{port}" in published]
+    return ",".join(forwarded) or f"{host}:{','.join(ports)}"

@@ -98,6 +98,7 @@ def _try(workdir: Path, python: Interpreter, constraints: Sequence[str], quick: 
     _run([*python.prefix, *pip, *install], workdir)
     summary = _run([*python.prefix, str(home / "bin/python"), "-c", LOAD, *NOT_INSTALLED], workdir).strip()
     _run([*python.prefix, str(home / "bin/ctl"), "version", "--client"], workdir)
+    _run([*python.prefix, str(home / "bin/ctl"), "example", "learn/claim.yaml"], workdir)
     if quick:
         return summary
     _run([*python.prefix, str(home / "bin/ctl"), "--state-dir", str(workdir / "demo"), "demo"], workdir)

@@ -19,7 +19,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from control.api import errors
 from control.apiserver.store.identity import User
-from control.apiserver.ui.sessions import SESSION_S, Sessions
+from control.apiserver.ui.host import Host
+from control.apiserver.ui.sessions import SESSION_S, Credential, Sessions
 from knarr.linux.socket_owner import owner_of
 from raftstore.client import Client
 from raftstore.client import errors as etcd_errors
@@ -34,9 +35,10 @@ Authenticate = Callable[[str | None], User]
 
 log = logging.getLogger(__name__)
 
-FILES = Path(__file__).parent / "page"
+FILES = Path(__file__).parent / "static"
 PREFIX = "/ui/"
 SESSION = PREFIX + "session"
+HOST = PREFIX + "host/"
 STORED = b"/registry/.page/"
 STORE_S = 2.0
 """How long the store may take to read or write the sessions, seconds."""
@@ -81,12 +83,20 @@ class HttpApi(Protocol):
 class WebUI:
     """The listener of the web UI. It starts with the first invitation, so an unused UI costs nothing."""
 
-    def __init__(self, listen: str, gateway: Callable[[Authenticate], HttpApi], store: Client, server: str) -> None:
+    def __init__(
+        self,
+        listen: str,
+        gateway: Callable[[Authenticate], HttpApi],
+        store: Client,
+        server: str,
+        host: Host | None = None,
+    ) -> None:
         """``listen`` is ``host:port``; port 0 picks a free one. ``gateway`` creates the HTTP API for signed-in users.
         ``store`` keeps the port and the sessions, under the name of this API ``server``."""
         self._store, self._key = store, STORED + server.encode()
-        host, _, port = listen.rpartition(":")
-        self._host, self._port = host, int(port)
+        address, _, port = listen.rpartition(":")
+        self._address, self._port = address, int(port)
+        self._host = host or Host()
         self._gateway = gateway
         self._sessions = Sessions()
         self._runner: web.AppRunner | None = None
@@ -97,6 +107,7 @@ class WebUI:
         async with self._starting:
             if self._runner is None:
                 self._runner = await self._start()
+        self._host.publish_key()
         host, port = self._runner.addresses[0][:2]
         return f"http://{host}:{port}{PREFIX}", self._sessions.invite(user, owner)
 
@@ -137,31 +148,37 @@ class WebUI:
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=2.0, handler_cancellation=True)
         await runner.setup()
         try:
-            await web.TCPSite(runner, self._host, self._port).start()
+            await web.TCPSite(runner, self._address, self._port).start()
         except OSError as err:
             log.warning("the web UI's port is in use; choosing a free one", extra={"port": self._port})
             try:
-                await web.TCPSite(runner, self._host, 0).start()
+                await web.TCPSite(runner, self._address, 0).start()
             except OSError:
                 await runner.cleanup()
-                raise errors.InternalError(f"the web UI cannot be served on {self._host}: {err}") from err
+                raise errors.InternalError(f"the web UI cannot be served on {self._address}: {err}") from err
         return runner
 
     def _user(self, token: str | None) -> User:
         """The user who is signed in with a token. Raises Unauthorized."""
-        user = self._sessions.user_of(token) if token else None
-        if user is None:
+        return self._session_of(token).user
+
+    def _session_of(self, token: str | None) -> Credential:
+        session = self._sessions.session_of(token) if token else None
+        if session is None:
             raise errors.Unauthorized("you are not signed in, or your session has expired: run 'ctl ui' again")
-        return user
+        return session
 
     async def _before(self, request: "web.Request", handler: "Handler") -> "web.StreamResponse":
         """Handle requests for the UI itself, and pass on those for the API."""
         from aiohttp import web
 
         if request.url.host not in NAMES:
-            raise errors.Forbidden(f"the web UI is at http://{self._host}, not at {request.url.host}")
+            raise errors.Forbidden(f"the web UI is at http://{self._address}, not at {request.url.host}")
         if request.path == SESSION:
             return await self._session(request)
+        if request.path.startswith(HOST) and request.method == "GET":
+            session = self._session_of(_token(request))
+            return await self._host.handle(request.path.removeprefix(HOST), session.has_engine_access)
         if request.path.startswith(PREFIX) and request.method in ("GET", "HEAD"):
             return _file(request.path.removeprefix(PREFIX) or "index.html")
         if request.path == "/" and "Authorization" not in request.headers:
@@ -174,7 +191,7 @@ class WebUI:
 
         port = self._runner.addresses[0][1] if self._runner is not None else 0
         if request.method == "DELETE":
-            if self._sessions.leave(request.headers.get("Authorization", "").removeprefix("Bearer ")):
+            if self._sessions.leave(_token(request)):
                 await self._save(port)
             return web.Response(status=204)
         if request.method != "POST":
@@ -185,14 +202,20 @@ class WebUI:
         invitation = self._sessions.find_invitation(secret)
         if invitation is not None and invitation.owner not in (None, owner):
             raise errors.Forbidden("this URL was issued for the browser of another user on this host")
-        ticket = self._sessions.enter(secret, owner) or secret
+        has_engine_access = self._host.accepts(secret, request.headers.get("Knarr-Engine-Proof", ""))
+        ticket = self._sessions.enter(secret, owner, has_engine_access) or secret
         token = self._sessions.token_for(ticket, owner)
         if token is None:
             raise errors.Unauthorized("this URL was already used, or is older than a minute: run 'ctl ui' again")
         if invitation is not None:
             await self._save(port)
-        session = {"token": token, "ticket": ticket, "user": self._user(token).name, "seconds": SESSION_S}
-        return web.json_response(session, headers={"Cache-Control": "no-store"})
+        session = self._session_of(token)
+        body = {"token": token, "ticket": ticket, "user": session.user.name, "seconds": SESSION_S}
+        return web.json_response({**body, "engine": session.has_engine_access}, headers={"Cache-Control": "no-store"})
+
+
+def _token(request: "web.Request") -> str:
+    return request.headers.get("Authorization", "").removeprefix("Bearer ")
 
 
 def _owner(request: "web.Request") -> int | None:

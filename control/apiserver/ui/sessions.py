@@ -26,11 +26,15 @@ SESSIONS_MAX = 1000
 
 @dataclass(frozen=True)
 class Credential:
-    """An invitation or a session. ``owner`` is the UID of the Linux user whose browser may use it; None for any."""
+    """An invitation or a session. ``owner`` is the UID of the Linux user whose browser may use it; None for any.
+
+    ``has_engine_access``: the session may see the host's Docker containers.
+    """
 
     user: User
     ends_at: float
     owner: int | None = None
+    has_engine_access: bool = False
 
     def is_valid(self, now: float, lifetime_s: float) -> bool:
         """Whether it has not expired. Setting the clock back to over a minute before its start also invalidates it."""
@@ -56,13 +60,13 @@ class Sessions:
         self._forget()
         return self._invitations.get(_hash(secret))
 
-    def enter(self, secret: str, owner: int | None) -> str | None:
+    def enter(self, secret: str, owner: int | None, has_engine_access: bool = False) -> str | None:
         """Exchange a secret for a ticket of the Linux user ``owner``. None if it is used, expired or unknown."""
         self._forget()
         invitation = self._invitations.pop(_hash(secret), None)
-        return (
-            _add(self._sessions, Credential(invitation.user, self._clock() + SESSION_S, owner)) if invitation else None
-        )
+        if invitation is None:
+            return None
+        return _add(self._sessions, Credential(invitation.user, self._clock() + SESSION_S, owner, has_engine_access))
 
     def token_for(self, ticket: str, owner: int | None) -> str | None:
         """A new token. None if the session has ended, or is that of another Linux user."""
@@ -70,10 +74,14 @@ class Sessions:
         session = self._sessions.get(_hash(ticket))
         return _add(self._tickets, _hash(ticket)) if session is not None and session.owner == owner else None
 
+    def session_of(self, token: str) -> Credential | None:
+        """The session of a token, unless it has ended."""
+        session = self._sessions.get(self._tickets.get(_hash(token), ""))
+        return session if session is not None and session.is_valid(self._clock(), SESSION_S) else None
+
     def user_of(self, token: str) -> User | None:
         """The user who is signed in with a token."""
-        session = self._sessions.get(self._tickets.get(_hash(token), ""))
-        return session.user if session is not None and session.is_valid(self._clock(), SESSION_S) else None
+        return session.user if (session := self.session_of(token)) else None
 
     def leave(self, token: str) -> bool:
         """End a token's session, with all its tokens. False if the token is unknown."""
@@ -93,7 +101,10 @@ class Sessions:
     def load(self, text: str) -> bool:
         """Load the sessions of ``dump``; True if any is still valid. Raises ValueError, TypeError, KeyError."""
         for key, fields in json.loads(text).items():
-            self._sessions[key] = Credential(_user(fields["user"]), fields["ends_at"], fields["owner"])
+            has_engine_access = fields.get("has_engine_access", False)
+            self._sessions[key] = Credential(
+                _user(fields["user"]), fields["ends_at"], fields["owner"], has_engine_access
+            )
         self._forget()
         return bool(self._sessions)
 

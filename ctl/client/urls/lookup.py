@@ -101,7 +101,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
         raise CtlError(f"name the object with its type, such as httproute/{words[0]} or service/{words[0]}")
     namespace, server = context.current_namespace(), context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
-    state_dir = _state_dir(context)
+    state_dir = local_state_dir(context)
     report_dir, is_remote = _report_dir(state_dir) if state_dir else None, not state_dir and not is_local(host)
     async with context.client(blocking=True) as client:
         await discover_gateway_api(client)
@@ -125,7 +125,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
         )
 
 
-def _state_dir(context: Context) -> Path | None:
+def local_state_dir(context: Context) -> Path | None:
     """The state directory of the selected cluster, if it is on this host."""
     from control.client.kubeconfig import entries, mark_of
     from ctl.client.config_source import source_of

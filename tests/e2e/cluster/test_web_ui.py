@@ -3,14 +3,16 @@
 With ``$KNARR_TEST_SCREENSHOTS``, the screenshots stay in that directory.
 """
 
-import asyncio
+import json
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from browser import PROGRAM, Browser
+from waiting import until_async
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed: make test-long installs it")
 
@@ -54,18 +56,18 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
         seen_at = time.time()
         assert await browser.run("location.hash") == "", "the secret is out of the address"
 
-        await browser.run("document.querySelector('#waiting a').click()")
-        await browser.sees("has insufficient cpu: the pod requests 640", "#story")
-        await browser.sees("--requests=cpu=", "#story .next")
-        await browser.sees("one ready pod", "#ways")
+        await browser.run("document.querySelector('#pending a').click()")
+        await browser.sees("has insufficient cpu: the pod requests 640", "#details")
+        await browser.sees("--requests=cpu=", "#details .next")
+        await browser.sees("one ready pod", "#services")
 
         for text, time_s in (("yesterday", seen_at - 86400), ("today", time.time())):
             cluster.ctl("create", "-f", "-", stdin=WARNING % (text, text, time.strftime("%FT%TZ", time.gmtime(time_s))))
-        await browser.sees("service front today", "#news")
-        assert "yesterday" not in await browser.run("news.innerText")
+        await browser.sees("service front today", "#activity")
+        assert "yesterday" not in await browser.run("activity.innerText")
 
         await browser.run("location.hash = '#/pods/default/web/log'")
-        await browser.sees(f"hello from the pod {MARKUP}", "#story pre")
+        await browser.sees(f"hello from the pod {MARKUP}", "#details pre")
         assert await browser.run("window.hacked") is None and not await browser.run("document.images[1]")
 
         await browser.run("location.hash = '#/pods/default/web/terminal'")
@@ -75,7 +77,7 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
 
         cluster.ctl("delete", "pod", "web", "--force")
         await browser.run("location.hash = '#/pods/default/web'")
-        await browser.sees("The object was deleted.", "#story")
+        await browser.sees("The object was deleted.", "#details")
         assert not [problem for problem in browser.problems if "ERR_NETWORK_CHANGED" not in problem]
 
         await browser.call("Page.addScriptToEvaluateOnNewDocument", source="delete window.WebSocket")
@@ -88,25 +90,17 @@ async def test_the_web_ui_shows_why_a_pod_is_pending(cluster: Any, tmp_path: Pat
         await go_back(browser, seen_at)
         await browser.sees("One pod is running on one node. One is pending.", "#summary")
         await browser.run("location.hash = '#/pods/default/heavy'")
-        await browser.sees("The pod cannot be scheduled: the only node has insufficient CPU.", "#story")
+        await browser.sees("The pod cannot be scheduled: the only node has insufficient CPU.", "#details")
         await browser.run("location.hash = '#/pods/default/heavy/yaml'")
-        await browser.sees("\nmetadata:\n  name: heavy\n", "#story pre")
-        await browser.sees("kind: Pod\n", "#story pre")
+        await browser.sees("\nmetadata:\n  name: heavy\n", "#details pre")
+        await browser.sees("kind: Pod\n", "#details pre")
         await browser.run("back.click()")
         await browser.sees("no pods yet", "#summary")
-        await browser.sees("No object with this name exists.", "#story")
+        await browser.sees("No object with this name exists.", "#details")
 
 
-async def sign_in(browser: Browser, cluster: Any) -> None:
-    """Open the web UI. Chromium aborts loading if a network interface appears meanwhile, so retry in that case."""
-    for _ in range(10):
-        await browser.call("Page.navigate", url="about:blank")
-        await browser.call("Page.navigate", url=cluster.ctl("ui", "--no-browser").split()[0])
-        for _ in range(100):
-            if await browser.run("document.getElementById('leave')?.title"):
-                return
-            await asyncio.sleep(0.1)
-    pytest.fail(f"the page does not sign in: {browser.problems}")
+async def sign_in(browser: Browser, cluster: Any, *flags: str) -> None:
+    await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser", *flags).split()[0])
 
 
 async def go_back(browser: Browser, time_s: float) -> None:
@@ -166,8 +160,8 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
         await sign_in(browser, cluster)
         await browser.sees("billing, 2 pods", "#failing")
         await browser.sees("DATABASE_URL is not set", "#failing")
-        await browser.photograph(screenshots / "phone.png", 390, 844)
-        await browser.photograph(screenshots / "wide.png")
+        await browser.screenshot(screenshots / "phone.png", 390, 844)
+        await browser.screenshot(screenshots / "wide.png")
         assert (
             await browser.tab(await browser.run("location.href") + "#/services/default/shop")
             == "You are kubernetes-admin"
@@ -177,61 +171,61 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
         await browser.sees("The filter matches 2 pods:", "#matches")
         await browser.press("Escape", "Tab", "/", *"bill")
         await browser.sees("billing", "#matches")
-        assert await browser.run("document.querySelectorAll('#fleet .chosen').length") == 2
+        assert await browser.run("document.querySelectorAll('#nodes .highlighted').length") == 2
         await browser.press("Enter")
-        await browser.sees("exited with code 3. Last log line: DATABASE_URL is not set", "#story")
+        await browser.sees("exited with code 3. Last log line: DATABASE_URL is not set", "#details")
         await browser.choose("deployment billing")
-        await browser.sees("Deployment billing has 0 of 2 pods ready", "#story")
-        await browser.photograph(screenshots / "failing.png", is_dark=True)
+        await browser.sees("Deployment billing has 0 of 2 pods ready", "#details")
+        await browser.screenshot(screenshots / "failing.png", is_dark=True)
         await browser.choose("Log")
-        await browser.sees("connecting", "#story pre")
+        await browser.sees("connecting", "#details pre")
         await browser.press("Escape", "/", "Escape")
 
         await browser.run("location.hash = '#/services/default/shop'")
-        await browser.sees("refuses connections to its port 81", "#story")
+        await browser.sees("refuses connections to its port 81", "#details")
         await browser.sees(
-            "It had connections from 1 client in the last two minutes.\nPod buyer in default: ", "#story"
+            "It had connections from 1 client in the last two minutes.\nPod buyer in default: ", "#details"
         )
-        await browser.sees("no pod accepted them.\nPod buyer in default: port 81", "#story")
-        await browser.photograph(screenshots / "service.png")
+        await browser.sees("no pod accepted them.\nPod buyer in default: port 81", "#details")
+        await browser.screenshot(screenshots / "service.png")
 
         await browser.run("location.hash = '#/deployments/default/shop/log'")
-        await browser.sees("GET /cart", "#story pre")
-        await browser.photograph(screenshots / "log.png")
+        await browser.sees("GET /cart", "#details pre")
+        await browser.screenshot(screenshots / "log.png")
         await browser.press("/", *"serving")
-        await browser.sees("2 of ", "#story .remark")
+        await browser.sees("2 of ", "#details .remark")
         assert len(await browser.run("[...new Set([...document.querySelectorAll('.log b')].map(b => b.title))]")) == 2
         seen_at = time.time()
 
         await browser.choose("Overview")
-        await browser.sees("Commands", "#story")
+        await browser.sees("Commands", "#details")
         assert not await browser.run("document.querySelector('.actions button:not(.quiet)')")
         await browser.choose("Allow changes", " ")
         for label, command in CHANGES.items():
             before = cluster.get("deployment", "shop")["spec"]
-            await browser.sees(label, "#story")
+            await browser.sees(label, "#details")
             await browser.choose(label)
-            await browser.sees(f"Done: {command}", "#done")
+            await browser.sees(f"Done: {command}", "#toast")
             assert before not in [deployment["spec"] for deployment in cluster.get("deployments")["items"]]
             await browser.choose("Revert")
-            await browser.sees(f"Reverted: {command}", "#done")
+            await browser.sees(f"Reverted: {command}", "#toast")
             assert cluster.get("deployment", "shop")["spec"] == before
-        await browser.photograph(screenshots / "changes.png")
+        await browser.screenshot(screenshots / "changes.png")
 
         await go_back(browser, seen_at)
-        await browser.sees("as it was at", "#story")
-        await browser.sees("2 of 2 pods are ready.", "#story")
+        await browser.sees("as it was at", "#details")
+        await browser.sees("2 of 2 pods are ready.", "#details")
         await browser.sees("create deployment billing", "#time")
         await browser.run("scrollTo(0, 0)")
-        await browser.photograph(screenshots / "past.png")
+        await browser.screenshot(screenshots / "past.png")
         await browser.run("location.hash = '#/pods/default/buyer/log'")
-        await browser.sees("Connection reset", "#story pre")
+        await browser.sees("Connection reset", "#details pre")
         newest = await browser.run("Date.parse([...document.querySelectorAll('.log time')].at(-1).dateTime)")
         assert newest / 1000 < seen_at + 1
         await browser.choose("Back to now")
         await browser.choose("Overview")
-        await browser.sees("allocatable on its node", "#story .chart")
-        await browser.photograph(screenshots / "chart.png")
+        await browser.sees("allocatable on its node", "#details .chart")
+        await browser.screenshot(screenshots / "chart.png")
         assert not [problem for problem in browser.problems if "Failed to load resource" not in problem]
 
         cluster.ctl("down")
@@ -239,4 +233,80 @@ async def test_keyboard_navigation_reaches_the_logs_of_a_failing_pod(cluster: An
         cluster.up()
         cluster.ctl("delete", "deployments,pods", "--all", "--force")
         await browser.sees("no pods yet", "#summary")
-        await browser.sees("Live", "#link")
+        await browser.sees("Live", "#connection")
+
+
+EXAMPLE = Path(__file__).parents[3] / "examples" / "operator"
+COMPOSE = {
+    "name": "notes",
+    "services": {
+        "web": {
+            "image": "python:host",
+            "command": ["sh", "-c", f"echo '{MARKUP}'; exec python3 -m http.server 8080"],
+            "ports": ["8080"],
+            "environment": ["PASSWORD=open-sesame"],
+            "stop_grace_period": "0s",
+        }
+    },
+}
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+async def test_containers_custom_kinds_and_links_to_the_app(cluster: Any, tmp_path: Path) -> None:
+    screenshots = Path(SCREENSHOTS or tmp_path)
+    (compose := tmp_path / "compose.yaml").write_text(json.dumps(COMPOSE))
+    cluster.ctl("compose", "-f", str(compose), "up", "-d")
+    cluster.ctl("apply", "-f", "-", stdin=SHOP)
+    cluster.ctl("expose", "deployment/shop", "--name=front", "--type=LoadBalancer", "--port=8080")
+    cluster.ctl("create", "ingress", "shop", "--rule=shop.localhost/*=shop:80", "--rule=shop.test/*=shop:80")
+    cluster.ctl("apply", "-f", str(EXAMPLE))
+    cluster.ctl("patch", "crontab/hello", "--type=merge", "-p", json.dumps({"spec": {"cronSpec": MARKUP}}))
+    async with Browser(tmp_path / "profile") as browser:
+        await sign_in(browser, cluster)
+        await browser.sees("Compose project notes", "#containers")
+        for name, section in (("container/notes-web-1", "#containers"), ("service/front", "#services")):
+            await browser.sees(cluster.ctl("url", name, "--timeout=60s").strip(), section)
+        cluster.ctl("url", "ingress/shop", "--timeout=60s")
+        await browser.sees("http://shop.localhost", "#services")
+        await browser.screenshot(screenshots / "containers.png", height=1000)
+        links = await browser.run("[...document.querySelectorAll('.app-link')].map(link => link.href)")
+        assert len(links) == 3, "shop.test does not resolve, so it has no link"
+
+        await browser.run("document.querySelector('#containers li > a').click()")
+        await browser.sees("ctl container stop notes-web-1", "#details")
+        await browser.screenshot(screenshots / "container.png")
+        await browser.choose("Log")
+        await browser.sees(MARKUP, "#details pre")
+
+        await browser.run("location.hash = '#/resources/crontabs.stable.example.com'")
+        await browser.sees(f"hello\tdefault\t{MARKUP}", "#resources")
+        await browser.choose("hello")
+        await browser.sees("crontab in default", "#details")
+        await browser.sees("Change history", "#details")
+        await browser.screenshot(screenshots / "custom.png", is_dark=True)
+        await browser.choose("YAML")
+        await browser.sees("kind: CronTab", "#details pre")
+        for kind in await browser.run("[...kind.options].map(option => option.value).filter(Boolean)"):
+            await browser.run(f"location.hash = '#/resources/{kind}'")
+            await until_async(partial(browser.run, f"kind.value === '{kind}' && {IS_LISTED}"), kind)
+        assert await browser.run("window.hacked") is None and not await browser.run("document.images[1]")
+        assert not [problem for problem in browser.problems if "Failed to load resource" not in problem]
+
+        await sign_in(browser, cluster, "--as=ann", "--as-group=system:masters")
+        await browser.run("location.hash = '#/docker//notes-web-1'")
+        await browser.sees("This session has no access to the Docker engine.", "#details")
+        assert await browser.run("containers.hidden")
+
+        for link in links:
+            await browser.call("Page.navigate", url="about:blank")
+            await until_async(partial(opens, browser, link), link)
+
+
+IS_LISTED = "/^(|No objects found.)$/.test(document.querySelector('#resources .remark').textContent)"
+
+
+async def opens(browser: Browser, url: str) -> bool:
+    """Whether the URL leads to Python's file server."""
+    await browser.call("Page.navigate", url=url)
+    return "Directory listing" in await browser.run("document.title")

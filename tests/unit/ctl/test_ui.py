@@ -57,9 +57,20 @@ def test_the_overview_shows_pod_placement_and_problems() -> None:
     ]
 
 
+def test_a_service_is_shown_with_an_address_that_exists() -> None:
+    def service(name: str, **spec: object) -> core.Service:
+        return core.Service(metadata={"name": name}, spec={"selector": {"run": "web"}, "ports": [{"port": 80}], **spec})
+
+    balanced = service("web", clusterIP="10.96.0.7")
+    balanced.status.loadBalancer.ingress.add(ip="10.98.0.1")
+    services = [service("db", clusterIP="None"), service("mail", type="ExternalName", externalName="m.test"), balanced]
+    lines = draw(Objects(services=services, published={"10.98.0.1:80": "127.98.0.1:20080"}))
+    assert [line.split()[1] for line in lines[-3:]] == ["headless", "m.test", "127.98.0.1:20080"]
+
+
 def test_a_thousand_pods_fit_the_width_of_the_terminal() -> None:
     pods = [pod(f"app{index % 7}-{index}", on="a") for index in range(1000)]
-    lines = draw(Objects([node("a")], pods), width=80, colours=True)
+    lines = draw(Objects([node("a")], pods), width=80, colors=True)
     plain = [re.sub(r"\x1b\[\d+m", "", line) for line in lines]
     assert max(map(len, plain)) <= 80
     assert sum(line.count("■") for line in plain) == 1000 + 1  # and the legend

@@ -1,63 +1,122 @@
-"""The web UI's messages, run under Node.js. Their module uses neither the DOM nor the network."""
+"""The web UI's messages and URLs, run under Node.js. Their modules use neither the DOM nor the network."""
 
 import json
 import shutil
 import subprocess
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from control.api.codec import from_json
 from control.apiserver import ui
+from ctl.ui.text import state_of
 
 NODE = shutil.which("node")
 pytestmark = pytest.mark.skipif(NODE is None, reason="Node.js is not installed")
 
+NOW = 1_800_000_000
 SCRIPT = """
 import { readFileSync } from "node:fs";
-const words = await import(process.argv[1]);
-const said = JSON.parse(readFileSync(0)).map(([name, ...given]) => words[name](...given));
-process.stdout.write(JSON.stringify(said));
+Date.now = () => 1_800_000_000_000;
+const module = await import(process.argv[1]);
+const results = JSON.parse(readFileSync(0)).map(([name, ...args]) => module[name](...args));
+process.stdout.write(JSON.stringify(results));
 """
 
 
-def call_js(*calls: list[Any]) -> list[Any]:
+def call_js(*calls: list[Any], module: str = "status.js") -> list[Any]:
     """Call functions of the module and return their results. Each call is a function name and its arguments."""
     assert NODE is not None
-    words = Path(ui.__file__).parent / "page" / "words.js"
-    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT, words]
+    path = Path(ui.__file__).parent / "static" / module
+    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", SCRIPT, path]
     result = subprocess.run(argv, input=json.dumps(calls), capture_output=True, text=True, timeout=60)
     assert result.returncode == 0, result.stderr
     results: list[Any] = json.loads(result.stdout)
     return results
 
 
-def machine(name: str, cpu: float) -> dict[str, Any]:
-    return {"name": name, "ready": True, "cpu": cpu, "memory": 1 << 30, "reserved": {"cpu": 0, "memory": 0}}
+def node(name: str, cpu: float) -> dict[str, Any]:
+    return {"name": name, "ready": True, "cpu": cpu, "memory": 1 << 30, "requested": {"cpu": 0, "memory": 0}}
 
 
 def test_nodes_are_compared_with_a_pods_requests() -> None:
     pod = {"spec": {"containers": [{"resources": {"requests": {"cpu": "2"}}}]}}
-    machines = [machine("small", 1), machine("large", 4), machine("wide", 8)]
+    nodes = [node("small", 1), node("large", 4), node("wide", 8)]
     unschedulable = {**pod, "status": {"conditions": [{"type": "PodScheduled", "message": "0/3 nodes are available"}]}}
     undecided, decided, requested = call_js(
-        ["compare", pod, machines], ["compare", unschedulable, machines], ["wants", pod]
+        ["compareNodes", pod, nodes], ["compareNodes", unschedulable, nodes], ["describeRequests", pod]
     )
-    short = {"machines": "small", "lacks": "has 1 of 1 CPUs free"}
-    assert undecided == [short, {"machines": "large and wide", "lacks": "each has enough resources"}]
+    short = {"nodes": "small", "reason": "has 1 of 1 CPUs free"}
+    assert undecided == [short, {"nodes": "large and wide", "reason": "each has enough resources"}]
     assert decided == [
         short,
-        {"machines": "large and wide", "lacks": "each has enough resources, but fails another constraint"},
+        {"nodes": "large and wide", "reason": "each has enough resources, but fails another constraint"},
     ]
     assert requested == "2 CPUs"
 
 
 def test_the_schedulers_message_is_shown_in_plain_words() -> None:
     mixed, only, unknown = call_js(
-        ["refusal", "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable."],
-        ["refusal", "0/1 nodes are available: 1 Insufficient memory."],
-        ["refusal", "0/1 nodes are available: 1 something new."],
+        ["explainUnschedulable", "0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable."],
+        ["explainUnschedulable", "0/1 nodes are available: 1 Insufficient memory."],
+        ["explainUnschedulable", "0/1 nodes are available: 1 something new."],
     )
-    assert mixed["sentence"] == "The pod cannot be scheduled: one node has insufficient CPU and 2 nodes are cordoned."
-    assert only["sentence"] == "The pod cannot be scheduled: the only node has insufficient memory."
-    assert unknown == {"sentence": "The pod cannot be scheduled."}
+    assert mixed["summary"] == "The pod cannot be scheduled: one node has insufficient CPU and 2 nodes are cordoned."
+    assert only["summary"] == "The pod cannot be scheduled: the only node has insufficient memory."
+    assert unknown == {"summary": "The pod cannot be scheduled."}
+
+
+def restarted_pod(restarts: int, last_run_s: int, running_s: int, **last: Any) -> dict[str, Any]:
+    def ago(seconds: int) -> str:
+        return time.strftime("%FT%TZ", time.gmtime(NOW - seconds))
+
+    terminated = {"exitCode": 1, "startedAt": ago(running_s + last_run_s), "finishedAt": ago(running_s), **last}
+    container = {"name": "main", "ready": True, "restartCount": restarts, "lastState": {"terminated": terminated}}
+    container["state"] = {"running": {"startedAt": ago(running_s)}}
+    status = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}], "containerStatuses": [container]}
+    return {"metadata": {}, "spec": {"nodeName": "a", "containers": [{"name": "main"}]}, "status": status}
+
+
+def test_a_crash_looping_pod_stays_failing_during_its_short_runs() -> None:
+    """The web UI and ``ctl ui --text`` agree."""
+    cases = [
+        (restarted_pod(1, last_run_s=2, running_s=1), "failing"),
+        (restarted_pod(5, last_run_s=25, running_s=26), "failing"),
+        (restarted_pod(3, last_run_s=120, running_s=100, exitCode=0), "failing"),
+        (restarted_pod(5, last_run_s=25, running_s=60), "ready"),
+        (restarted_pod(1, last_run_s=300, running_s=1), "ready"),
+        (restarted_pod(9, last_run_s=86400, running_s=1), "ready"),
+        (restarted_pod(2, last_run_s=5, running_s=1, reason="ContainerStatusUnknown"), "ready"),
+    ]
+    expected = [state for _, state in cases]
+    assert [state["health"] for state in call_js(*(["stateOf", pod] for pod, _ in cases))] == expected
+    assert [state_of(from_json({"apiVersion": "v1", "kind": "Pod", **pod}), NOW) for pod, _ in cases] == expected
+
+
+def test_links_lead_to_addresses_that_the_browser_reaches() -> None:
+    root = {"forwardedPorts": None, "hostnames": {"shop.test": ["10.98.0.1"]}}
+    ports = [("10.98.0.1:80", "127.0.0.1:20080"), ("10.98.0.1:80", "127.98.0.1:20080"), ("0.0.0.0:30080",) * 2]
+    rootless = {**root, "forwardedPorts": [{"cluster": cluster, "host": host} for cluster, host in ports]}
+    web = {"scheme": "http", "address": "10.98.0.1", "port": 80, "nodePort": 30080}
+    cases = [
+        (web, "http://10.98.0.1", "http://127.98.0.1:20080"),
+        ({**web, "address": ""}, "http://127.0.0.1:30080", "http://127.0.0.1:30080"),
+        ({**web, "address": "10.96.0.7", "nodePort": 0}, "http://10.96.0.7", None),
+        ({**web, "hostname": "a.localhost", "path": "/b"}, "http://a.localhost:30080/b", "http://a.localhost:20080/b"),
+        ({**web, "hostname": "shop.test"}, "http://shop.test", None),
+        ({**web, "hostname": "constructor"}, None, None),
+        ({**web, "hostname": "other.test/.localhost"}, None, None),
+        ({**web, "path": "@other.test"}, "http://10.98.0.1/@other.test", "http://127.98.0.1:20080/@other.test"),
+    ]
+    urls = call_js(*(["urlOf", case[0], network] for case in cases for network in (root, rootless)), module="urls.js")
+    assert urls == [url for _, *expected in cases for url in expected]
+
+
+def test_every_module_finds_its_imports() -> None:
+    """Only linking happens before the first use of the DOM, which Node.js lacks."""
+    assert NODE is not None
+    argv = [NODE, "--no-warnings", "--experimental-default-type=module", Path(ui.__file__).parent / "static/main.js"]
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
+    assert "ReferenceError: document is not defined" in result.stderr, result.stderr

@@ -1,0 +1,170 @@
+"""What the web UI shows of the API server's host: its Docker containers, and how the browser reaches the cluster.
+
+| GET /ui/host/... | response | for whom |
+| --- | --- | --- |
+| ``network`` | the forwarded ports of a rootless cluster, and /etc/hosts | any session (both are public) |
+| ``containers`` | some fields of each container | sessions with engine access (``knarr.engine_access``) |
+| ``containers/ID/log`` | the last lines of its log, as text | the same |
+
+No other request reaches the engine, so the UI cannot change a container or read its environment.
+"""
+
+import hmac
+import json
+import logging
+import os
+import re
+import secrets
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from control.api import errors
+from knarr.engine_access import key_file, proof_of
+from knarr.files import replacing
+
+if TYPE_CHECKING:
+    from aiohttp import web
+
+log = logging.getLogger(__name__)
+
+HOSTS = Path("/etc/hosts")
+HOSTNAMES_MAX = 1000
+"""Ad blockers add hundreds of thousands of names."""
+ENGINE_URL = "http://engine/v1.45"
+ENGINE_TIMEOUT_S = 30.0
+LOG_LINES = 500
+BODY_BYTES_MAX = 16 << 20
+MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
+
+
+class Host:
+    """``engine_socket``: the Docker engine, if there is one. ``port_report``: the port forwarder's, without root."""
+
+    def __init__(self, engine_socket: Path | None = None, port_report: Path | None = None) -> None:
+        self._socket, self._port_report = engine_socket, port_report
+        self._key, self._key_permissions = b"", (0, 0, 0)
+
+    def publish_key(self) -> None:
+        """Write the key for those who may open the engine's socket now. Replace it if these users have changed."""
+        if self._socket is None:
+            return
+        try:
+            permissions = owner, group, mode = _key_permissions(self._socket)
+            if not self._key or permissions != self._key_permissions:
+                self._key, self._key_permissions = secrets.token_bytes(32), permissions
+            with replacing(key_file(self._socket), 0o600, durable=False) as file:
+                os.fchown(file.fileno(), owner, group)
+                os.fchmod(file.fileno(), mode)
+                file.write(self._key)
+        except OSError as err:
+            self._key = b""
+            log.info("the web UI will show no containers", extra={"cause": str(err)})
+
+    def accepts(self, secret: str, proof: str) -> bool:
+        """Whether the proof shows that the recipient of a sign-in secret has read the key."""
+        expected = proof_of(self._key, secret).encode()
+        return bool(self._key) and hmac.compare_digest(expected, proof.encode(errors="replace"))
+
+    async def handle(self, path: str, has_engine_access: bool) -> "web.Response":
+        """Respond to a GET of a path below /ui/host/. Raises Forbidden, NotFound, Unavailable."""
+        from aiohttp import web
+
+        if path == "network":
+            return web.json_response({"forwardedPorts": self._forwarded_ports(), "hostnames": _read_hostnames()})
+        if not (match := re.fullmatch(r"containers(?:/([0-9a-f]{64})/log)?", path)):
+            raise errors.NotFound("the web UI has no such information about the host")
+        if not has_engine_access:
+            raise errors.Forbidden("containers are shown only if the user of 'ctl ui' may open the engine's socket")
+        if match[1]:
+            body, content_type = await self._get(f"/containers/{match[1]}/logs?stdout=1&stderr=1&tail={LOG_LINES}")
+            output = demultiplex(body) if content_type == MULTIPLEXED else body
+            return web.Response(text=output.decode(errors="replace"))
+        body, _ = await self._get("/containers/json?all=1")
+        return web.json_response({"items": sorted(map(summarize, json.loads(body)), key=lambda item: item["name"])})
+
+    def _forwarded_ports(self) -> list[dict[str, str]] | None:
+        if self._port_report is None:
+            return None
+        with suppress(OSError, ValueError, KeyError):
+            ports = json.loads(self._port_report.read_text())["ports"]
+            return [{"cluster": port["cluster"], "host": port["machine"]} for port in ports if not port["problem"]]
+        return []
+
+    async def _get(self, path: str) -> tuple[bytes, str]:
+        """The body and the media type of the engine's response. Raises NotFound, Unavailable."""
+        import aiohttp
+
+        connector, timeout = aiohttp.UnixConnector(str(self._socket)), aiohttp.ClientTimeout(ENGINE_TIMEOUT_S)
+        body = bytearray()
+        try:
+            async with (
+                aiohttp.ClientSession(connector=connector, timeout=timeout, raise_for_status=True) as http,
+                http.get(ENGINE_URL + path) as response,
+            ):
+                async for chunk in response.content.iter_any():
+                    body += chunk
+                    if len(body) > BODY_BYTES_MAX:
+                        raise errors.Unavailable("the Docker engine's response is too large: use 'ctl container'")
+                return bytes(body), response.content_type
+        except (aiohttp.ClientError, TimeoutError) as err:
+            if getattr(err, "status", 0) == 404:
+                raise errors.NotFound("the container does not exist") from err
+            raise errors.Unavailable(f"the request to the Docker engine failed: {str(err) or 'timeout'}") from err
+
+
+def _key_permissions(socket: Path) -> tuple[int, int, int]:
+    """Owner, group and mode of a file that those can read who can write to the socket. Raises OSError."""
+    status = socket.stat()
+    mode = (status.st_mode & 0o222) << 1
+    if "system.posix_acl_access" in os.listxattr(socket):  # the group's bits are the ACL's mask then
+        mode &= stat.S_IRUSR
+    return status.st_uid, status.st_gid, mode
+
+
+def summarize(container: dict[str, Any]) -> dict[str, Any]:
+    """The fields that the UI shows of an entry in Docker's list of containers. Pure."""
+    labels = container["Labels"] or {}
+    return {
+        "id": container["Id"],
+        "name": container["Names"][0].removeprefix("/"),
+        "image": container["Image"],
+        "command": container["Command"],
+        "state": container["State"],
+        "status": container["Status"],
+        "project": labels.get("com.docker.compose.project", ""),
+        "service": labels.get("com.docker.compose.service", ""),
+        "ports": [
+            {
+                "address": port.get("IP", ""),
+                "publicPort": port.get("PublicPort", 0),
+                "privatePort": port["PrivatePort"],
+                "protocol": port["Type"],
+            }
+            for port in container["Ports"]
+        ],
+    }
+
+
+def demultiplex(stream: bytes) -> bytes:
+    """The payloads of Docker's frames. Each has a header of 8 bytes that ends with its length. Pure."""
+    payloads, start = [], 0
+    while start < len(stream):
+        end = start + 8 + int.from_bytes(stream[start + 4 : start + 8])
+        payloads.append(stream[start + 8 : end])
+        start = end
+    return b"".join(payloads)
+
+
+def _read_hostnames() -> dict[str, list[str]]:
+    """The addresses of the names in /etc/hosts."""
+    addresses: dict[str, list[str]] = {}
+    with suppress(OSError), HOSTS.open(errors="replace") as lines:
+        for line in lines:
+            words = line.partition("#")[0].lower().split()
+            for name in words[1:]:
+                addresses.setdefault(name, []).append(words[0])
+            if len(addresses) >= HOSTNAMES_MAX:
+                break
+    return addresses

@@ -1,0 +1,200 @@
+// The details panel of one object. The URL selects it: #/pods/NAMESPACE/NAME, or for example #/.../NAME/log.
+// Docker containers have the kind "docker".
+// While the slider is in the past, so is everything here.
+
+import { ContainerLog, renderContainer } from "./containers.js";
+import { el, setText } from "./dom.js";
+import { WORKLOADS, isKnown, pathOf, singularOf } from "./kinds.js";
+import { currentRoute, linkTo } from "./links.js";
+import { LiveList, PastList, atVersion } from "./live.js";
+import { Log } from "./log.js";
+import { selectedBy } from "./model.js";
+import { renderOverview } from "./overview.js";
+import { hasEngineAccess, request } from "./session.js";
+import { Terminal } from "./terminal.js";
+import { moment } from "./timetravel.js";
+import { Insight } from "./why.js";
+
+const DOCKER = "docker";
+const WITH_LOG = [...WORKLOADS, "pods", "services", DOCKER];
+const TABS = { "": "Overview", log: "Log", terminal: "Terminal", yaml: "YAML" };
+
+export class Details {
+  #target = null; // {plural, namespace, name, part, container, previous}
+  #moment = null; // for which the lists below were made
+  #list = null; // a list with only this object, for kinds that the main view does not watch
+  #events = null;
+  #insight = null;
+  #last = null; // the object as it was last seen: it may be gone
+  #part = null; // what shows a log or a terminal
+  #isDrawn = false; // whether a part that does not change is there
+  #opener = null;
+
+  constructor(root, { lists, past, usage, model, host }) {
+    Object.assign(this, { root, lists, past, usage, model, host });
+    addEventListener("keydown", (event) => {
+      const isTyping = event.target.closest?.("textarea, select, #filter") || event.target.matches?.("#search, #command") && event.target.value;
+      if (event.key === "Escape" && !isTyping && this.#target) location.hash = "#";
+    });
+  }
+
+  /** Show the object that the URL names. */
+  route() {
+    const [plural, namespace, name, part = "", container, previous] = currentRoute();
+    const target = (plural === DOCKER || isKnown(plural)) && name && Object.hasOwn(TABS, part) ? { plural, namespace, name, part, container, previous: Boolean(previous) } : null;
+    const isMoved = this.#moment !== moment();
+    const isOther = !target || ["plural", "namespace", "name"].some((key) => target[key] !== this.#target?.[key]);
+    const isSame = !isOther && !isMoved;
+    const hadFocus = this.root.contains(document.activeElement);
+    this.#moment = moment();
+    this.#part?.close();
+    this.#part = null;
+    if (!isSame) this.#closeLists();
+    this.#target = target;
+    document.body.classList.toggle("has-details", Boolean(target));
+    document.body.classList.toggle("wide", part === "terminal" || part === "log");
+    this.root.hidden = !target;
+    if (!target) return this.#restoreFocus();
+    if (!isSame) this.#follow();
+    this.#drawFrame();
+    if (isOther) this.title.focus();
+    else if (hadFocus && !this.root.contains(document.activeElement)) this.root.querySelector("[aria-current]")?.focus();
+  }
+
+  get isOpen() {
+    return Boolean(this.#target);
+  }
+
+  #closeLists() {
+    this.#list?.close();
+    this.#events?.close();
+    this.#insight?.close();
+    this.#list = this.#events = this.#last = null;
+  }
+
+  #restoreFocus() {
+    this.#opener?.focus?.();
+    this.#opener = null;
+  }
+
+  #follow() {
+    this.#opener ??= document.activeElement;
+    const { plural, namespace, name } = this.#target;
+    if (plural === DOCKER) return;
+    const changed = () => this.update();
+    const selector = (field) => `fieldSelector=${encodeURIComponent(`${field}=${name}`)}`;
+    const list = (path, query) => (moment() ? new PastList(path, changed, query, moment().version) : new LiveList(path, changed, query));
+    if (moment() || !(plural in this.lists)) this.#list = list(pathOf(plural, namespace), selector("metadata.name"));
+    this.#insight = new Insight(this.#target, changed);
+    this.#events = list(pathOf("pods", namespace).replace(/pods$/, "events"), selector("involvedObject.name"));
+  }
+
+  #drawFrame() {
+    const { plural, namespace, name, part } = this.#target;
+    const object = { metadata: { name, namespace } };
+    const has = { log: WITH_LOG.includes(plural), yaml: plural !== DOCKER, terminal: plural === "pods" && !moment() };
+    const parts = Object.entries(TABS).filter(([tab]) => has[tab] ?? true);
+    this.title = el("h2", { id: "details-title", tabindex: "-1" }, name);
+    this.body = el("div", { class: "part" });
+    const kind = plural === DOCKER ? "Docker container" : singularOf(plural);
+    const when = moment() && plural !== DOCKER && el("b", {}, `, as it was at ${new Date(moment().at).toLocaleTimeString("en-GB")}`);
+    this.root.replaceChildren(
+      el("a", { class: "close", href: "#", "aria-label": "Close" }, "×"),
+      el("p", { class: "kind" }, namespace ? `${kind} in ${namespace}` : kind, when),
+      this.title,
+      el(
+        "nav",
+        { "aria-label": "Tabs" },
+        parts.map(([tab, label]) =>
+          el("a", { href: linkTo(object, plural, tab), "aria-current": tab === part && "page" }, label),
+        ),
+      ),
+      this.body,
+    );
+    this.#isDrawn = false;
+    this.update();
+  }
+
+  get #object() {
+    const { plural, namespace, name } = this.#target;
+    const isTarget = ({ metadata }) => metadata.name === name && (metadata.namespace ?? "") === namespace;
+    return (this.#list ?? this.lists[plural]).items.find(isTarget);
+  }
+
+  /** Show the newest state. */
+  update() {
+    if (!this.#target) return;
+    if (this.#moment !== moment()) return this.route();
+    if (this.#target.plural === DOCKER) return this.#updateContainer();
+    const object = this.#object;
+    const isGone = Boolean(this.#last) && !object;
+    this.#last = object ?? this.#last;
+    const source = this.#list ?? this.lists[this.#target.plural];
+    if (!this.#last) {
+      const why = source.state === "loading" ? "Loading …" : source.state === "refused" ? source.why : `No object with this name ${moment() ? "existed at that time" : "exists"}.`;
+      return this.#overview(null, why);
+    }
+    const { part } = this.#target;
+    this.#insight.follow(this.#last.metadata.resourceVersion);
+    if (part === "") this.#overview(this.#last, isGone ? "The object was deleted. This is its last known state." : "", isGone);
+    else if (part === "yaml") this.#isDrawn || this.#yaml();
+    else if (part === "terminal" && (moment() || this.#target.plural !== "pods")) this.#remark("A terminal is available only for pods, and not in the past.");
+    else if (part === "terminal") this.#part ??= new Terminal(this.body, this.#last);
+    else if (this.#part || this.#pods().length) this.#part ??= new Log(this.body, () => this.#pods(), this.#target);
+    else this.#remark("There are no pods, so there are no logs.");
+  }
+
+  #updateContainer() {
+    const container = this.host.containers?.find(({ name }) => name === this.#target.name);
+    if (this.#part && this.#part.id !== container?.id) {
+      this.#part.close(); // the container was removed or recreated
+      this.#part = null;
+    }
+    if (!container) this.#remark(this.host.containers ? "No container with this name exists." : this.host.error || (hasEngineAccess() ? "Loading …" : "This session has no access to the Docker engine."));
+    else if (this.#target.part === "log") this.#part ??= new ContainerLog(this.body, container);
+    else renderContainer(this.body, container, this.host.network);
+  }
+
+  /** The object if it is a pod, or else its pods. */
+  #pods() {
+    if (!WITH_LOG.includes(this.#target.plural)) return [];
+    return this.#target.plural === "pods" ? [this.#last] : selectedBy(this.#last, this.past.objects?.pods ?? this.lists.pods.items);
+  }
+
+  #remark(text) {
+    this.body.replaceChildren(el("p", { class: "remark" }, text));
+  }
+
+  #overview(object, remark, isGone = false) {
+    const events = this.#events.items.filter((event) => !object || !event.involvedObject.uid || isAbout(event, object));
+    const insight = isGone ? { history: this.#insight.data.history } : this.#insight.data;
+    renderOverview(this.body, { ...this.#target, object, remark, isGone, events, insight, usage: this.usage, model: this.model(), lists: this.lists });
+  }
+
+  async #yaml() {
+    const { plural, namespace, name } = this.#target;
+    const text = el("pre", { tabindex: "0", "aria-label": `YAML of ${name}` }, "Loading …");
+    this.body.replaceChildren(text);
+    this.#isDrawn = true;
+    const path = pathOf(plural, namespace);
+    const pastList = moment() && `${path}?fieldSelector=${encodeURIComponent(`metadata.name=${name}`)}&${atVersion(moment().version)}`;
+    try {
+      const response = await request(pastList || `${path}/${encodeURIComponent(name)}`, { headers: { Accept: "application/yaml" } });
+      const whole = await response.text();
+      const yaml = pastList ? onlyItem(whole) : whole; // only lists have a past
+      setText(text, yaml.replace(/^ {2}managedFields:\n(?: {2}[- ].*\n)*/m, ""));
+    } catch (err) {
+      setText(text, err.message);
+    }
+  }
+}
+
+/** The YAML of the only item of a list. */
+function onlyItem(list) {
+  const type = list.match(/^(apiVersion|kind): .*\n/gm).join("").replace(/List$/m, "");
+  const item = /^items:\n((?:[- ].*\n|\n)*)/m.exec(list)[1].replace(/^[- ] /gm, "");
+  return /^kind: /m.test(item) ? item : type + item;
+}
+
+/** Events of a node carry its name in place of its uid. */
+const isAbout = ({ involvedObject }, { metadata }) => [metadata.uid, metadata.name].includes(involvedObject.uid);

@@ -1,0 +1,240 @@
+// Signs in, watches the cluster, and draws it.
+
+import { recordActivity } from "./activity.js";
+import { drawCards } from "./cards.js";
+import { drawContainers } from "./containers.js";
+import { Details } from "./details.js";
+import { byId, el, reconcile, setText } from "./dom.js";
+import { Filter, linkToFilter } from "./filter.js";
+import { Host } from "./host.js";
+import { VERSIONS, discovered, setDiscovered } from "./kinds.js";
+import { linkTo } from "./links.js";
+import { LiveList } from "./live.js";
+import { buildModel, summary } from "./model.js";
+import { drawNodes } from "./nodes.js";
+import { ResourceList } from "./resources.js";
+import { drawServices } from "./services.js";
+import { getJson, hasSockets, request, session, signIn, signOut } from "./session.js";
+import { TimeTravel } from "./timetravel.js";
+import { Usage } from "./usage.js";
+
+/** The lists that the UI watches: the path of each under /api, and its query. */
+const SOURCES = {
+  nodes: ["v1", "nodes"],
+  pods: ["v1", "pods"],
+  services: ["v1", "services"],
+  slices: ["discovery.k8s.io/v1", "endpointslices"],
+  ingresses: ["networking.k8s.io/v1", "ingresses"],
+  warnings: ["v1", "events", "fieldSelector=type%3DWarning"],
+  namespaces: ["v1", "namespaces"],
+};
+/** These are followed while their CRDs are installed. */
+const OPTIONAL = ["gateways", "httproutes", "grpcroutes"];
+const CLUSTER_WIDE = ["nodes", "namespaces"];
+const REDRAW_MS = 5000; // the texts contain durations
+const MANY = 300;
+
+const STORE_MS = 10000;
+const DISCOVERY_MS = 10000;
+const DISCOVERY = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
+
+const lists = {};
+let usage = null;
+let past = null;
+let details = null;
+let filter = null;
+let host = null;
+let resources = null;
+let drawing = 0;
+let storeError = "";
+let installed = []; // those of OPTIONAL that the cluster has
+
+async function start() {
+  let signedIn;
+  try {
+    signedIn = await signIn();
+  } catch (err) {
+    return stop(err.message);
+  }
+  byId("sign-out").hidden = false;
+  byId("sign-out").title = `You are ${signedIn.user}`;
+  byId("sign-out").addEventListener("click", signOut);
+  selectNamespace(signedIn.namespace);
+  for (const name of Object.keys(SOURCES)) follow(name, "");
+  usage = new Usage(redraw);
+  past = new TimeTravel((name) => lists[name]?.path, redraw);
+  filter = new Filter(redraw);
+  host = new Host(redraw);
+  resources = new ResourceList(scope, filter);
+  details = new Details(byId("details"), { lists, past, usage, model, host });
+  byId("allow-changes").addEventListener("change", () => details.update());
+  byId("namespace").addEventListener("change", changeNamespace);
+  addEventListener("hashchange", route);
+  addEventListener("online", () => Object.values(lists).forEach((list) => list.retry()));
+  route();
+  setInterval(redraw, REDRAW_MS);
+  followStore();
+  discover();
+}
+
+/** Check periodically which kinds the cluster has, and follow the optional ones that are new. */
+async function discover() {
+  if (lists.pods.state === "closed") return;
+  try {
+    const documents = await Promise.all(["/api", "/apis"].map((path) => getJson(path, { headers: DISCOVERY })));
+    if (lists.pods.state === "closed") return;
+    setDiscovered(documents.flatMap(({ items }) => items));
+    const before = installed;
+    installed = OPTIONAL.filter((plural) => discovered.get(plural)?.apiVersion === VERSIONS[plural]);
+    for (const name of installed) if (!before.includes(name)) follow(name, "");
+    for (const name of before) if (!installed.includes(name)) lists[name].close();
+    if (!details.isOpen) route(); // the URL may name one of the new kinds
+    redraw();
+  } catch {
+    // the other lists report a lost connection
+  }
+  setTimeout(discover, DISCOVERY_MS);
+}
+
+function route() {
+  details.route();
+  filter.route();
+  resources.route();
+}
+
+/** Poll whether the store accepts writes. No watch can show that, because nothing changes while it does not. */
+async function followStore() {
+  if (lists.pods.state === "closed") return;
+  const error = await request("/readyz/etcd").then(
+    () => "",
+    (err) => err.message.match(/failed: (.*disk.*)/)?.[1] ?? "",
+  );
+  if (error !== storeError && lists.pods.state !== "closed") redraw();
+  storeError = error;
+  setTimeout(followStore, STORE_MS);
+}
+
+function follow(name, namespace) {
+  const [version, plural, query] = SOURCES[name] ?? [VERSIONS[name], name];
+  const below = namespace ? `namespaces/${encodeURIComponent(namespace)}/` : "";
+  lists[name]?.close();
+  const changed = (list) => {
+    const selected = scope();
+    if (list.state === "refused" && !namespace && selected && !CLUSTER_WIDE.includes(name)) follow(name, selected);
+    else redraw();
+  };
+  lists[name] = new LiveList(`/api${version === "v1" ? "" : "s"}/${version}/${below}${plural}`, changed, query);
+  lists[name].namespace = namespace;
+}
+
+/** The namespace that is shown; "" for all. */
+const scope = () => byId("namespace").value;
+
+/** Users who may not see everything get the lists of the namespace that they choose. */
+function changeNamespace() {
+  for (const [name, list] of Object.entries(lists)) {
+    if (list.state === "closed") continue;
+    if (list.namespace || (list.state === "refused" && !CLUSTER_WIDE.includes(name))) follow(name, scope());
+  }
+  redraw();
+}
+
+function selectNamespace(namespace) {
+  const select = byId("namespace");
+  if (![...select.options].some((option) => option.value === namespace)) select.add(new Option(namespace, namespace));
+  select.value = namespace;
+}
+
+function model() {
+  const live = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, OPTIONAL.includes(name) && !installed.includes(name) ? [] : list.items]));
+  return buildModel(past.objects ?? live, scope(), past.objects ? null : host.network);
+}
+
+function redraw() {
+  const soon = lists.pods.objects.size > MANY ? 500 : 50; // a big cluster changes all the time
+  drawing ||= setTimeout(() => {
+    drawing = 0;
+    if (lists.pods.state === "closed" || ["nodes", "pods"].some((name) => lists[name].state === "loading")) return;
+    const view = model();
+    fillNamespaces();
+    drawConnectionState();
+    drawSummary(view);
+    drawNodes(view, past.objects ? null : usage);
+    drawCards(view, filter);
+    filter.draw(view);
+    drawServices(view.services.filter(filter.matchesName));
+    drawContainers(host, filter);
+    resources.update();
+    if (!past.objects) recordActivity(view, lists.warnings.items, scope());
+    details.update();
+  }, soon);
+}
+
+function drawSummary(view) {
+  const phrases = lists.pods.state === "refused" ? ["You do not have permission to list these pods."] : summary(view);
+  const parts = phrases.map((part) => (typeof part === "string" ? [part] : part));
+  const target = (health, node) => (node ? linkTo(node.object, "nodes") : linkToFilter(`is:${health}`));
+  const part = ([text, health, node]) => el(health ? "a" : "span", { "data-health": health, href: health && target(health, node) }, `${text} `);
+  const heading = byId("summary");
+  reconcile(heading, parts.map(part));
+}
+
+function fillNamespaces() {
+  if (lists.namespaces.state === "refused") return useNamespaceInput();
+  const select = byId("namespace");
+  const names = lists.namespaces.items.map((namespace) => namespace.metadata.name).sort();
+  const known = [...select.options].map((option) => option.value);
+  const selected = select.value;
+  const desired = ["", ...new Set([...names, ...(selected ? [selected] : [])])];
+  if (known.join() === desired.join()) return;
+  select.replaceChildren(...desired.map((name) => new Option(name || "all", name)));
+  select.value = selected;
+}
+
+/** Users who may not list namespaces type the name of theirs. */
+function useNamespaceInput() {
+  const select = byId("namespace");
+  if (select.matches("input")) return;
+  const input = el("input", { id: "namespace", placeholder: "type a name", autocomplete: "off", size: "14" });
+  input.value = select.value;
+  input.addEventListener("change", changeNamespace);
+  select.replaceWith(input);
+}
+
+/** Show the connection state, and the reason if the data is not live. */
+function drawConnectionState() {
+  const all = Object.values(lists);
+  const isLost = all.some((list) => list.state === "lost");
+  const isPolling = all.some((list) => list.state === "polling");
+  const link = byId("connection");
+  link.dataset.state = isLost ? "lost" : isPolling ? "polling" : "live";
+  setText(link, isLost ? "Connection lost. Reconnecting …" : isPolling ? "Polling" : "Live");
+  const notices = [];
+  if (lists.pods.state === "refused") notices.push(`${lists.pods.why}. Select a namespace in which you may list pods.`);
+  else if (lists.nodes.state === "refused") notices.push("You do not have permission to list nodes, so only their pods are shown.");
+  if (isPolling) notices.push(`${hasSockets() ? "WebSocket connections to the cluster are blocked" : "This browser does not support WebSockets"}, so updates are delayed and the terminal is unavailable.`);
+  if (storeError) notices.push(`The cluster cannot store changes: ${storeError}. “ctl status” shows the directory.`);
+  if (isLost) notices.push("The cluster is not responding, so this is its last known state. The UI reconnects automatically; “ctl up” starts the cluster.");
+  showNotice(notices.join(" "));
+}
+
+function showNotice(text) {
+  const box = byId("notice");
+  box.hidden = !text;
+  setText(box, text);
+}
+
+/** Without a session there is nothing to watch. What was drawn stays. */
+function stop(why) {
+  Object.values(lists).forEach((list) => list.close());
+  host?.close();
+  resources?.close();
+  byId("sign-out").hidden = true;
+  setText(byId("connection"), "Signed out");
+  byId("connection").dataset.state = "lost";
+  if (!lists.pods) setText(byId("summary"), "Run ctl ui");
+  showNotice(`${why} Run “ctl ui” in a terminal to sign in.`);
+}
+
+session.addEventListener("ended", (event) => stop(event.detail));
+start();

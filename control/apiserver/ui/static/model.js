@@ -1,0 +1,159 @@
+// The view model, computed from the cluster's objects. Pure.
+
+import { addressesOf as gatewayAddresses, backendsOf, isSame, parentsOf, routeTargets } from "./gateways.js";
+import { parseQuantity, podRequests } from "./quantities.js";
+import { HEALTH, isTrue, stateOf } from "./status.js";
+import { externalAddresses, ingressTarget, serviceTargets, urlsOf } from "./urls.js";
+
+/** Everything that the main view needs: {nodes, pods, services, byHealth}. `network` is that of urls.js. */
+export function buildModel(objects, namespace, network) {
+  const { pods, services, gateways = [], httproutes = [], grpcroutes = [] } = objects;
+  const backends = [...routeBackends(httproutes, "httproutes", gateways, services), ...routeBackends(grpcroutes, "grpcroutes", gateways, services)];
+  const nodes = new Map(objects.nodes.map((node) => [node.metadata.name, nodeEntry(node)]));
+  const shown = [];
+  for (const pod of pods) {
+    const name = pod.spec.nodeName;
+    const isFinished = pod.status.phase === "Succeeded" || pod.status.phase === "Failed";
+    if (name && !nodes.has(name)) nodes.set(name, unknownNode(name));
+    const node = nodes.get(name);
+    if (node && !isFinished) {
+      const requests = podRequests(pod);
+      node.requested.cpu += requests.cpu;
+      node.requested.memory += requests.memory;
+    }
+    if (namespace && pod.metadata.namespace !== namespace) continue;
+    const entry = { pod, app: appOf(pod), state: stateOf(pod, node) };
+    shown.push(entry);
+    node?.pods.push(entry);
+  }
+  const sorted = [...nodes.values()].sort((a, b) => compareNames(a.name, b.name));
+  for (const node of sorted) node.pods.sort(byApp);
+  return {
+    nodes: sorted,
+    pods: shown,
+    services: services
+      .filter((service) => !namespace || service.metadata.namespace === namespace)
+      .map((service) => serviceEntry(service, objects, backends, network))
+      .sort((a, b) => isSystem(a) - isSystem(b) || compareNames(a.name, b.name)),
+    byHealth: Object.keys(HEALTH).map((health) => [health, shown.filter((entry) => entry.state.health === health)]),
+  };
+}
+
+const compareNames = new Intl.Collator("en", { numeric: true }).compare;
+/** The cluster's own services come after those of users. */
+const isSystem = ({ name, namespace }) => namespace === "kube-system" || (namespace === "default" && name === "kubernetes");
+const byApp = (a, b) => compareNames(a.app, b.app) || compareNames(a.pod.metadata.name, b.pod.metadata.name);
+
+function nodeEntry(node) {
+  const allocatable = node.status?.allocatable ?? {};
+  return {
+    name: node.metadata.name,
+    object: node,
+    ready: isTrue(node, "Ready"),
+    cordoned: Boolean(node.spec?.unschedulable),
+    cpu: parseQuantity(allocatable.cpu),
+    memory: parseQuantity(allocatable.memory),
+    requested: { cpu: 0, memory: 0 },
+    pods: [],
+  };
+}
+
+/** A node that is known only from its pods: it was deleted, or the user may not list nodes. */
+function unknownNode(name) {
+  return { name, object: null, ready: true, cordoned: false, cpu: 0, memory: 0, requested: { cpu: 0, memory: 0 }, pods: [] };
+}
+
+/** The name of a pod's workload, such as its Deployment or Job, or else of the pod itself. */
+export function appOf(pod) {
+  const owner = pod.metadata.ownerReferences?.find((reference) => reference.controller);
+  if (!owner) return pod.metadata.labels?.run ?? pod.metadata.name;
+  const hash = pod.metadata.labels?.["pod-template-hash"];
+  return hash && owner.name.endsWith(`-${hash}`) ? owner.name.slice(0, -hash.length - 1) : owner.name;
+}
+
+/** A service with its addresses, endpoints and routes, and the URLs that lead to it. */
+function serviceEntry(service, { slices, ingresses, services }, backends, network) {
+  const { name, namespace } = service.metadata;
+  const endpoints = slices
+    .filter((slice) => slice.metadata.namespace === namespace)
+    .filter((slice) => slice.metadata.labels?.["kubernetes.io/service-name"] === name)
+    .flatMap((slice) => slice.endpoints ?? []);
+  const isReady = (endpoint) => endpoint.conditions?.ready !== false;
+  const podUid = (endpoint) => endpoint.targetRef?.uid;
+  const routes = [
+    ...ingresses.filter((ingress) => ingress.metadata.namespace === namespace).flatMap((ingress) => ingressRoutes(ingress, name, services)),
+    ...backends.filter((backend) => isSame(backend.service, service)),
+  ].map((route) => ({ ...route, urls: urlsOf(route.targets.filter(Boolean), network) }));
+  const isServed = endpoints.some(isReady) && !(namespace === "default" && name === "kubernetes");
+  const routeUrls = routes.flatMap((route) => route.urls);
+  const hasOwnUrls = service.spec.type !== "ClusterIP" || !routeUrls.length;
+  return {
+    name,
+    namespace,
+    service,
+    readyPods: new Set(endpoints.filter(isReady).map(podUid).filter(Boolean)),
+    unreadyPods: new Set(endpoints.filter((endpoint) => !isReady(endpoint)).map(podUid).filter(Boolean)),
+    otherEndpoints: endpoints.filter((endpoint) => isReady(endpoint) && !podUid(endpoint)).length,
+    addresses: addressesOf(service),
+    routes,
+    urls: isServed ? [...new Set([...routeUrls, ...(hasOwnUrls ? urlsOf(serviceTargets(service), network) : [])])] : [],
+  };
+}
+
+/** The backends of HTTPRoutes or GRPCRoutes, each with its route and the address of the route's Gateway. */
+function routeBackends(routes, plural, gateways, services) {
+  return routes.flatMap((route) => {
+    const [address = ""] = parentsOf(route).flatMap((parent) => gatewayAddresses(gateways.find((gateway) => isSame(gateway, parent))));
+    const targetsOf = ({ path }) => (plural === "httproutes" && path ? routeTargets(route, path, gateways, services) : []);
+    return backendsOf(route).map((backend) => ({ ...backend, object: route, plural, address, targets: targetsOf(backend) }));
+  });
+}
+
+function addressesOf(service) {
+  const { spec } = service;
+  if (spec.type === "ExternalName") return [spec.externalName];
+  const ports = [...new Set((spec.ports ?? []).map(({ port }) => port))];
+  const external = externalAddresses(service);
+  const hosts = external.length ? external : [spec.clusterIP === "None" ? "headless" : spec.clusterIP];
+  return hosts.flatMap((host) => ports.map((port) => `${host}:${port}`));
+}
+
+/** The rules of an Ingress that lead to the service with this name. */
+function ingressRoutes(ingress, name, services) {
+  const leads = (backend) => backend?.service?.name === name;
+  const [address = ""] = externalAddresses(ingress);
+  const route = (text, host = "", path = "") => ({ object: ingress, plural: "ingresses", text, address, targets: [ingressTarget(ingress, host, path, services)] });
+  const byRule = (ingress.spec.rules ?? []).flatMap(({ host, http }) =>
+    (http?.paths ?? []).filter(({ backend }) => leads(backend)).map(({ path }) => route(`${host ?? "any host"}${path ?? "/"}`, host, path)),
+  );
+  return leads(ingress.spec.defaultBackend) ? [...byRule, route("default backend")] : byRule;
+}
+
+/** The summary at the top, in parts: texts, [text, health] and [text, health, node]. */
+export function summary({ nodes, pods, byHealth }) {
+  if (!nodes.length && !pods.length) return ["No nodes and no pods yet."];
+  const readyNodes = nodes.filter((node) => node.ready).length;
+  const unreadyNodes = nodes.length - readyNodes;
+  const parts = [];
+  const ready = byHealth.find(([health]) => health === "ready")[1].length;
+  const on = readyNodes === 1 ? "one node" : `${readyNodes} nodes`;
+  if (ready) parts.push([`${ready === 1 ? "One pod is" : `${ready} pods are`} running on ${on}.`, "ready"]);
+  else parts.push(pods.length ? "No pod is ready." : `${on[0].toUpperCase()}${on.slice(1)}, and no pods yet.`);
+  if (unreadyNodes) parts.push([`${unreadyNodes === 1 ? "One node is" : `${unreadyNodes} nodes are`} not ready.`, "unreachable", nodes.find((node) => !node.ready)]);
+  for (const [health, entries] of byHealth) {
+    if (health === "ready" || health === "completed" || !entries.length) continue;
+    const { one, many } = HEALTH[health];
+    parts.push([entries.length === 1 ? `One ${one}.` : `${entries.length} ${many}.`, health]);
+  }
+  return parts;
+}
+
+/** The pods that a workload or a service selects. */
+export function selectedBy({ metadata, spec: { selector } }, pods) {
+  if (!selector) return [];
+  const isPlain = Object.values(selector).every((value) => typeof value === "string");
+  const { matchLabels = {}, matchExpressions = [] } = isPlain ? { matchLabels: selector } : selector;
+  const rules = [...Object.entries(matchLabels).map(([key, value]) => ({ key, operator: "In", values: [value] })), ...matchExpressions];
+  const matches = (labels, { key, operator, values }) => (values?.length ? values.includes(labels[key]) : key in labels) !== operator.includes("Not");
+  return pods.filter((pod) => pod.metadata.namespace === metadata.namespace && rules.every((rule) => matches(pod.metadata.labels ?? {}, rule)));
+}

@@ -1,0 +1,118 @@
+// The list of all objects of one kind, with the columns that `ctl get` prints.
+
+import { byId, el, reconcile, setText } from "./dom.js";
+import { discovered, pathOf } from "./kinds.js";
+import { currentRoute, linkTo } from "./links.js";
+import { atVersion } from "./live.js";
+import { getJson } from "./session.js";
+import { moment } from "./timetravel.js";
+
+const TABLE = { Accept: "application/json;as=Table;v=v1;g=meta.k8s.io,application/json" };
+const LIMIT = 500;
+const POLL_MS = 3000; // a watch would not update the ages
+
+export class ResourceList {
+  #path = ""; // of the request whose response is shown
+  #response = null; // a Table, a list or an Error
+  #options = "";
+  #timer = 0;
+
+  /** `scope()` is the selected namespace, and `filter` the filter in the header. */
+  constructor(scope, filter) {
+    Object.assign(this, { scope, filter, select: byId("kind"), root: byId("resources") });
+    this.select.addEventListener("change", () => this.update());
+  }
+
+  /** Take the kind from the URL, if it is #/resources/KIND. */
+  route() {
+    const [view, kind] = currentRoute();
+    if (view !== "resources" || !discovered.has(kind)) return;
+    this.#fillKinds();
+    this.select.value = kind;
+    history.replaceState(null, "", "#");
+    this.update();
+  }
+
+  /** Follow the selected kind, namespace, time and filter. */
+  update() {
+    this.#fillKinds();
+    const kind = discovered.get(this.select.value);
+    const path = kind ? `${pathOf(this.select.value, kind.namespaced && this.scope())}?limit=${LIMIT}${moment() ? `&${atVersion(moment().version)}` : ""}` : "";
+    document.body.classList.toggle("listing", Boolean(kind));
+    this.root.hidden = !kind;
+    if (path !== this.#path) {
+      [this.#path, this.#response] = [path, null];
+      this.#poll();
+    }
+    if (kind) this.#draw(kind);
+  }
+
+  close() {
+    clearTimeout(this.#timer);
+    this.#path = "";
+  }
+
+  #fillKinds() {
+    const { select } = this;
+    const options = [...discovered.keys()].join();
+    if (options === this.#options) return;
+    this.#options = options;
+    const selected = select.value;
+    const sorted = [...discovered].sort(([a], [b]) => a.localeCompare(b));
+    const groups = [...new Set(sorted.map(([, { group }]) => group))].sort();
+    const optionsOf = (group) => sorted.filter(([, kind]) => kind.group === group).map(([name, { kind }]) => new Option(kind, name));
+    select.replaceChildren(new Option("Overview", ""), ...groups.map((group) => el("optgroup", { label: group || "core" }, optionsOf(group))));
+    select.value = discovered.has(selected) ? selected : "";
+  }
+
+  async #poll() {
+    clearTimeout(this.#timer);
+    const path = this.#path;
+    if (!path) return;
+    if (!document.hidden || !this.#response) {
+      const response = await getJson(path, { headers: TABLE }).catch((err) => err);
+      if (path !== this.#path) return;
+      this.#response = response;
+      this.update();
+    }
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.#poll(), POLL_MS);
+  }
+
+  #draw({ kind, apiVersion, namespaced }) {
+    const response = this.#response;
+    const { columns, rows } = toTable(response ?? {});
+    const matching = rows.filter(({ metadata }) => this.filter.matchesName(metadata));
+    const showsNamespace = namespaced && !this.scope();
+    const heading = (text) => el("th", { scope: "col" }, text);
+    const row = ({ metadata, cells }) =>
+      el(
+        "tr",
+        {},
+        el("th", { scope: "row" }, el("a", { href: linkTo({ metadata }, this.select.value) }, metadata.name)),
+        showsNamespace && el("td", {}, metadata.namespace),
+        cells.map((cell) => el("td", {}, cell)),
+      );
+    reconcile(this.root.querySelector("h2"), [el("b", {}, kind), el("span", {}, apiVersion)]);
+    reconcile(this.root.querySelector("thead"), matching.length ? [el("tr", {}, heading("Name"), showsNamespace && heading("Namespace"), columns.map(heading))] : []);
+    reconcile(this.root.querySelector("tbody"), matching.map(row));
+    setText(this.root.querySelector(".remark"), remarkOn(response, rows.length, matching.length));
+  }
+}
+
+/** The columns besides the name, and the rows: {metadata, cells}. An extension API server may send a plain list. */
+function toTable({ columnDefinitions, rows, items }) {
+  const shown = [...(columnDefinitions ?? []).entries()].filter(([, { name, priority }]) => !priority && name !== "Name");
+  const format = (cell) => (typeof cell === "object" && cell ? JSON.stringify(cell) : String(cell ?? ""));
+  return {
+    columns: shown.map(([, { name }]) => name),
+    rows: (rows ?? items ?? []).map((row) => ({ metadata: (row.object ?? row).metadata, cells: shown.map(([index]) => format(row.cells[index])) })),
+  };
+}
+
+function remarkOn(response, total, matching) {
+  if (!response) return "Loading …";
+  if (response instanceof Error) return response.message;
+  if (response.metadata?.continue) return `Only the first ${LIMIT} objects are listed. Select a namespace, or use “ctl get”.`;
+  return matching ? "" : total ? "No objects match the filter." : "No objects found.";
+}

@@ -1,0 +1,134 @@
+// The signed-in user, and all requests to the cluster.
+//
+// The URL that `ctl ui` opens ends in "#SECRET". The secret is exchanged once for a ticket and a token. Both stay in the
+// UI's tabs: they are not cookies, so no other site can make this browser use them. The token becomes invalid when the
+// API server restarts, and the ticket is then exchanged for a new one.
+
+const KEY = "knarr-session";
+const BEARER = "base64url.bearer.authorization.k8s.io.";
+
+/** Notified when the session has ended: `addEventListener("ended", ...)`. */
+export const session = new EventTarget();
+
+const TABS_MS = 3000;
+
+let signedIn = null; // {token, ticket, user, engine, namespace}
+let renewal = null;
+
+/** The server refused a request. */
+export class ApiError extends Error {
+  constructor(code, message) {
+    super(message);
+    this.code = code;
+  }
+}
+
+/** The server did not respond. */
+export class NetworkError extends Error {}
+
+/** Use the secret in the URL, or the session of this or another tab. Returns {user, namespace}; throws ApiError, NetworkError. */
+export async function signIn() {
+  const tabs = new BroadcastChannel(KEY); // a new tab asks the others for the session; only this origin receives it
+  tabs.addEventListener("message", ({ data }) => !data && signedIn && tabs.postMessage(signedIn));
+  const [secret, ...rest] = location.hash.slice(1).split("&");
+  if (secret && !secret.startsWith("/") && secret !== "main") {
+    history.replaceState(null, "", location.pathname); // out of the address bar and the history
+    const options = new URLSearchParams(rest.join("&"));
+    const response = await fetchChecked("/ui/session", { method: "POST", body: secret, headers: { "Knarr-Engine-Proof": options.get("engine") ?? "" } });
+    storeSession({ ...(await response.json()), namespace: options.get("namespace") ?? "" });
+  } else {
+    storeSession(loadSession() ?? (await fromOtherTabs(tabs)));
+  }
+  if (!signedIn) throw new ApiError(401, "You are not signed in.");
+  return signedIn;
+}
+
+/** End the session here and on the server. */
+export async function signOut() {
+  await request("/ui/session", { method: "DELETE" }).catch(() => {});
+  endSession("You have signed out.");
+}
+
+function fromOtherTabs(tabs) {
+  return new Promise((resolve) => {
+    tabs.addEventListener("message", ({ data }) => data && resolve(data));
+    tabs.postMessage(null);
+    setTimeout(resolve, TABS_MS, null);
+  });
+}
+
+/** Get a new token for the ticket, once for all requests that wait for it. Throws ApiError, NetworkError. */
+function renew() {
+  renewal ??= fetchChecked("/ui/session", { method: "POST", body: signedIn.ticket })
+    .then((response) => response.json())
+    .then(({ token }) => signedIn && storeSession({ ...signedIn, token }))
+    .finally(() => (renewal = null));
+  return renewal;
+}
+
+function storeSession(value) {
+  signedIn = value;
+  try {
+    if (value) sessionStorage.setItem(KEY, JSON.stringify(value)); // so that the tab can be reloaded
+    else sessionStorage.removeItem(KEY);
+  } catch {
+    // storage is unavailable: the session lasts until the tab is reloaded
+  }
+}
+
+function loadSession() {
+  try {
+    return JSON.parse(sessionStorage.getItem(KEY));
+  } catch {
+    return null;
+  }
+}
+
+function endSession(reason) {
+  if (!signedIn) return;
+  storeSession(null);
+  session.dispatchEvent(new CustomEvent("ended", { detail: reason }));
+}
+
+async function fetchChecked(path, options) {
+  let response;
+  try {
+    const send = () => fetch(path, { cache: "no-store", ...options });
+    // Chromium aborts its requests when a network interface appears, as one does for each pod.
+    response = await send().catch((err) => (options.method ? Promise.reject(err) : send()));
+  } catch (err) {
+    if (err.name === "AbortError") throw err;
+    throw new NetworkError("The cluster is not responding.");
+  }
+  if (response.ok) return response;
+  const isText = response.headers.get("Content-Type")?.startsWith("text/plain");
+  const status = isText ? { message: await response.text() } : await response.json().catch(() => ({}));
+  throw new ApiError(response.status, status.message ?? `The cluster responded with status ${response.status}.`);
+}
+
+/** A request to the cluster. Throws ApiError, NetworkError. */
+export async function request(path, { headers = {}, ...options } = {}) {
+  const send = () => fetchChecked(path, { ...options, headers: { ...headers, Authorization: `Bearer ${signedIn?.token}` } });
+  try {
+    return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));
+  } catch (err) {
+    if (err.code === 401) endSession("Your session has expired.");
+    throw err;
+  }
+}
+
+/** The parsed JSON response to a request. */
+export async function getJson(path, options) {
+  return (await request(path, options)).json();
+}
+
+/** Whether the user of `ctl ui` has proved that they may open the Docker engine's socket. */
+export const hasEngineAccess = () => Boolean(signedIn?.engine);
+
+export const hasSockets = () => "WebSocket" in window;
+
+/** A WebSocket to the cluster. `protocol` is one of Kubernetes' names; the token travels as another one. */
+export function connect(path, protocol) {
+  const token = btoa(signedIn?.token ?? "").replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  return new WebSocket(`${location.origin.replace("http", "ws")}${path}`, [protocol, BEARER + token]);
+}
