@@ -43,7 +43,7 @@ demo-page: $(VENV)/knarr
 		printf '%s\n' "$$introduction" "$$output" '```' > docs/tutorials/demo.md
 
 # kubectl is installed from PyPI into the virtual environment, and tests/judges.sh puts docker's plugins there.
-test test-long bench: export PATH := $(PATH):$(CURDIR)/$(BIN)
+test test-long bench: export PATH := $(PATH):$(CURDIR)/$(BIN):$(CURDIR)/$(VENV)/tools/bin
 test test-long: export KNARR_TEST_PLUGINS ?= $(CURDIR)/$(VENV)/docker/bin
 
 # For example: make check FILE="ctl/main.py ctl/lib/parsing/cli.py"
