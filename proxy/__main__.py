@@ -92,6 +92,12 @@ def parser() -> argparse.ArgumentParser:
         help="also serve ingresses on ports 80 and 443 of this host's own addresses, where these are free",
     )
     p.add_argument(
+        "--forwarded-ports-file",
+        metavar="FILE",
+        type=Path,
+        help="report of a rootless cluster's port forwarder: ports that it cannot open become events of their Services",
+    )
+    p.add_argument(
         "--pods-masqueraded-beyond",
         metavar="CIDR",
         default="",
@@ -161,6 +167,7 @@ def main() -> None:
                 dns=dns,
                 lan=options.lan_cidr,
                 host_ports=options.ingress_host_ports,
+                forwarded_ports=options.forwarded_ports_file,
                 more_servers=options.apiservers_file,
                 kernel_path=options.kernel_path,
                 pods=[cidr for cidr in options.pod_cidr.split(",") if cidr],

@@ -16,14 +16,17 @@ from typing import Any
 
 from knarr.linux.conntrack import End
 from proxy import ranges
+from proxy.conflicts import Report
 from proxy.kernelpath import Counts
 from proxy.policy.ruleset import PROTOCOLS
+from proxy.redirects import Redirects
 from proxy.services import Listener
+from proxy.sockets import host_port
 from proxy.workers import Workers
 
 log = logging.getLogger(__name__)
 
-RETRY_S, RETRY_S_MAX = 1.0, 60.0
+RETRY_S, RETRY_S_MAX = 1.0, 30.0
 """First and longest pause before a listener whose address is taken is tried again, seconds."""
 
 NO_ENDPOINTS = "no ready endpoints: connections are refused"
@@ -36,6 +39,7 @@ class Entry:
     key: int
     listener: Listener
     error: str = ""
+    cause: str = ""  # why it could not be opened, until it is open or no longer has backends
     sent: bool = False  # the last message to the processes about this listener was "open"
     retry_s: float = RETRY_S
     retry: asyncio.TimerHandle | None = None
@@ -67,10 +71,14 @@ class ListenerStatus:
 class DataPlane:
     """The desired listeners by service, and the processes that serve them. Create it with ``running``."""
 
-    def __init__(self, on_address: Callable[[str, bool], None], processes: int = 0) -> None:
+    def __init__(
+        self, on_address: Callable[[str, bool], None], processes: int = 0, redirects: Redirects | None = None
+    ) -> None:
         """``on_address(address, in_use)`` is called when an address gets its first listener or loses its last.
-        ``processes`` is the maximum number of processes; 0 means one per CPU."""
+        ``processes`` is the maximum number of processes; 0 means one per CPU. Without ``redirects``, listeners are
+        bound to the ports of their services."""
         self._on_address = on_address
+        self.redirects = redirects or Redirects()
         self._addresses: Counter[str] = Counter()
         self._held: dict[str, set[str]] = {}
         self._services: dict[str, dict[tuple[str, str, int], Entry]] = {}
@@ -83,6 +91,9 @@ class DataPlane:
         """Called with a listener and the address of a client whose connection no backend accepted."""
         self.on_first: Callable[[str], None] | None = None
         """Called with the address of a backend when a process makes its first TCP connection to it."""
+        self.on_conflict: Report = lambda service, endpoint, cause: None
+        self.other_failures: Callable[[], list[ListenerStatus]] = list
+        """Returns the listeners of the HTTP server that are not open."""
         self.kernel_counts: Callable[[], Counts] = dict
         """Returns the counts of the connections that the kernel forwarded, bypassing the processes."""
 
@@ -90,6 +101,7 @@ class DataPlane:
         """Set the listeners of a service, which has the key ``namespace/name``."""
         entries = self._services.setdefault(service, {})
         desired = {listener.endpoint: listener for listener in listeners}
+        self.redirects.reserve(service, desired)
         for endpoint in entries.keys() - desired.keys():
             self._drop(entries.pop(endpoint))
         for endpoint, listener in desired.items():
@@ -102,11 +114,12 @@ class DataPlane:
         if not entries:
             del self._services[service]
 
-    def hold(self, key: str, addresses: Collection[str]) -> None:
-        """Set the addresses on which the HTTP server listens for a service. They count like those of listeners."""
-        before = self._held.pop(key, set())
+    def hold(self, key: str, endpoints: Collection[tuple[str, str, int]]) -> None:
+        """Set the endpoints of a service that the HTTP or DNS server serves. They count like those of listeners."""
+        self.redirects.reserve(("held", key), endpoints)
+        before, addresses = self._held.pop(key, set()), {address for _, address, _ in endpoints}
         if addresses:
-            self._held[key] = set(addresses)
+            self._held[key] = addresses
         for address in before.symmetric_difference(addresses):
             self._count(address, 1 if address in addresses else -1)
 
@@ -123,6 +136,7 @@ class DataPlane:
         report = await self.workers.report()
         counts = await asyncio.to_thread(self.kernel_counts)
         states = [_add_kernel_counts(counts, _status(entry, report.get(str(entry.key)))) for entry in entries]
+        states += self.other_failures()
         return sorted(states, key=lambda s: (s.listener.namespace, s.listener.service, s.listener.endpoint))
 
     def _add(self, entries: dict[tuple[str, str, int], Entry], listener: Listener) -> None:
@@ -145,7 +159,7 @@ class DataPlane:
         if listener.protocol not in ("TCP", "UDP"):
             entry.error = f"{listener.protocol} is not served"
         elif not listener.backends:
-            entry.error = NO_ENDPOINTS
+            entry.error, entry.cause = NO_ENDPOINTS, ""
             self._close(entry)
         else:
             entry.error = ""
@@ -153,24 +167,29 @@ class DataPlane:
 
     def _open(self, entry: Entry) -> None:
         listener = entry.listener
+        try:
+            port = self.redirects.claim(entry.key, listener.address, listener.port, [listener.protocol])
+        except OSError as err:
+            return self._failed(entry, err.strerror or str(err))
         entry.sent = True
         message = {
             "op": "open",
             "id": entry.key,
             "protocol": listener.protocol,
             "address": listener.address,
-            "port": listener.port,
+            "port": port,
             "backends": listener.backends,
             "policy": listener.policy.value,
             "affinity_s": listener.affinity_s,
             "sources": listener.sources,
             "by_kernel": listener.by_kernel,
         }
-        self.workers.open(message)
+        return self.workers.open(message)
 
     def _close(self, entry: Entry) -> None:
         entry.sent = False  # always close it: a late response may have left its recorded state wrong
         self.workers.close(entry.key)
+        self.redirects.release(entry.key)
         for other in list(self._failing.values()):  # its address is free again: others may need it
             if other.listener.port == entry.listener.port:
                 self._apply(other)
@@ -192,9 +211,16 @@ class DataPlane:
         entry.error = f"cannot listen on {host_port(listener.address, listener.port)}: {cause}"
         fields = {"service": f"{listener.namespace}/{listener.service}", "cause": entry.error, "retry_s": entry.retry_s}
         log.warning("listener is not open", extra=fields)
+        self._report(entry, cause)
         self._failing[entry.key] = entry
         entry.retry = asyncio.get_running_loop().call_later(entry.retry_s, self._retry, entry)
         entry.retry_s = min(entry.retry_s * 2, RETRY_S_MAX)
+
+    def _report(self, entry: Entry, cause: str) -> None:
+        listener = entry.listener
+        if cause or entry.cause:
+            self.on_conflict(f"{listener.namespace}/{listener.service}", listener.endpoint, cause)
+        entry.cause = cause
 
     def _retry(self, entry: Entry) -> None:
         self._cancel_retry(entry)
@@ -212,8 +238,11 @@ class DataPlane:
             return
         if message["error"]:
             entry.sent = False
+            self.workers.close(entry.key)
+            self.redirects.release(entry.key)  # the next attempt chooses a free port
             self._failed(entry, message["error"])
         else:
+            self._report(entry, "")
             entry.error, entry.retry_s = "", RETRY_S
 
     def note_first(self, address: str) -> None:
@@ -238,10 +267,10 @@ class DataPlane:
 
 @asynccontextmanager
 async def running(
-    grace_s: float, on_address: Callable[[str, bool], None], processes: int = 0
+    grace_s: float, on_address: Callable[[str, bool], None], processes: int = 0, redirects: Redirects | None = None
 ) -> AsyncIterator[DataPlane]:
     """Run a data plane for the duration of the block. Afterwards open connections have ``grace_s`` seconds to drain."""
-    plane = DataPlane(on_address, processes)
+    plane = DataPlane(on_address, processes, redirects)
     async with asyncio.TaskGroup() as tasks:
         supervisor = tasks.create_task(plane.workers.run(), name="data-plane")
         try:
@@ -251,11 +280,6 @@ async def running(
             plane.workers.stop(grace_s)
             await plane.workers.drained(grace_s)
             supervisor.cancel()
-
-
-def host_port(address: str, port: int) -> str:
-    """``address:port``, an IPv6 address in brackets."""
-    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
 def _add_kernel_counts(counts: Counts, status: ListenerStatus) -> ListenerStatus:

@@ -6,15 +6,17 @@ The responses are those of kube-proxy: 200 with a ready pod, 503 without, and a 
 import asyncio
 import json
 import logging
+import socket
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from proxy.dataplane import host_port
-from proxy.tcp import listen
+from proxy.conflicts import Report
+from proxy.sockets import host_port, listen
 
 log = logging.getLogger(__name__)
 
 TIMEOUT_S = 5.0
+RETRY_S = 10.0
 ANY_ADDRESS = "0.0.0.0"
 
 
@@ -30,7 +32,8 @@ class Port:
 class HealthPorts:
     """The ports that are open, by number."""
 
-    def __init__(self) -> None:
+    def __init__(self, report: Report = lambda service, endpoint, cause: None) -> None:
+        self._report = report
         self._ports: dict[int, Port] = {}
 
     def replace(self, service: str, number: int, pods: int) -> None:
@@ -54,14 +57,25 @@ class HealthPorts:
             finally:
                 writer.close()
 
-        try:
-            server = await asyncio.start_server(answer, sock=listen(ANY_ADDRESS, number))
-        except OSError as err:
-            cause = f"cannot listen on {host_port(ANY_ADDRESS, number)}: {err.strerror}"
-            log.warning("load balancers cannot check a service", extra={"service": service, "cause": cause})
-            return
-        async with server:
+        async with await asyncio.start_server(answer, sock=await self._listen(service, number)) as server:
             await server.serve_forever()
+
+    async def _listen(self, service: str, number: int) -> socket.socket:
+        """Return the listening socket, as soon as the port is free."""
+        has_failed = False
+        while True:
+            try:
+                sock = listen(ANY_ADDRESS, number)
+            except OSError as err:
+                cause = f"cannot listen on {host_port(ANY_ADDRESS, number)}: {err.strerror}"
+                log.warning("load balancers cannot check a service", extra={"service": service, "cause": cause})
+                self._report(service, ("TCP", ANY_ADDRESS, number), err.strerror or str(err))
+                has_failed = True
+                await asyncio.sleep(RETRY_S)
+            else:
+                if has_failed:
+                    self._report(service, ("TCP", ANY_ADDRESS, number), "")
+                return sock
 
 
 def response(service: str, pods: int) -> bytes:

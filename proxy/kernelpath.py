@@ -33,7 +33,7 @@ listens on the same addresses and handles what the kernel does not. In nft synta
                             ct state new tcp flags syn ct status dnat LISTENER @listeners
                             update @refused  log group N  drop }
         chain postrouting { type nat hook postrouting priority srcnat - 5
-                            ct status dnat LISTENER @listeners  jump served
+                            ct status dnat oifname != lo LISTENER @listeners  jump served
                             ip saddr @clients ip daddr != @near masquerade }     # only for pods of another runtime
         chain served      { update @counts { LISTENER . POD counter }
                             snat to ip saddr }                                   # pods see each other's own addresses
@@ -266,6 +266,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
     # In a user namespace no rule may change a packet. The reset is dropped, and the client retries after a second.
     spoil = [DROP] if RIGHTS.is_confined else nft.zero_tcp_ack()
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
+    to_pod = [*nft.match_dnatted(), *nft.match_device("out", "lo", equal=False)]  # not redirected to the proxy
     return [
         *_base_chain(
             table,
@@ -291,7 +292,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
         ),
         nft.add_chain(table, "served"),
         *(nft.add_rule(table, "served", *rule) for rule in _served(clients, sees_bridges)),
-        nft.add_rule(table, "postrouting", *nft.match_dnatted(), *matches_listener, nft.verdict(nft.JUMP, "served")),
+        nft.add_rule(table, "postrouting", *to_pod, *matches_listener, nft.verdict(nft.JUMP, "served")),
     ]
 
 

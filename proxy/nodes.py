@@ -13,6 +13,7 @@ from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Node
 from proxy.lan import LanAddresses
 from proxy.multinode import LocalNode
+from proxy.offline import OfflineAddress
 from proxy.podroutes import Host, PodRoutes
 from proxy.wireguard import Key
 
@@ -68,8 +69,9 @@ class NodeRoutes:
         place: Callable[[Sequence[LocalNode], Collection[str]], None] = lambda *_: None,
         key: Key | None = None,
         node: str = "",
+        offline: OfflineAddress | None = None,
     ) -> None:
-        self._place, self._node = place, node
+        self._place, self._node, self._offline = place, node, offline
         self._addresses = addresses
         self._nodes = Informer(client, Node)
         self._wake = asyncio.Event()
@@ -99,6 +101,9 @@ class NodeRoutes:
                 ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
                 homes = {node.metadata.name: host_address(node) for node in nodes}
                 self._addresses.follow([host_address(node) for node in ready], homes)
+                if self._offline is not None:
+                    hosts = set(homes.values()) - {""}
+                    self._offline.keep(homes.get(self._node, "") if len(hosts) == 1 else "")
                 desired = split(nodes, is_local, self._node)
                 local_addresses = {machine.address for machine in desired[0]}
                 sites = [_site(node) for node in nodes if homes[node.metadata.name] in local_addresses]

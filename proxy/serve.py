@@ -24,7 +24,9 @@ from proxy.firewall import ServiceFilter, table_of
 from proxy.kerneltable import KernelTable
 from proxy.lan import LanAddresses
 from proxy.nodes import NodeRoutes, is_local
+from proxy.offline import OfflineAddress
 from proxy.policy.enforcer import Enforcer
+from proxy.redirects import Redirects
 from proxy.routes import AnyIPRoutes
 from proxy.routes import follow as follow_routes
 from proxy.server import SERVICE, Proxy, describe
@@ -67,6 +69,7 @@ async def serve(
     near: Sequence[str] = (),
     kubeconfig: Path | None = None,
     host_ports: bool = False,
+    forwarded_ports: Path | None = None,
 ) -> None:
     """Run the node's proxy until cancelled; then stop accepting, drain, and remove the routes.
 
@@ -86,6 +89,7 @@ async def serve(
         kernel_path: let the kernel balance the connections of this host's pods.
         pods: with ``services``, the ranges of this host's pods. Otherwise they come from the apiserver.
         host_ports: also serve ingresses at the host's own addresses, where their ports are free.
+        forwarded_ports: the report of a rootless cluster's port forwarder, whose problems become events.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
@@ -95,9 +99,10 @@ async def serve(
         raise SystemExit(f"error: --kubeconfig: {err}") from err
     first = manifests.read_listeners(services, node) if services is not None else {}
     kernel = KernelTable(table_of(networks, "pods"), kernel_path, near)
-    with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as firewall:
+    redirects = Redirects(table_of(networks, "redirects"), [*networks, *filter(None, [lan])])
+    with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as firewall, redirects:
         addresses = LanAddresses(lan, routes, is_local, ",".join(networks))
-        async with dataplane.running(drain_s, addresses.cover) as plane:
+        async with dataplane.running(drain_s, addresses.cover, redirects=redirects) as plane:
             plane.kernel_counts = kernel.counts
             executors = Executors(plane, kernel)
             firewall.others[kernel.name] = executors.renew
@@ -113,12 +118,14 @@ async def serve(
                 else:
                     client = chosen or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
                     source = _watch_apiserver(
-                        client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports
-                    )
+                        client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
+                        OfflineAddress(routes), forwarded_ports,
+                    )  # fmt: skip
                 try:
                     async with asyncio.TaskGroup() as tasks:
                         tasks.create_task(source, name="services")
                         await ready.wait()
+                        tasks.create_task(redirects.keep(), name="redirects")
                         tasks.create_task(firewall.keep(), name="packet filters")
                         tasks.create_task(follow_routes(routes.renew), name="routes of services")
                         tasks.create_task(kernel.listen(plane.note_first, plane.avoid), name="kernel's log")
@@ -143,6 +150,8 @@ async def _watch_apiserver(
     key: Key | None,
     executors: Executors,
     host_ports: bool,
+    offline: OfflineAddress,
+    forwarded_ports: Path | None,
 ) -> None:
     async with client, asyncio.TaskGroup() as tasks:
         enforcer = Enforcer(client, networks)
@@ -161,14 +170,16 @@ async def _watch_apiserver(
         addresses.on_silent = watch.avoid
         firewall.others[enforcer.table] = watch.renew_policies
         tasks.create_task(watch.run(ready), name="watch")
-        machines = NodeRoutes(client, ",".join(networks), addresses, watch.place, key, node)
+        machines = NodeRoutes(client, ",".join(networks), addresses, watch.place, key, node, offline)
         tasks.create_task(follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
         tasks.create_task(machines.run(), name="machines")
         tasks.create_task(_announce_addresses(addresses, ready), name="addresses")
+        if forwarded_ports is not None:
+            tasks.create_task(watch.follow_forwarder(forwarded_ports), name="forwarded ports")
         if dns is not None:
             await ready.wait()  # until then no name would seem to exist
             resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, but=[dns.address]))
-            await watch.dns_turn.keep(lambda: serve_dns(resolver, dns.address))
+            await watch.dns_turn.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 
 
 async def _announce_addresses(addresses: LanAddresses, ready: asyncio.Event) -> None:

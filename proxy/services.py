@@ -175,11 +175,6 @@ def count_ready(
     )
 
 
-def addresses_of(service: Service, port: ServicePort) -> list[tuple[str, int]]:
-    """Return every address and port at which clients reach one service port."""
-    return [(address, number) for _, address, number in _addresses(service, port)]
-
-
 def _listener(
     service: Service, port: ServicePort, role: str, address: str, number: int, backends: tuple[Backend, ...]
 ) -> Listener:

@@ -1,6 +1,7 @@
 """Socket options and helpers that all parts of the proxy use."""
 
 import socket
+import struct
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import Any
@@ -13,6 +14,9 @@ IP_FREEBIND = 15
 
 KEEPALIVE_IDLE_S = 60
 """How long a peer may be silent before the kernel probes it, seconds. A deleted pod does not close its connections."""
+
+BACKLOG = 4096
+RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 Networks = tuple[IPv4Network | IPv6Network, ...]
 
@@ -48,3 +52,79 @@ def is_host_local(host: str) -> bool:
         return False
     address = getattr(address, "ipv4_mapped", None) or address
     return address.is_loopback or address.is_link_local or address.is_unspecified
+
+
+def host_port(address: str, port: int) -> str:
+    """``address:port``, an IPv6 address in brackets."""
+    return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
+
+
+def is_free(protocol: int, address: str, port: int) -> bool:
+    """Whether a server could bind this IPv4 address and port now. Raises OSError if there are no descriptors left."""
+    is_tcp = protocol == socket.IPPROTO_TCP
+    with socket.socket(socket.AF_INET, socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM) as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, is_tcp)  # ignore connections in TIME_WAIT
+        probe.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        try:
+            probe.bind((address, port))
+        except OSError:
+            return False
+    return True
+
+
+def accept(listener: socket.socket) -> tuple[socket.socket, str]:
+    """Accept a connection; return its non-blocking socket and the client's address. Raises BlockingIOError, OSError.
+
+    ``listener.accept()`` does the same, but queries the kernel for socket properties that are already known. That would
+    reduce the rate of new connections by a tenth.
+    """
+    fd, address = listener._accept()  # type: ignore[attr-defined]
+    sock = socket.socket(listener.family, socket.SOCK_STREAM, 0, fd)
+    sock.setblocking(False)
+    return sock, address[0]
+
+
+def open_socket(address: str) -> socket.socket:
+    """A non-blocking TCP socket for connecting to ``address``. Raises OSError when there are no descriptors left."""
+    sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    keep_alive(sock)
+    return sock
+
+
+def listen(address: str, port: int, is_shared: bool = False) -> socket.socket:
+    """A listening socket whose accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)).
+
+    The address need not belong to the node yet (IP_FREEBIND); ``routes.py`` makes packets reach it. ``is_shared``:
+    others may listen there, too (SO_REUSEPORT). Raises OSError, most likely because the address and port are in use.
+    """
+    sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, int(is_shared))
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
+        if sock.family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        keep_alive(sock)
+        mark_for_firewall(sock)
+        sock.bind((address, port))
+        sock.listen(BACKLOG)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def reset_on_close(sock: socket.socket) -> None:
+    """Make closing ``sock`` send RST and drop what is queued (SO_LINGER of zero seconds)."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
+    except OSError:
+        pass  # the connection is already closed
+
+
+def reset(sock: socket.socket) -> None:
+    """Refuse a connection after accepting it."""
+    reset_on_close(sock)
+    sock.close()

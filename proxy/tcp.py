@@ -17,13 +17,12 @@ slow peer. This requires some rules:
 import errno
 import select
 import socket
-import struct
 from collections.abc import Callable
 from typing import Any
 
 from proxy.balancer import Balancer, Slot
 from proxy.reactor import Reactor, Timer
-from proxy.sockets import IP_FREEBIND, Networks, admits, family_of, keep_alive, mark_for_firewall
+from proxy.sockets import Networks, accept, admits, open_socket, reset, reset_on_close
 from proxy.splice import Pipe, PipePool
 
 BUFFER_BYTES = 64 << 10
@@ -39,7 +38,6 @@ CONNECT_TIMEOUT_S = 5.0
 """How long a backend may take to accept a connection before the next one is tried, in seconds."""
 
 ACCEPTS_PER_EVENT = 16
-BACKLOG = 4096
 RETRY_ACCEPT_S = 0.2
 
 WATCHED = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
@@ -48,7 +46,6 @@ OUT, READABLE = select.EPOLLOUT, ~select.EPOLLOUT
 
 EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 NO_RESPONSE_ERRORS = {errno.EHOSTUNREACH, errno.ETIMEDOUT}
-RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class DataPath:
@@ -444,61 +441,3 @@ class Connection:
             self.listener.balancer.closed(self.slot)
             self.slot = None
         self.path.ended(self)
-
-
-def accept(listener: socket.socket) -> tuple[socket.socket, str]:
-    """Accept a connection; return its non-blocking socket and the client's address. Raises BlockingIOError, OSError.
-
-    ``listener.accept()`` does the same, but queries the kernel for socket properties that are already known. That would
-    reduce the rate of new connections by a tenth.
-    """
-    fd, address = listener._accept()  # type: ignore[attr-defined]
-    sock = socket.socket(listener.family, socket.SOCK_STREAM, 0, fd)
-    sock.setblocking(False)
-    return sock, address[0]
-
-
-def open_socket(address: str) -> socket.socket:
-    """A non-blocking TCP socket for connecting to ``address``. Raises OSError when there are no descriptors left."""
-    sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    keep_alive(sock)
-    return sock
-
-
-def listen(address: str, port: int, is_shared: bool = False) -> socket.socket:
-    """A listening socket whose accepted sockets inherit TCP_NODELAY and keepalive (tcp(7)).
-
-    The address need not belong to the node yet (IP_FREEBIND); ``routes.py`` makes packets reach it. ``is_shared``:
-    others may listen there, too (SO_REUSEPORT). Raises OSError, most likely because the address and port are in use.
-    """
-    sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, int(is_shared))
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
-        if sock.family == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        keep_alive(sock)
-        mark_for_firewall(sock)
-        sock.bind((address, port))
-        sock.listen(BACKLOG)
-    except OSError:
-        sock.close()
-        raise
-    return sock
-
-
-def reset_on_close(sock: socket.socket) -> None:
-    """Make closing ``sock`` send RST and drop what is queued (SO_LINGER of zero seconds)."""
-    try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
-    except OSError:
-        pass  # the connection is already closed
-
-
-def reset(sock: socket.socket) -> None:
-    """Refuse a connection after accepting it."""
-    reset_on_close(sock)
-    sock.close()

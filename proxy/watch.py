@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from control.api import meta
@@ -18,13 +19,15 @@ from control.client import Client, Informer
 from control.client.events import EventRecorder
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
-from proxy import routes
+from proxy import forwarded, routes
+from proxy.conflicts import Conflicts
 from proxy.dataplane import DataPlane
 from proxy.dns.handover import Handover
 from proxy.dns.records import addresses_of_name
 from proxy.executors import Executors
 from proxy.first_connection import FirstConnections
 from proxy.healthports import HealthPorts
+from proxy.ingress.addresses import Addresses
 from proxy.ingress.plan import is_http_service
 from proxy.ingress.watch import IngressWatch
 from proxy.kerneltable import bridge_filtering
@@ -33,7 +36,6 @@ from proxy.multinode import LocalNode, plan_local_listeners
 from proxy.policy.enforcer import Enforcer
 from proxy.services import (
     Listener,
-    addresses_of,
     backends_of,
     count_ready,
     is_for_others,
@@ -80,7 +82,6 @@ class ServiceWatch:
         self._enforcer = enforcer
         self._executors = executors
         self._addresses = addresses
-        self._health_ports = HealthPorts()
         self._sites = [LocalNode(node)]
         self._placed = asyncio.Event()
         self._node = node
@@ -96,7 +97,12 @@ class ServiceWatch:
         self._first_connections = FirstConnections(client, node, self.slices_at)
         self._events = EventRecorder(client, "proxy", node)
         plane.on_first, plane.on_refusal = self._first_connections.note, self._report_refusal
-        self._ingresses = IngressWatch(client, self, self._events, self._first_connections.note)
+        self._conflicts = Conflicts(self._events, self.service)
+        plane.on_conflict = report = self._conflicts.report
+        self._health_ports = HealthPorts(report)
+        http_addresses = Addresses(plane.redirects, report)
+        plane.other_failures = http_addresses.failures
+        self._ingresses = IngressWatch(client, self, http_addresses, self._first_connections.note)
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
 
@@ -116,6 +122,7 @@ class ServiceWatch:
             self._first_connections.begin(self._slices.list())
             tasks.create_task(self._first_connections.run(), name="first connections")
             tasks.create_task(self._events.run(), name="events")
+            tasks.create_task(self._conflicts.run(), name="port conflicts")
             await policies_known.wait()
             await self._placed.wait()
             tasks.create_task(self._ingresses.run(), name="ingresses")
@@ -133,6 +140,10 @@ class ServiceWatch:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(None if is_done else RETRY_S):
                         await self._wake.wait()
+
+    async def follow_forwarder(self, report: Path) -> None:
+        """Record events for the ports that the forwarder of a rootless cluster cannot open, until cancelled."""
+        await forwarded.follow(report, self._services.list, self._conflicts.report)
 
     def _report_refusal(self, listener: Listener, client: str) -> None:
         if (service := self._services.get(f"{listener.namespace}/{listener.service}")) is not None:
@@ -193,10 +204,12 @@ class ServiceWatch:
             if is_dns and service is not None:
                 await self.dns_turn.give(not _has_pods(service, slices, endpoints))
             is_builtin_dns = is_dns and self.dns_turn.is_ours
-            self._plane.hold(key, _http_addresses(service))
+            is_builtin = service is not None and (is_builtin_dns or is_http_service(service))
+            held = plan_listeners(service, ()) if service is not None and is_builtin else []
+            self._plane.hold(key, [listener.endpoint for listener in held])
             if service is not None and is_gateway_service(service):
                 self._ingresses.watch_gateways()
-            if service is not None and (is_builtin_dns or is_http_service(service) or is_for_others(service)):
+            if service is not None and (is_builtin or is_for_others(service)):
                 service = None  # another component serves it
             if service is not None:
                 listeners = plan_local_listeners(service, slices, endpoints, self._sites)
@@ -257,13 +270,6 @@ class ServiceWatch:
     def slices_at(self, address: str) -> list[EndpointSlice]:
         """The slices that have an endpoint with this address."""
         return self._slices.by_index("address", address)
-
-
-def _http_addresses(service: Service | None) -> set[str]:
-    """The addresses on which the HTTP server listens for a service."""
-    if service is None or not is_http_service(service):
-        return set()
-    return {address for port in service.spec.ports for address, _ in addresses_of(service, port)}
 
 
 def _has_pods(service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None) -> bool:

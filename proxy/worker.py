@@ -24,7 +24,8 @@ from typing import Any
 from knarr.process import raise_open_file_limit
 from proxy.balancer import Backend, Balancer, Policy
 from proxy.reactor import Reactor
-from proxy.tcp import DataPath, Listener, listen
+from proxy.sockets import listen
+from proxy.tcp import DataPath, Listener
 from proxy.udp import DatagramListener, bind
 
 log = logging.getLogger("proxy.worker")

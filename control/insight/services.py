@@ -9,7 +9,7 @@ from shlex import quote
 from typing import Any
 
 from control.api import meta
-from control.api.cluster.events import LISTEN_FAILED, LISTENING, REFUSED
+from control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE, REFUSED
 from control.api.formats.selectors import from_labels, from_message
 from control.api.gateway.names import is_gateway_service
 from control.api.networking.ingress import CLASS, NAME, NAMESPACE, certificate_errors, is_served
@@ -41,7 +41,7 @@ CLIENTS_MAX = 10
 REFUSALS_S = 600
 """How long a refused connection is reported, in seconds."""
 LISTEN_FAILURES_S = 75
-"""A proxy repeats its ListenFailed event every 30 seconds, so an older one no longer applies."""
+"""A proxy repeats its PortInUse or ListenFailed event every 30 seconds, so an older one no longer applies."""
 SIMILARITY = 0.85
 """How similar, from 0 to 1, the labels of other pods must be to be suggested as a correction of a selector."""
 
@@ -284,7 +284,8 @@ def listen_failures(
         if event.reason == LISTENING
     }
     for event in reversed(events):
-        is_current = event.reason == LISTEN_FAILED and world.now - event.lastTimestamp.seconds < LISTEN_FAILURES_S
+        is_recent = world.now - event.lastTimestamp.seconds < LISTEN_FAILURES_S
+        is_current = is_recent and event.reason in (PORT_IN_USE, LISTEN_FAILED)
         match = re.search(r"(\S+:(\d+)): (.*)", event.message) if is_current else None
         if (
             match

@@ -18,6 +18,7 @@ from ctl.local.host import certificates, processes, supervisor_client
 from ctl.local.host.clients import api_servers, client_of
 from ctl.local.host.firewall import firewall_warnings
 from ctl.local.host.health import disk_trouble, is_healthy
+from ctl.local.host.port_conflicts import forwarding_conflict, service_conflicts
 from ctl.local.host.port_forwarder import start as outside
 from ctl.local.host.rootless.namespaces import inside, read_record
 from ctl.local.membership import overview
@@ -38,7 +39,7 @@ def status(context: Context) -> None:
     """Show components, their health, uptime and memory (proportional set size). Exit code 1 unless all are healthy.
 
     If the cluster has several hosts, a second table shows them all: their nodes, their store members, and how many log
-    entries each member lags behind. Any problems follow, with their remedies.
+    entries each member lags behind. Any problems follow, with their remedies, as do ports of Services that are in use.
 
     A component that exits is restarted, immediately the first time, then after 10 s, 20 s and so on up to 5 min (proxy,
     runtime and port forwarder after 3 s); REASON shows how it last exited. The supervisor does this, and renews
@@ -49,6 +50,8 @@ def status(context: Context) -> None:
     if not layout.settings.exists():
         cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)
+    blocked = [port for port in outside.forwarded_ports(layout.logs) if port["problem"]]
+    conflicts = [forwarding_conflict(port) for port in blocked]  # the host's processes are hidden in the namespaces
     with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext(), firewall_warnings(layout):
         settings = read_settings(layout)
         cluster = LocalCluster(layout, settings)
@@ -59,6 +62,9 @@ def status(context: Context) -> None:
             rows[:0] = [asyncio.run(_etcd_row(cluster))] if settings.store else []
             rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
+        if ("proxy", "Healthy") in [row[:2] for row in rows]:
+            for conflict in (*conflicts, *(service_conflicts(settings) or ())):
+                cli.echo(f"warning: {conflict.message}\n  {conflict.remedy}", err=True)
         if not is_local(settings.node_ip):
             cli.echo(f"\nthis host has lost its address {settings.node_ip}: 'ctl up' switches to the new one.")
         hosts = asyncio.run(machines(layout))

@@ -57,9 +57,11 @@ class Connection:
     is_open: bool = True
 
 
-def connections(kernel: Netlink) -> list[Connection]:
-    """List the tracked connections of this network namespace. Raises NetlinkError."""
-    return [_parse(message) for message in kernel.request(_request(GET, NLM_F_DUMP, b"", "list connections"))]
+def connections(kernel: Netlink, protocol: int = 0) -> list[Connection]:
+    """List the tracked connections of this network namespace, or those of one protocol. Raises NetlinkError."""
+    pattern = nested(CTA_TUPLE_ORIG, nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([protocol]))))
+    body = pattern + nested(CTA_FILTER, attr(1, BY_PROTOCOL), attr(2, 0)) if protocol else b""
+    return [_parse(message) for message in kernel.request(_request(GET, NLM_F_DUMP, body, "list connections"))]
 
 
 def asked_by(kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]) -> tuple[str, int]:

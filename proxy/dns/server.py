@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from knarr.dns import server
 from knarr.dns.upstream import PORT, Upstream
 from proxy.dns.records import Directory, authority, resolve
+from proxy.redirects import PROTOCOLS, Redirects
 from proxy.sockets import mark_for_firewall
 
 log = logging.getLogger(__name__)
@@ -27,16 +28,18 @@ class Resolver(server.Resolver):
         return resolve(name, kind, self.zone, self.directory)
 
 
-async def serve(resolver: Resolver, address: str) -> None:
+async def serve(resolver: Resolver, address: str, redirects: Redirects) -> None:
     """Serve until cancelled. If the port is in use, retry: the rest of the proxy does not depend on the DNS."""
     while True:
         try:
-            async with serving(resolver, address):
+            async with serving(resolver, address, redirects.claim(resolver, address, PORT, PROTOCOLS)):
                 log.info("cluster DNS is up", extra={"address": address})
                 await asyncio.Event().wait()
         except OSError as err:
             log.error("cluster DNS cannot listen", extra={"address": address, "cause": str(err), "retry_s": RETRY_S})
-            await asyncio.sleep(RETRY_S)
+        finally:
+            redirects.release(resolver)
+        await asyncio.sleep(RETRY_S)
 
 
 @asynccontextmanager

@@ -7,15 +7,14 @@ from contextlib import suppress
 from typing import Any
 
 from control.api import meta
-from control.api.cluster.events import LISTEN_FAILED, LISTENING
 from control.api.gateway import names
 from control.api.gateway.gateways import certificate_secrets, resolve_gateways, selects_namespaces
 from control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
 from control.client import Client, Informer
 from control.client.custom import CustomInformers
-from control.client.events import EventRecorder
 from protos.k8s.core_v1_pb2 import Namespace, Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
+from proxy.ingress.addresses import Addresses
 from proxy.ingress.gateways import add_gateways
 from proxy.ingress.ingresses import add_ingresses
 from proxy.ingress.plan import Directory, Plan, Planner
@@ -25,6 +24,8 @@ log = logging.getLogger(__name__)
 
 RESTART_S = 0.5
 """Pause before a server that died is replaced, seconds."""
+RETRY_S = 30.0
+"""Pause before an address that another Service has is claimed again, seconds."""
 SYNC_S = 5.0
 """How long a plan waits for a new watch, seconds. A Secret that cannot be read must not hold up the other routes."""
 
@@ -43,11 +44,11 @@ class IngressWatch:
         self,
         client: Client,
         directory: Directory,
-        events: EventRecorder,
+        addresses: Addresses,
         on_first: Callable[[str], None] = lambda address: None,
     ) -> None:
         """``on_first`` is called with the address of a backend that has received its first connection."""
-        self._client, self._directory, self._events, self._on_first = client, directory, events, on_first
+        self._client, self._directory, self._addresses, self._on_first = client, directory, addresses, on_first
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
         self._gateway_api = CustomInformers(client, names.RESOURCES, self.wake)
         self._has_gateways = asyncio.Event()
@@ -129,30 +130,23 @@ class IngressWatch:
         await self._wake.wait()
         self._wake.clear()
 
-    def _report_unavailable(self, router: str, address: str, cause: str) -> None:
-        """Record an event for a port that cannot be opened, or without a ``cause`` for one that now is open.
-
-        The host's own addresses are only used where they are free.
-        """
-        service = self._directory.service(router.rpartition(":")[0])
-        if service is None or address.rpartition(":")[0] in self._directory.host_addresses:
-            return
-        if cause:
-            self._events.warning(service, LISTEN_FAILED, f"Cannot listen on {address}: {cause}")
-        else:
-            self._events.normal(service, LISTENING, f"Listening on {address}")
+    def _on_unavailable(self, router: str, address: str, cause: str) -> None:
+        self._addresses.on_unavailable(router, address, cause)
+        self.wake()
 
     async def _serve(self, tasks: asyncio.TaskGroup) -> None:
         """Run server processes for as long as there is something to serve."""
-        workers = Workers(self._on_first, self.wake, on_unavailable=self._report_unavailable)
+        workers = Workers(self._on_first, self.wake, on_unavailable=self._on_unavailable)
         first = workers.all[0]
         try:
             while (plan := await self._plan(tasks)) and not first.ending.done():
-                workers.tell(plan)
+                workers.tell(self._addresses.assign(plan, self._directory.host_addresses))
+                timeout = None if self._addresses.is_complete else RETRY_S
                 changing = asyncio.create_task(self._changed())
-                await asyncio.wait((changing, first.ending), return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait((changing, first.ending), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 changing.cancel()
         finally:
+            self._addresses.assign({}, ())
             code = await workers.leave()
         if plan:
             log.error("HTTP server died: starting another", extra={"exit_code": code})

@@ -84,12 +84,13 @@ def is_forbidden(connection: Connection, isolation: Isolation, closed: Sequence[
     """
     client, server = connection.client, connection.server
     protocol = NAMES.get(connection.protocol, "")
+    port = connection.asked_port if connection.asked == server else connection.port  # before the proxy's redirect
     is_isolated = client in isolation.egress or server in isolation.ingress
-    if is_isolated and ranges.contains(isolation.denied_clients(server, protocol, connection.port), client):
+    if is_isolated and ranges.contains(isolation.denied_clients(server, protocol, port), client):
         return True
     of_node = ANY if ranges.contains(isolation.hosts, server) else None
     return any(
-        (listener.protocol, listener.port) == (protocol, connection.port)
+        (listener.protocol, listener.port) == (protocol, port)
         and (listener.address == of_node or ranges.number(listener.address) == server)
         and ranges.contains(listener.clients, client)
         for listener in closed

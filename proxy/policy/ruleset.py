@@ -14,7 +14,7 @@ In nft syntax, with sets of addresses named after their content::
             ct mark != CUT ct state established,related accept   # check marked ones again: they may be to the node
             iifname "lo" accept
             meta nfproto != ipv4 accept
-            ip daddr . meta l4proto . th dport vmap @services
+            ct original ip daddr . protocol . proto-dst vmap @services   # before the redirect to the proxy's port
             fib daddr type local meta l4proto . th dport vmap @nodeports }
 
         chain egress1  { meta l4proto tcp th dport 80-80 ip daddr @peers return; ...; drop }
@@ -59,7 +59,7 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
     table = Table(name)
     services, nodeports = _service_chains(table, closed)
     source, destination = nft.load_ipv4("source", nft.R0), nft.load_ipv4("destination", nft.R0)
-    service = [destination, nft.load_protocol(nft.R1), nft.load_port(nft.R2)]
+    service = nft.load_original_destination(nft.R0)
     nodeport = [*nft.match_local_destination(), nft.load_protocol(nft.R0), nft.load_port(nft.R1)]
     mark = cut_mark(name)
     other = [*nft.match_ipv4(equal=False), ACCEPT]

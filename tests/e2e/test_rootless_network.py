@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 from ordinary import ADDRESS, FAR, USER, Computer
+from waiting import until
 
 pytestmark = [
     pytest.mark.root,
@@ -24,6 +25,7 @@ from dnslib.server import DNSServer
 from dnslib.zoneresolver import ZoneResolver
 DNSServer(ZoneResolver("far.test. 60 A {FAR}"), "127.0.0.53", 53).start()
 """
+HOLD_8083 = "import socket, sys; s = socket.create_server(('', 8083)); print(flush=True); sys.stdin.read()"
 FETCH = ["python3", "-c", "import urllib.request as u; print(u.urlopen('http://far.test:5000/v2/').status)"]
 
 
@@ -70,7 +72,28 @@ def test_a_published_port_responds_and_a_port_in_use_on_the_host_is_refused(comp
     computer.ctl("container", "run", "-d", "--stop-timeout=0", "-p", "8081:8080", "kubia:v1")
     assert responds_locally_and_externally(computer, "8081")
     taken = computer.run("ctl", "container", "run", "-d", "-p", "5001:8080", "kubia:v1", check=False)
-    assert "address already in use" in taken.stderr
+    assert "address already in use by a program on the host" in taken.stderr
+    registry = computer.run("ctl", "container", "run", "-d", "-p", "5000:8080", "kubia:v1", check=False)
+    assert "the cluster's registry" in registry.stderr
+    computer.ctl("container", "run", "-d", "--stop-timeout=0", "-p", "443:8080", "kubia:v1")
+
+
+def test_load_balancers_share_a_port_with_a_container_and_report_one_that_the_host_has(computer: Computer) -> None:
+    server = ["python3", "-m", "http.server", "8082"]
+    computer.ctl("container", "run", "-d", "--stop-timeout=0", "-p", "8082:8082", "python:host", *server)
+    computer.ctl("run", "shared", "--image=kubia:v1", "--port=8080")
+    computer.hold(in_netns(computer.pid, sys.executable, "-c", HOLD_8083))
+    for port in (8082, 8083):
+        flags = [f"--name=shared-{port}", f"--port={port}", "--target-port=8080", "--type=LoadBalancer"]
+        computer.ctl("expose", "rc", "shared", *flags)
+    jsonpath = "jsonpath={.status.loadBalancer.ingress[0].ip}"
+    address = until(lambda: computer.ctl("get", "service", "shared-8082", "-o", jsonpath))
+    url = f"127{address.removeprefix('10')}:8082"
+    until(lambda: "You've hit shared" in computer.run(*CURL, url).stdout, "the load balancer")
+    assert "Directory listing" in computer.run(*CURL, "localhost:8082").stdout
+    events = until(lambda: computer.ctl("get", "events", "--field-selector=reason=PortInUse", "-o", "name"))
+    assert "shared-8083" in events and "shared-8082" not in events
+    assert ":8083: Address already in use by" in computer.run("ctl", "status", check=False).stderr
 
 
 def test_a_pod_uses_the_hosts_name_server_and_reaches_external_hosts(computer: Computer) -> None:

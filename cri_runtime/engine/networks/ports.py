@@ -4,6 +4,7 @@ The kernel translates the connections (``cri_runtime/network/hostports.py``). Wh
 socket bound to each port, so that no other program binds a port whose connections it would never receive.
 """
 
+import errno
 import re
 import socket
 from collections.abc import Iterable
@@ -20,6 +21,7 @@ from cri_runtime.engine.networks.definition import try_parse
 from cri_runtime.network import hostports
 from cri_runtime.network.hostports import HostPort
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+from knarr.linux.port_holder import find_holder
 
 ANYWHERE = "0.0.0.0"
 TRIES = 100
@@ -168,5 +170,11 @@ def _bind(port: Port) -> socket.socket:
             stack.pop_all()
     except OSError as err:
         address = f"{port.host_ip or ANYWHERE}:{port.host_port}/{port.protocol}"
-        raise EngineError(f"failed to bind host port {address}: {str(err.strerror).lower()}") from err
+        message = f"failed to bind host port {address}: {str(err.strerror).lower()}"
+        protocol = to_host_port(port).protocol
+        if err.errno == errno.EADDRINUSE and (
+            holder := find_holder(protocol, port.host_ip or ANYWHERE, port.host_port)
+        ):
+            message += f" by {holder.name}: publish another port, or {holder.remedy}"
+        raise EngineError(message) from err
     return bound

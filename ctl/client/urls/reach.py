@@ -74,7 +74,7 @@ class Shell:
         return sorted(places, key=lambda place: place.host == LOCALHOST)  # load balancers compete for localhost
 
     def _check_owner(self, inside: Socket) -> None:
-        """The proxy binds each address of a Service. It cannot if a program such as nginx has the port on all."""
+        """A program such as nginx, on all addresses, gets the connections that the proxy does not redirect."""
         is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
         if is_proxied and is_shadowed(*inside):
             raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)

@@ -38,6 +38,7 @@ CHECKS = (
     Check("clock-time", clock.time),
     Check("clock-synchronised", clock.synchronised),
     Check("network-ports", network.ports),
+    Check("network-services", network.service_ports),
     Check("network-ranges", network.ranges, is_quick=True),
     Check("network-firewall", network.firewall),
     Check("network-outside", network.port_forwarding),

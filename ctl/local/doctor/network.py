@@ -18,7 +18,17 @@ def ports(facts: Facts) -> Iterator[Finding]:
         owner = taken.holder or "another program"
         yield error(f"{owner} is using port {taken.port}, which the {taken.component} needs", facts.to_shift_ports)
     if not facts.ports_taken:
-        yield ok("the cluster's ports are free or in use by the cluster")
+        yield ok("the ports of the cluster's components are free or in use by them")
+
+
+def service_ports(facts: Facts) -> Iterator[Finding]:
+    """Whether the proxy has opened the ports of Services. Node ports are ports of the host, so they can conflict."""
+    if facts.service_conflicts is None:
+        yield ok("no service proxy responds, so there are no ports of Services to check")
+    elif not facts.service_conflicts:
+        yield ok("the service proxy has no port conflicts")
+    for conflict in facts.service_conflicts or ():
+        yield warning(*conflict)
 
 
 def ranges(facts: Facts) -> Iterator[Finding]:
@@ -75,8 +85,7 @@ def port_forwarding(facts: Facts) -> Iterator[Finding]:
     for port in facts.forwarded["ports"]:
         requested, published = (port[side].partition(":")[2] for side in ("cluster", "machine"))
         if port["problem"]:
-            message = f"the cluster's {port['cluster']} is not published on {port['machine']}: {port['problem']}"
-            yield warning(message, "stop the program that is using the port, or choose another port")
+            yield warning(*facts.forwarding_conflict(port))
         elif requested != published:
             remedy = (
                 "for privileged ports, ask an administrator to run: sysctl -w net.ipv4.ip_unprivileged_port_start=80"

@@ -27,7 +27,7 @@ from knarr import tunnels
 from knarr.linux.constants import MNT_DETACH, RTPROT_PODS, UMOUNT_NOFOLLOW
 from knarr.linux.mount import umount2
 
-LOCAL_TABLE = 255
+LOCAL_TABLE, RTPROT_PROXY = 255, 75
 
 
 def remove_routes(settings: Settings) -> None:
@@ -56,7 +56,8 @@ def _remove_pod_routes(ip: IPRoute, settings: Settings) -> None:
 def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:
     ranges = {settings.service_cidr, settings.load_balancer_cidr}
     routes = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
-    return [(cidr, route) for cidr, route in routes if cidr in ranges]
+    offline = f"{settings.node_ip}/32", RTPROT_PROXY  # proxy/offline.py
+    return [(cidr, route) for cidr, route in routes if cidr in ranges or (cidr, route["proto"]) == offline]
 
 
 def remove_pod_cgroups(layout: Layout) -> None:
@@ -111,7 +112,8 @@ def leftovers(cluster: LocalCluster) -> Iterator[str]:
     if network_owner(runtime(cluster, all_nodes[0])):
         return  # another cluster got this network while this one was down
     with IPRoute() as ip:
-        yield from (f"route local {cidr} dev lo" for cidr, _ in _service_routes(ip, cluster.settings))
+        routes = (cidr for cidr, _ in _service_routes(ip, cluster.settings))
+        yield from (f"route local {cidr} dev lo" for cidr in routes if not cidr.endswith("/32"))  # clusters share that
         for node in all_nodes:
             with suppress(NetlinkError):
                 if ip.link_lookup(ifname=node.bridge):

@@ -80,6 +80,6 @@ def remove(settings: Settings) -> None:
     with Netlink(NETLINK_NETFILTER) as socket:
         with suppress(OSError):
             kernel.Firewall(f"services of {settings.service_cidr}", socket).close()
-        for kind in ("policy", "services", "outside", "pods"):
+        for kind in ("policy", "services", "outside", "pods", "redirects"):
             with suppress(OSError):
                 socket.request(*nft.transaction([nft.delete_table(f"knarr_{kind}_{_suffix(settings)}", MISSING)]))

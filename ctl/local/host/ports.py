@@ -16,8 +16,10 @@ from ctl.local.state.errors import AddressTaken, NetworkTaken
 from ctl.local.state.reservations import offsets
 from ctl.local.state.settings import PORTS
 from knarr.linux import compat
+from knarr.linux.port_holder import WILDCARDS, find_holder, process_of, servers
 
 TEARDOWN_DEADLINE_S = 60.0
+TCP, ANY = socket.IPPROTO_TCP, "0.0.0.0"
 FLAG = "--port-offset"
 PORT_OFFSETS = range(0, 19_501, 300)
 """Port offsets for clusters. With any two of them, no port of one cluster is a port of the other. The last one stays
@@ -144,55 +146,48 @@ def with_port_offset(words: Sequence[str], offset: int) -> list[str]:
 def free_shift() -> int:
     """An offset that is free now, and stays free when all other clusters of this host are up."""
     reserved = {port + offset for offset in offsets() for port in PORTS.values()}
-    return shift_of(reserved | {port for _, port, _ in _listeners()})
+    return shift_of(reserved | {server.port for server in servers(TCP)})
 
 
 def find_listener(port: int) -> str:
-    """The process that listens on TCP ``port``, as ``program (pid N)``; empty if it cannot be seen."""
-    inodes = {inode for _, listening_port, inode in _listeners() if listening_port == port}
-    for pid in pids() if inodes else ():
-        if inodes.intersection(_descriptors(pid)):
-            return f"{Path(f'/proc/{pid}/comm').read_text().strip()} (pid {pid})"
-    return ""
+    """The process that listens on TCP ``port``, as ``program (pid N)``; empty if there is none."""
+    holder = find_holder(TCP, ANY, port)
+    return holder.name if holder else ""
 
 
 def is_shadowed(address: str, port: int) -> bool:
-    """Whether connections to an IPv4 address and TCP port would go to a listener on all addresses."""
-    addresses = {listening_address for listening_address, number, _ in _listeners() if number == port}
-    return address not in addresses and not addresses.isdisjoint(("0.0.0.0", ""))
+    """Whether connections to a service's IPv4 address and TCP port would go to another program's listener on all
+    addresses. False if the user may not read the proxy's redirects, which prevent that."""
+    addresses = {server.address for server in servers(TCP) if server.port == port}
+    if address in addresses or addresses.isdisjoint(WILDCARDS):
+        return False
+    targets = _redirected_ports()
+    return targets is not None and (address, port) not in targets
 
 
 def have_same_listener(*sockets: tuple[str, int]) -> bool:
-    """Whether one process listens on all of these IPv4 addresses and TCP ports. Only root sees every process."""
-    listeners = list(_listeners())
-    inodes = [{inode for *place, inode in listeners if tuple(place) == tuple(item)} for item in sockets]
-    for pid in pids() if all(inodes) else ():
-        descriptors = set(_descriptors(pid))
-        if all(descriptors & candidates for candidates in inodes):
-            return True
-    return False
+    """Whether one process gets the connections to all of these IPv4 addresses and TCP ports. Only root sees every
+    process."""
+    listeners, targets = list(servers(TCP)), _redirected_ports() or {}
+    places = [(address, targets.get((address, port), port)) for address, port in sockets]
+    owners = {process_of({server.inode for server in listeners if server[:2] == place}) for place in places}
+    return len(owners) == 1 and 0 not in owners
 
 
-def _descriptors(pid: int) -> Iterable[str]:
-    """The link targets of a process's descriptors, without those that are closed meanwhile."""
+def _redirected_ports() -> dict[tuple[str, int], int] | None:
+    """The port on which a proxy listens for each TCP address and port; None without the permission to read them."""
+    from cri_runtime.network.hostports import list_host_ports
+    from knarr.linux import redirects
+    from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
+
     try:
-        links = list(Path(f"/proc/{pid}/fd").iterdir())
+        with Netlink(NETLINK_NETFILTER) as kernel:
+            targets = redirects.read_all(kernel)
+            published = {port.host_port for port in list_host_ports(kernel) if port.protocol == TCP}
     except OSError:
-        return
-    for link in links:
-        with suppress(OSError):
-            yield str(link.readlink())
-
-
-def _listeners() -> Iterable[tuple[str, int, str]]:
-    """Every TCP listener: its IPv4 address or "", its port, and its ``socket:[inode]`` as in /proc/PID/fd."""
-    for table in ("/proc/net/tcp", "/proc/net/tcp6"):
-        try:
-            lines = Path(table).read_text().splitlines()[1:]
-        except OSError:
-            continue
-        for fields in map(str.split, lines):
-            if fields[3] == "0A":
-                address, _, port = fields[1].partition(":")
-                ipv4 = socket.inet_ntoa(int(address, 16).to_bytes(4, sys.byteorder)) if len(address) == 8 else ""
-                yield ipv4, int(port, 16), f"socket:[{fields[9]}]"
+        return None
+    return {
+        (address, port): target
+        for (protocol, address, port), target in targets.items()
+        if protocol == TCP and not (address == "127.0.0.1" and port in published)  # a published port has precedence
+    }

@@ -276,6 +276,8 @@ def proxy(cluster: LocalCluster) -> Component:
         argv.append(f"--lan-cidr={settings.lan}")
     elif not settings.port_offset:  # the ports belong to the host: additional clusters leave them alone
         argv.append("--ingress-host-ports")
+    if rootless_user():
+        argv.append(f"--forwarded-ports-file={cluster.layout.logs / 'outside.json'}")
     if not settings.kernel_path:
         argv.append("--no-kernel-path")
     if settings.runtime:

@@ -91,13 +91,23 @@ def dump_elements(table: str, name: str) -> Request:
 
 def parse_counters(messages: Iterable[Message]) -> Iterator[tuple[bytes, int]]:
     """Yield the entries of a dumped set, each with its packet count."""
+    for entry in _parse_entries(messages):
+        counter_ = parse_attrs(parse_attrs(entry.get(7, b"")).get(2, b""))
+        yield parse_attrs(entry[1])[1], int.from_bytes(counter_.get(2, b""))
+
+
+def parse_values(messages: Iterable[Message]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the keys and values of a dumped map. The values of a set are empty."""
+    for entry in _parse_entries(messages):
+        yield parse_attrs(entry[1])[1], parse_attrs(entry.get(2, b"")).get(1, b"")
+
+
+def _parse_entries(messages: Iterable[Message]) -> Iterator[dict[int, bytes]]:
     for message in messages:
         encoded = parse_attrs(message.payload[4:]).get(3, b"")
         while len(encoded) >= 4:
             length = int.from_bytes(encoded[:2], sys.byteorder)
-            entry = parse_attrs(encoded[4:length])
-            counter_ = parse_attrs(parse_attrs(entry.get(7, b"")).get(2, b""))
-            yield parse_attrs(entry[1])[1], int.from_bytes(counter_.get(2, b""))
+            yield parse_attrs(encoded[4:length])
             encoded = encoded[(length + 3) & ~3 :]
 
 

@@ -5,8 +5,10 @@ loop, in the callback that receives the bytes. While a client does not read our 
 """
 
 import asyncio
+import fcntl
 import logging
 import ssl
+import termios
 from collections.abc import Coroutine
 from typing import Any
 
@@ -26,6 +28,7 @@ HELD_BYTES_MAX = 64 << 20
 """The limit for all unfinished and unread messages of one connection."""
 PREFACE_TIMEOUT_S = 20.0
 CLOSE_TIMEOUT_S = 20.0
+CLOSE_POLL_S = 0.1
 
 
 class Connection(asyncio.Protocol):
@@ -157,10 +160,19 @@ class Connection(asyncio.Protocol):
     def _close_soon(self) -> None:
         self.sender.flush()
         self.sender.is_closed = True
+        sock = self._transport.get_extra_info("socket")
         self._transport.close()
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.loop.call_later(CLOSE_TIMEOUT_S, self._transport.abort)  # a client may never read the rest
+        deadline = self.loop.time() + CLOSE_TIMEOUT_S  # a client may never read the rest
+        self._timer = self.loop.call_later(CLOSE_POLL_S, self._abort_when_delivered, sock, deadline)
+
+    def _abort_when_delivered(self, sock: Any, deadline: float) -> None:
+        """TLS waits for the client's close_notify, which an idle grpcio client sends only after seconds."""
+        if self.loop.time() >= deadline or _is_delivered(sock):
+            self._transport.abort()
+        else:
+            self._timer = self.loop.call_later(CLOSE_POLL_S, self._abort_when_delivered, sock, deadline)
 
     def _close_with_error(self, err: H2ConnectionError) -> None:
         log.info("connection refused", extra={"peer": self.peer, "cause": str(err)})
@@ -194,6 +206,14 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         else:
             self._schedule_keepalive()
+
+
+def _is_delivered(sock: Any) -> bool:
+    """Whether the peer has acknowledged all data that was written to the socket."""
+    try:
+        return sock is not None and fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(4)) == bytes(4)
+    except (OSError, ValueError):  # it is closed
+        return True
 
 
 def _peer(address: Any) -> str:

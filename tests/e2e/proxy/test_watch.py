@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import socket
 import subprocess
 import sys
@@ -18,7 +19,7 @@ from waiting import until_async
 
 from control.api.networking.ingress import CONTROLLER
 from control.client import Client, errors
-from protos.k8s.core_v1_pb2 import Node, Service
+from protos.k8s.core_v1_pb2 import Event, Node, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass, NetworkPolicy
 from proxy import arp, heartbeats
@@ -168,6 +169,8 @@ async def test_dns_pods_replace_the_built_in_dns_while_they_exist(ns, pods, star
         return vip in str(DNSRecord.parse(reply))
 
     await until_async(proxy_responds)
+    with ns.datagram_socket("0.0.0.0", 53), ns.listen("0.0.0.0", 53):  # another name server can start
+        assert await until_async(proxy_responds)
     await client.create(web_slice("10.244.0.2"))  # for a service without a selector
     assert await proxy_responds()
     service.spec.selector["app"] = "dns"
@@ -285,6 +288,47 @@ async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(ns, pods, 
     await responds("192.0.2.1", "/alias", b"200 OK")
     ns.run("ip", "address", "add", "198.51.100.1/24", "dev", "eth0")
     await responds("198.51.100.1", "/alias", b"200 OK")
+
+    async def other_program(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"nginx")
+
+    await pods("0.0.0.0", other_program, 80)  # it gets the host's addresses, but not those of the service
+    await responds("127.0.0.1", "/alias", b"nginx")
+    await responds("192.0.2.241", "/alias", b"200 OK")
+
+
+async def test_a_node_port_in_use_becomes_an_event_that_names_the_holder(ns, start_proxy, apiserver, client):
+    service = web_service()
+    service.spec.type, service.spec.ports[0].nodePort = "NodePort", 30080
+    await client.create(service)
+    await client.create(web_slice("10.244.0.2"))
+
+    async def message(reason):
+        events = (await client.list(Event, "default")).items
+        return next((event.message for event in events if event.reason == reason), "")
+
+    with ns.listen("0.0.0.0", 30080):
+        await start_proxy(flags=("--server", apiserver.address))
+        assert f"(pid {os.getpid()}); stop it" in await until_async(lambda: message("PortInUse"))
+    assert await until_async(lambda: message("Listening")) == "Listening on 0.0.0.0:30080"
+
+
+async def test_a_single_host_keeps_its_address_until_it_has_a_network_again(ns, pods, start_proxy, apiserver, client):
+    await add_nodes(client, "here")
+    ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.1/24 dev eth0")
+    await pods("192.0.2.1", named("kubelet"), 10250)
+    await start_proxy(flags=("--server", apiserver.address, "--node-name=here"))
+
+    def is_kept():
+        return "192.0.2.1 " in ns.run("ip", "route", "show", "table", "local", "proto", "75")
+
+    for address in ("192.0.2.1/24", "192.0.2.9/24"):
+        ns.run("ip", "address", "flush", "dev", "eth0")
+        await until_async(is_kept)
+        assert await ns.ask("192.0.2.1", 10250) == b"kubelet"
+        ns.run("ip", "address", "add", address, "dev", "eth0")
+        await until_async(lambda: not is_kept())
 
 
 async def test_pods_of_an_unreachable_host_are_not_backends(ns, start_proxy, apiserver, client):

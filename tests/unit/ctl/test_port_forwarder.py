@@ -28,7 +28,10 @@ def test_the_lowest_load_balancer_gets_localhost_and_each_gets_an_address() -> N
 
 def test_a_load_balancer_does_not_take_the_port_of_a_component_or_a_published_one() -> None:
     assert inward("10.98.0.1:6443", "127.0.0.1:6443")["127.0.0.1:6443"] == "127.0.0.1:6443"
-    assert inward("10.98.0.1:8080", "0.0.0.0:8080") == {"0.0.0.0:8080": "0.0.0.0:8080"}
+    assert inward("10.98.0.1:8080", "0.0.0.0:8080") == {
+        "0.0.0.0:8080": "0.0.0.0:8080",
+        "127.98.0.1:8080": "10.98.0.1:8080",  # it keeps its own address
+    }
 
 
 def test_a_privileged_port_is_shifted_unless_it_is_permitted_or_the_shifted_port_is_taken() -> None:

@@ -20,6 +20,7 @@ from ctl.client.urls.model import NotReady, Socket, Target, Url
 from ctl.client.urls.reach import Shell, Unreachable, local_addresses
 from ctl.lib.errors import CtlError
 from ctl.local.host.ports import have_same_listener
+from knarr.linux.port_holder import Server
 from knarr.rpc.blocking_client import run_blocking
 
 
@@ -138,11 +139,15 @@ def test_the_first_socket_that_accepts_a_connection_is_used(ports: tuple[int, in
 
 def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reach, "_connect", lambda address: None)
-    listeners = [("0.0.0.0", 80, ""), ("0.0.0.0", 30080, "")]
-    monkeypatch.setattr("ctl.local.host.ports._listeners", lambda: listeners)
+    listeners, redirects = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)], {}
+    monkeypatch.setattr("ctl.local.host.ports.servers", lambda protocol: listeners)
+    monkeypatch.setattr("ctl.local.host.ports._redirected_ports", lambda: redirects)
     target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
     assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"
-    listeners[0] = ("127.98.0.1", 80, "")
+    redirects["127.98.0.1", 80] = 64080
+    assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
+    listeners[0] = Server("127.98.0.1", 80, 1)
+    redirects.clear()
     assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
 
 

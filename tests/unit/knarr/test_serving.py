@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
+from waiting import until_async
 
 from knarr.release import release
+from knarr.rpc.http2 import connection
 from knarr.rpc.serving import AddressInUse, new_server, open_channel, running
 from knarr.rpc.tls import default_context
 
@@ -92,6 +94,22 @@ def test_a_server_on_a_unix_socket_is_pinged_at_most_every_five_minutes(monkeypa
     """Go servers close the connection after the third ping that arrives sooner."""
     monkeypatch.setattr("grpc.aio.insecure_channel", lambda target, options: dict(options))
     assert open_channel("unix:///run/runtime.sock")["grpc.keepalive_time_ms"] > 300_000
+
+
+async def test_a_stopping_server_does_not_wait_for_an_idle_tls_client(tmp_path: Path) -> None:
+    """An idle grpcio client does not respond to close_notify."""
+    recipe = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=a.test -keyout a.key -out a.crt"
+    await asyncio.to_thread(subprocess.run, recipe.split(), cwd=tmp_path, check=True, capture_output=True)
+    context, client_context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_cert_chain(tmp_path / "a.crt", tmp_path / "a.key")
+    client_context.check_hostname, client_context.verify_mode = False, ssl.CERT_NONE
+    server = new_server()
+    port = server.add_secure_port("127.0.0.1:0", context)
+    await server.start()
+    with await asyncio.to_thread(client_context.wrap_socket, socket.create_connection(("127.0.0.1", port))):
+        await until_async(lambda: server.connections)
+        async with asyncio.timeout(connection.CLOSE_TIMEOUT_S - 2):
+            await server.stop(60)
 
 
 def test_an_authority_without_extensions_is_trusted_where_python_is_strict(

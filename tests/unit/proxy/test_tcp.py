@@ -12,7 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from proxy import tcp
+from proxy import sockets, tcp
 from proxy.balancer import Backend, Balancer
 from proxy.reactor import Reactor
 from proxy.splice import Pipe, PipePool
@@ -33,7 +33,7 @@ class Running:
 
     def listen(self, *backends):
         """Create a listener that balances over the addresses of these sockets, and return its address."""
-        sock = tcp.listen("127.0.0.1", 0)
+        sock = sockets.listen("127.0.0.1", 0)
         balancer = Balancer(time.monotonic, random.Random(1))
         balancer.update([Backend(*backend.getsockname()) for backend in backends])
         self.listener = tcp.Listener(self.path, balancer, sock)

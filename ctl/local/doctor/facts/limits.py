@@ -83,9 +83,11 @@ class Limits(Program):
 
     @cached_property
     def programs(self) -> frozenset[str]:
-        """The names of all processes. The kernel keeps 15 characters of each."""
+        """The names of the processes in this network namespace. The kernel keeps 15 characters of each."""
         names = set()
         for pid in self._pids:
             with suppress(OSError):
-                names.add((pid / "comm").read_text().strip())
+                # Any user may stat this file, unlike ns/net, and each network namespace has its own.
+                if (pid / "net" / "dev").stat().st_ino == (PROC / "self" / "net" / "dev").stat().st_ino:
+                    names.add((pid / "comm").read_text().strip())
         return frozenset(names)

@@ -9,11 +9,12 @@ from typing import TYPE_CHECKING
 
 from ctl.local.host import ports
 from ctl.local.state import addresses
-from ctl.local.state.components import components
+from ctl.local.state.components import components, proxy
 from ctl.local.state.errors import AddressTaken
 from knarr.linux import resolver
 
 if TYPE_CHECKING:
+    from ctl.local.host.port_conflicts import Conflict
     from knarr.linux.firewall.plan import Obstacle
 
 from ctl.local.doctor.facts.installation import Program
@@ -36,6 +37,21 @@ class Network(Program):
             except AddressTaken as err:
                 errors.append(err)
         return errors
+
+    @cached_property
+    def service_conflicts(self) -> "list[Conflict] | None":
+        """The ports of Services that the proxy cannot open; None if it is not running, or does not respond."""
+        from ctl.local.host import processes
+        from ctl.local.host.port_conflicts import service_conflicts
+
+        is_running = self.layout.settings.exists() and processes.find(proxy(self.cluster), self.layout)
+        return service_conflicts(self.settings) if is_running else None
+
+    def forwarding_conflict(self, port: dict[str, str]) -> "Conflict":
+        """What keeps the port forwarder from opening a port of its report."""
+        from ctl.local.host.port_conflicts import forwarding_conflict
+
+        return forwarding_conflict(port)
 
     @cached_property
     def to_shift_ports(self) -> str:

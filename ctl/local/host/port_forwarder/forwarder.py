@@ -60,12 +60,17 @@ class Relays:
         """Return the ports on which other programs listen on this side. Raises OSError."""
         return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
 
+    def socket_for(self, port: Port) -> Port:
+        """Return the relay that accepts a port's clients: the one on all addresses, if the plan has that."""
+        return wildcard if (wildcard := port._replace(address=ANY)) in self.plan else port
+
     def reconcile(self) -> None:
         """Close the relays that ``plan`` does not have, and try to open those that are missing."""
         self.refused = {}
-        for port in self._open.keys() - self.plan.keys():
+        desired = dict.fromkeys(map(self.socket_for, self.plan))
+        for port in self._open.keys() - desired.keys():
             self._open.pop(port).close()
-        for port in self.plan:
+        for port in desired:
             try:
                 if port not in self._open:
                     self._open[port] = Relay(self._side, port, self._choose, self._tasks)
@@ -84,7 +89,7 @@ class Forwarder:
         self._shared = list(dict.fromkeys(addresses))
         self._host, self._cluster = NetworkNamespace(), NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
-        self._published = self._cluster.call(sockets.HostPorts)
+        self._translated = self._cluster.call(sockets.TranslatedPorts)
         self._inward = Relays(self._host, self._route_to_cluster, tasks)
         self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._host, local), tasks)
         self._outgoing = Relays(self._gateway, self._route_to_internet, tasks)
@@ -102,7 +107,7 @@ class Forwarder:
         ]
         host_ports, cluster_ports = (
             self._inward.others() | {*names},
-            self._outward.others() | {*self._published.ports()},
+            self._translated.resolve(self._outward.others()),
         )
         lowest = int(LOWEST_PORT.read_text())
         if (host_ports, cluster_ports, lowest) != self._seen:
@@ -112,7 +117,11 @@ class Forwarder:
         for relays in (self._outward, self._inward, self._outgoing):
             relays.reconcile()
         ports = [
-            {"machine": str(port), "cluster": str(target), "problem": self._inward.refused.get(port, "")}
+            {
+                "machine": str(port),
+                "cluster": str(target),
+                "problem": self._inward.refused.get(self._inward.socket_for(port), ""),
+            }
             for port, target in self._inward.plan.items()
         ]
         report: dict[str, object] = {"program": self._gateway.program, "uplink": self._gateway.uplink, "ports": ports}
@@ -124,7 +133,7 @@ class Forwarder:
     def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """The cluster sees a client on another host with its own address, and another local user as
         ``OTHER_USER_ADDRESS``."""
-        if (target := self._inward.plan.get(port)) is None:
+        if (target := self._inward.plan.get(port._replace(address=local[0])) or self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
         is_known = local[0] in self._shared or is_loopback(local[0])
         address = target.address if target.address != ANY else local[0] if is_known else self._shared[0]

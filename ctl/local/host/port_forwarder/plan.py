@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
 LOAD_BALANCERS = "10.98."
-"""The prefix of all load balancer addresses. On the host it becomes ``127.98.``."""
+LOAD_BALANCERS_ON_HOST = "127.98."
+"""The prefix of all load balancer addresses, in the cluster and on the host."""
 SHIFT = 20_000
 """The number that is added to a port on which the user may not listen."""
 
@@ -47,7 +48,7 @@ def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int)
             addresses = [port.address] if port.address in (ANY, *shared) or is_loopback(port.address) else []
         number = port.number + (SHIFT if port.number < lowest else 0)
         for address in addresses:
-            if Port(port.protocol, ANY, number) not in plan:
+            if address.startswith(LOAD_BALANCERS_ON_HOST) or Port(port.protocol, ANY, number) not in plan:
                 plan.setdefault(Port(port.protocol, address, number), port)
     return plan
 

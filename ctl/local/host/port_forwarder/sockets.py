@@ -6,7 +6,7 @@ Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits ev
 import errno
 import socket
 import struct
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from socket import IPPROTO_TCP, IPPROTO_UDP
@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 
 from cri_runtime.network.hostports import list_host_ports
 from ctl.local.host.port_forwarder.plan import ANY, Port
+from knarr.linux import redirects
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
 
@@ -72,8 +73,9 @@ def _ipv4_of(message: bytes) -> str:
     return "" if any(address) or parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
 
 
-class HostPorts:
-    """The host ports of pods and containers. They have no sockets: they are entries of the runtime's maps."""
+class TranslatedPorts:
+    """The ports that have no socket, because the kernel translates them: the host ports of pods and containers, and the
+    service ports that are redirected to the proxy."""
 
     def __init__(self) -> None:
         """Watch the packet filter of the calling thread's namespace. Raises OSError."""
@@ -81,9 +83,13 @@ class HostPorts:
         self._changes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
         self._changes.bind((0, NFNLGRP_NFTABLES))
         self._ports: list[Port] | None = None
+        self._redirected: dict[Port, Port] = {}  # the proxy's socket -> the port that it serves
 
-    def ports(self) -> list[Port]:
-        """Return the ports. They are read again only after the kernel has reported a change. Raises OSError."""
+    def resolve(self, listeners: Iterable[Port]) -> set[Port]:
+        """Return the ports that clients can connect to, given the sockets that listen. Raises OSError.
+
+        The packet filter is read again only after the kernel has reported a change.
+        """
         with suppress(BlockingIOError):
             while True:
                 try:
@@ -93,8 +99,12 @@ class HostPorts:
                         raise
                 self._ports = None
         if self._ports is None:
+            self._redirected = {
+                Port(protocol, address, target): Port(protocol, address, number)
+                for (protocol, address, number), target in redirects.read_all(self._kernel).items()
+            }
             self._ports = list(self._read())
-        return self._ports
+        return {*self._ports, *(self._redirected.get(port, port) for port in listeners)}
 
     def _read(self) -> Iterator[Port]:
         for port in list_host_ports(self._kernel):

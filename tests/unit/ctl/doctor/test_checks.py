@@ -2,6 +2,8 @@
 
 import json
 import re
+import subprocess
+from contextlib import ExitStack
 from ipaddress import IPv4Network
 from pathlib import Path
 from types import SimpleNamespace
@@ -37,6 +39,7 @@ from ctl.local.doctor.facts import (
 )
 from ctl.local.doctor.facts.host_platform import CONTAINER, PI, WSL
 from ctl.local.doctor.finding import Check, Finding, Level, ok, run_checks
+from ctl.local.host.port_conflicts import Conflict, forwarding_conflict
 from ctl.local.state.errors import AddressTaken, LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -381,10 +384,34 @@ def test_shifted_ports_and_ports_in_use_on_the_host_are_reported() -> None:
         {"machine": "127.98.0.1:8080", "cluster": "10.98.0.1:8080", "problem": ""},
     ]
     moved, taken, outbound = network.port_forwarding(
-        facts_with(user=7, is_held=True, forwarded={"program": "pasta", "ports": ports})
+        facts_with(
+            user=7,
+            is_held=True,
+            forwarded={"program": "pasta", "ports": ports},
+            forwarding_conflict=forwarding_conflict,
+        )
     )
     assert (moved.level, taken.level, outbound.level) == (NOTE, WARNING, OK)
     assert "0.0.0.0:20080" in moved.text and "127.0.0.1:8080: Address already in use" in taken.text
+
+
+def test_a_node_port_in_use_is_reported_and_an_unchecked_proxy_is_not_called_healthy() -> None:
+    conflict = Conflict("service default/web: cannot listen on 0.0.0.0:30080: in use by nginx (pid 7)", "stop it")
+    (taken,) = network.service_ports(facts_with(service_conflicts=[conflict]))
+    assert taken.level is WARNING and "nginx (pid 7)" in taken.text
+    (unchecked,) = network.service_ports(facts_with(service_conflicts=None))
+    assert "no service proxy responds" in unchecked.text
+
+
+@pytest.mark.root
+def test_programs_in_other_network_namespaces_do_not_count(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        for name, prefix in (("node-here", []), ("node-elsewhere", ["unshare", "--net"])):
+            (tmp_path / name).symlink_to("/bin/sh")
+            command = [*prefix, tmp_path / name, "-c", "echo; read line"]
+            process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+            process.stdout.readline()
+        assert Facts(Layout(tmp_path)).programs & {"node-here", "node-elsewhere"} == {"node-here"}
 
 
 def test_the_eviction_thresholds_are_those_of_the_kubelet() -> None:

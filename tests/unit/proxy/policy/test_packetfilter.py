@@ -26,3 +26,4 @@ def test_a_closed_service_is_forbidden_even_to_a_pod_with_unrestricted_egress() 
     isolation = Isolation({}, {client: 0}, ((Opening(ranges.EVERYWHERE),),), hosts=())
     closed = Closed("10.96.0.10", "TCP", 80, ranges.addresses([CLIENT]))
     assert is_forbidden(Connection(client, service, 6, 80, 0, b""), isolation, [closed])
+    assert is_forbidden(Connection(client, service, 6, 64080, 0, b"", service, 80), isolation, [closed]), "redirected"

@@ -1,0 +1,59 @@
+"""Finds the ports of Services that the proxy or the port forwarder of this host cannot open, and what holds them."""
+
+import asyncio
+import socket
+from typing import NamedTuple
+
+import grpc
+
+from ctl.local.host.health import CHECK_TIMEOUT_S
+from ctl.local.state.settings import Settings
+from knarr.linux.port_holder import find_holder
+from knarr.rpc.serving import open_channel
+from protos.knarr import proxy_pb2, proxy_pb2_grpc
+
+CANNOT_LISTEN = "cannot listen"
+"""How the error of a listener begins if its port is the problem, and not its backends."""
+
+
+class Conflict(NamedTuple):
+    """What does not work and why, and how to fix it."""
+
+    message: str
+    remedy: str
+
+
+def service_conflicts(settings: Settings) -> list[Conflict] | None:
+    """Return the ports that this host's proxy cannot open; None if it does not respond."""
+
+    async def list_listeners() -> proxy_pb2.ListListenersResponse:
+        async with open_channel(settings.address("proxy")) as channel:
+            response: proxy_pb2.ListListenersResponse = await proxy_pb2_grpc.ProxyStub(channel).ListListeners(
+                proxy_pb2.ListListenersRequest(), timeout=CHECK_TIMEOUT_S
+            )
+            return response
+
+    try:
+        listeners = asyncio.run(list_listeners()).listeners
+    except grpc.RpcError:
+        return None
+    return [
+        explain(f"service {item.namespace}/{item.service}: {item.error}", item.address, item.protocol == "UDP")
+        for item in listeners
+        if item.error.startswith(CANNOT_LISTEN)
+    ]
+
+
+def forwarding_conflict(port: dict[str, str]) -> Conflict:
+    """Explain an entry of the forwarder's report that has a problem. Call this outside of the cluster's namespaces."""
+    message = f"the cluster's {port['cluster']} is not published on {port['machine']}: {port['problem']}"
+    return explain(message, port["machine"].removesuffix("/udp"), port["machine"].endswith("/udp"))
+
+
+def explain(message: str, address: str, is_udp: bool) -> Conflict:
+    """Add the holder of ``HOST:PORT`` to a message."""
+    host, _, port = address.rpartition(":")
+    holder = find_holder(socket.IPPROTO_UDP if is_udp else socket.IPPROTO_TCP, host.strip("[]"), int(port))
+    if holder is None:
+        return Conflict(message, "stop the container or program that is using the port, or choose another port")
+    return Conflict(f"{message} by {holder.name}", f"{holder.remedy}, or choose another port")

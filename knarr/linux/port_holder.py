@@ -1,0 +1,121 @@
+"""Find the process that holds a port, and describe it for error messages. Source: proc_net(5)."""
+
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import ip_address
+from pathlib import Path
+from typing import NamedTuple
+
+TABLES = {socket.IPPROTO_TCP: ("tcp", "0A"), socket.IPPROTO_UDP: ("udp", "07")}
+"""The name of each protocol's table, and the state of a server's socket in it."""
+WILDCARDS = ("0.0.0.0", "::")
+
+MOVE_CLUSTER = "move the cluster's ports with 'ctl down; ctl up --port-offset N'"
+CHANGE_SERVICE = "change the port of the Service that 'ctl get services -A' shows"
+COMPONENTS = {
+    "cri_runtime.registry": ("the cluster's registry", MOVE_CLUSTER),
+    "raftstore": ("the cluster's store", MOVE_CLUSTER),
+    "control apiserver": ("the cluster's API server", MOVE_CLUSTER),
+    "control scheduler": ("the cluster's scheduler", MOVE_CLUSTER),
+    "control controllers": ("the cluster's controller manager", MOVE_CLUSTER),
+    "control kubelet": ("the cluster's kubelet", MOVE_CLUSTER),
+    "control hollow": ("the cluster's hollow nodes", MOVE_CLUSTER),
+    "proxy": ("the cluster's service proxy", MOVE_CLUSTER),
+    "proxy.worker": ("the service proxy of a cluster", CHANGE_SERVICE),
+    "proxy.ingress.server": ("the HTTP server of a cluster", CHANGE_SERVICE),
+    "ctl.outside": ("the port forwarder of a rootless cluster", "free the port in that cluster"),
+}
+"""knarr's own processes, by the arguments of ``python -m``: a name for each, and how to free its port."""
+
+
+class Server(NamedTuple):
+    """A TCP socket that listens, or a UDP socket that is not connected."""
+
+    address: str
+    port: int
+    inode: int
+
+
+class Holder(NamedTuple):
+    """What holds a port, such as ``nginx (pid 812)``, and how to free the port."""
+
+    name: str
+    remedy: str = "stop it"
+
+
+def servers(protocol: int) -> Iterator[Server]:
+    """Yield the server sockets in the network namespace of this thread."""
+    name, state = TABLES[socket.IPPROTO_TCP if protocol == socket.IPPROTO_TCP else socket.IPPROTO_UDP]
+    for table in (name, f"{name}6"):
+        try:
+            lines = Path(f"/proc/thread-self/net/{table}").read_text().splitlines()[1:]
+        except OSError:
+            continue
+        for fields in map(str.split, lines):
+            if fields[3] == state:
+                address, _, port = fields[1].partition(":")
+                yield Server(_parse_address(address), int(port, 16), int(fields[9]))
+
+
+def _parse_address(text: str) -> str:
+    words = (socket.ntohl(int(text[at : at + 8], 16)).to_bytes(4) for at in range(0, len(text), 8))
+    address = ip_address(b"".join(words))
+    return str(getattr(address, "ipv4_mapped", None) or address)
+
+
+def find_holder(protocol: int, address: str, port: int) -> Holder | None:
+    """Return what keeps others from binding ``address`` and ``port``; None if no server does. Reads all of /proc."""
+    inodes = {
+        server.inode
+        for server in servers(protocol)
+        if server.port == port and (address in (*WILDCARDS, server.address) or server.address in WILDCARDS)
+    }
+    if not inodes:
+        return None
+    pid, search = process_of(inodes), f"find it with 'sudo ss -ltunp sport = :{port}' and stop it"
+    module = _module_of(pid)
+    if module == "ctl.outside" and not _shares_network(pid):  # it mirrors a port; the host's processes are hidden here
+        return Holder("a program on the host", search)
+    try:
+        program = Path(f"/proc/{pid}/comm").read_text().strip()
+    except OSError:
+        return Holder("another program", search)
+    name, remedy = COMPONENTS.get(module, Holder(program))
+    return Holder(f"{name} (pid {pid})", remedy)
+
+
+def process_of(inodes: set[int]) -> int:
+    """Return a process that has one of these sockets; 0 if none is visible. Only root sees every process."""
+    links = {f"socket:[{inode}]" for inode in inodes}
+    for pid in sorted(int(entry.name) for entry in os.scandir("/proc") if entry.name.isdigit()) if links else ():
+        if not links.isdisjoint(_descriptors(pid)):
+            return pid
+    return 0
+
+
+def _descriptors(pid: int) -> Iterator[str]:
+    """The link targets of a process's descriptors, without those that are closed meanwhile."""
+    try:
+        links = list(Path(f"/proc/{pid}/fd").iterdir())
+    except OSError:
+        return
+    for link in links:
+        with suppress(OSError):
+            yield str(link.readlink())
+
+
+def _module_of(pid: int) -> str:
+    """The words after ``-m`` in a command line, such as ``control kubelet``; empty without any."""
+    with suppress(OSError, ValueError):
+        words = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
+        words = words[words.index("-m") + 1 :]
+        return " ".join(words[:2] if words[:1] == ["control"] else words[:1])
+    return ""
+
+
+def _shares_network(pid: int) -> bool:
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/ns/net").readlink() == Path("/proc/thread-self/ns/net").readlink()
+    return False

@@ -1,0 +1,137 @@
+"""The nftables table that redirects service ports to the ports on which the proxy listens.
+
+A socket on ``10.96.0.7:80`` would conflict with every socket on ``0.0.0.0:80``. So the proxy listens on another port of
+the same address, and the kernel translates the port (``proxy/redirects.py``). In nft syntax::
+
+    table inet knarr_redirects_10_96_0_0 {
+        map services, host { type ipv4_addr . inet_proto . inet_service : ipv4_addr . inet_service }
+        set exclusive      { type ipv4_addr }                     # addresses that only services use
+
+        chain services_prerouting, services_output { type nat priority dstnat - 4
+            fib daddr type local dnat ip to ip daddr . meta l4proto . th dport map @services
+            fib daddr type local ip daddr @exclusive meta l4proto { tcp, udp } dnat ip to ip daddr : 0 }
+        chain host_prerouting, host_output { type nat priority dstnat + 4
+            fib daddr type local dnat ip to ip daddr . meta l4proto . th dport map @host }
+        chain input { type filter hook input priority filter
+            ct state invalid ip daddr @exclusive drop }
+    }
+
+- No socket can have port 0, so the kernel refuses a connection that is redirected there.
+- Services come after the kernel path (``proxy/kernelpath.py``), but before published ports, which match every local
+  address. The host's own addresses come after published ports.
+- An invalid packet, such as a late segment, is not translated. It would cause a reset of its connection.
+"""
+
+import errno
+import socket
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from knarr.linux import nft
+from knarr.linux.firewall.ruleset import tables
+from knarr.linux.netlink import Netlink, NetlinkError, Request
+
+PREFIX = "knarr_redirects_"
+SERVICES, HOST, EXCLUSIVE = "services", "host", "exclusive"
+NUMBERS = {SERVICES: 1, HOST: 2, EXCLUSIVE: 3}
+PRIORITIES = {SERVICES: -104, HOST: -96}
+REFUSE = 0
+"""The target of a port that refuses connections."""
+
+
+class Endpoint(NamedTuple):
+    """An address and port. ``protocol`` is ``socket.IPPROTO_TCP`` or ``socket.IPPROTO_UDP``."""
+
+    protocol: int
+    address: str
+    port: int
+
+
+@dataclass(frozen=True)
+class Content:
+    """The elements of a table. ``services`` and ``host`` have the target port of each endpoint."""
+
+    services: Mapping[Endpoint, int] = field(default_factory=dict)
+    host: Mapping[Endpoint, int] = field(default_factory=dict)
+    exclusive: frozenset[str] = frozenset()
+
+
+def create(table: str) -> list[Request]:
+    """Create the table without elements, or replace it. Pure."""
+    key, target = (nft.TYPE_IPV4, nft.TYPE_PROTO, nft.TYPE_PORT), (nft.TYPE_IPV4, nft.TYPE_PORT)
+    requests = [nft.add_table(table), nft.delete_table(table), nft.add_table(table)]
+    requests += [nft.add_map(table, name, NUMBERS[name], key, target) for name in (SERVICES, HOST)]
+    requests.append(nft.add_set(table, EXCLUSIVE, NUMBERS[EXCLUSIVE], (nft.TYPE_IPV4,)))
+    for chain, kind, hook, priority, rules in _chains():
+        requests.append(nft.add_base_chain(table, chain, kind, hook, priority))
+        requests += [nft.add_rule(table, chain, *rule) for rule in rules]
+    return requests
+
+
+def _chains() -> Iterator[tuple[str, str, int, int, list[list[bytes]]]]:
+    """Yield the name, type, hook, priority and rules of each chain."""
+    is_local = [*nft.match_ipv4(), *nft.match_local_destination()]
+    is_exclusive = nft.match_address("destination", EXCLUSIVE, NUMBERS[EXCLUSIVE])  # leaves the address in R0
+    destination = [nft.load_ipv4("destination", nft.R0), nft.load_protocol(nft.R1), nft.load_port(nft.R2)]
+    translate = nft.dnat(nft.R0, nft.R1)
+    for name, priority in PRIORITIES.items():
+        rules = [[*is_local, *destination, nft.lookup(name, NUMBERS[name], nft.R0, nft.R0), translate]]
+        for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP) if name == SERVICES else ():
+            refuse = [nft.load(nft.port(REFUSE), nft.R1), translate]
+            rules.append([*is_local, *nft.match_protocol(protocol), *is_exclusive, *refuse])
+        yield f"{name}_prerouting", "nat", nft.PRE_ROUTING, priority, rules
+        yield f"{name}_output", "nat", nft.OUTPUT, priority, rules
+    is_invalid = [*nft.match_invalid(), *nft.match_ipv4()]
+    yield "input", "filter", nft.INPUT, 0, [[*is_invalid, *is_exclusive, nft.verdict(nft.DROP)]]
+
+
+def update(table: str, old: Content, new: Content) -> Iterator[Request]:
+    """Change the elements from ``old`` to ``new``. Pure."""
+    for name, before, after in ((SERVICES, old.services, new.services), (HOST, old.host, new.host)):
+        yield from nft.delete_values(table, name, _encode(before.items() - after.items()))
+        yield from nft.add_values(table, name, _encode(after.items() - before.items()))
+    yield from nft.delete_values(table, EXCLUSIVE, map(nft.ipv4, old.exclusive - new.exclusive))
+    yield from nft.add_values(table, EXCLUSIVE, dict.fromkeys(map(nft.ipv4, new.exclusive - old.exclusive), b""))
+
+
+def _encode(entries: Iterable[tuple[Endpoint, int]]) -> dict[bytes, bytes]:
+    return {
+        nft.ipv4(address) + nft.protocol(protocol) + nft.port(port): nft.ipv4(address) + nft.port(target)
+        for (protocol, address, port), target in entries
+    }
+
+
+def read(kernel: Netlink, table: str) -> Content | None:
+    """Return the elements of a table; None if the table, or a rule of it, is missing. Raises NetlinkError."""
+    try:
+        if len(kernel.request(nft.dump(nft.GETRULE, nft.NFPROTO_INET, table))) != sum(len(c[-1]) for c in _chains()):
+            return None
+        addresses = frozenset(socket.inet_ntoa(key) for key, _ in _elements(kernel, table, EXCLUSIVE))
+        return Content(_read_map(kernel, table, SERVICES), _read_map(kernel, table, HOST), addresses)
+    except NetlinkError as err:
+        if err.errno != errno.ENOENT:
+            raise
+        return None
+
+
+def read_all(kernel: Netlink) -> dict[Endpoint, int]:
+    """Return the target port of each endpoint that a proxy in this network namespace redirects. Raises NetlinkError."""
+    targets: dict[Endpoint, int] = {}
+    for table in tables(kernel.request(nft.dump(nft.GETTABLE))):
+        for name in (HOST, SERVICES) if table.name.startswith(PREFIX) else ():
+            with suppress(NetlinkError):  # the proxy has just stopped
+                targets |= _read_map(kernel, table.name, name)
+    return targets
+
+
+def _read_map(kernel: Netlink, table: str, name: str) -> dict[Endpoint, int]:
+    return {
+        Endpoint(key[4], socket.inet_ntoa(key[:4]), int.from_bytes(key[8:10])): int.from_bytes(value[4:6])
+        for key, value in _elements(kernel, table, name)
+    }
+
+
+def _elements(kernel: Netlink, table: str, name: str) -> Iterator[tuple[bytes, bytes]]:
+    return nft.parse_values(kernel.request(nft.dump_elements(table, name)))

@@ -1,0 +1,58 @@
+"""Reports the ports that the proxy cannot open, as events of their Services."""
+
+import asyncio
+import errno
+import os
+from collections.abc import Callable
+
+from control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE
+from control.client.events import EventRecorder
+from knarr.linux.port_holder import Holder, find_holder
+from protos.k8s.core_v1_pb2 import Service
+from proxy.redirects import PROTOCOLS
+from proxy.sockets import host_port
+
+IN_USE = os.strerror(errno.EADDRINUSE)
+
+Report = Callable[[str, tuple[str, str, int], str], None]
+"""Gets the key of a Service, the protocol, address and port, and why it cannot be opened. The cause is empty when a
+port that was reported is open. A port that stays closed is reported at least every 30 seconds."""
+
+
+def explain(endpoint: tuple[str, str, int], cause: str) -> str:
+    """Add the holder of the port and a remedy to the cause, if that is a conflict. Blocks."""
+    if cause != IN_USE:
+        return cause
+    protocol, address, port = endpoint
+    holder = find_holder(PROTOCOLS[protocol], address, port) or Holder("another Service, a container or a program")
+    field = "nodePort" if address == "0.0.0.0" else "port"
+    return f"the port is in use by {holder.name}; {holder.remedy}, or choose another {field} for this Service"
+
+
+class Conflicts:
+    """Turns reports into events. ``find_service`` looks up a Service by its key."""
+
+    def __init__(self, events: EventRecorder, find_service: Callable[[str], Service | None]) -> None:
+        self._events, self._find_service = events, find_service
+        self._pending: dict[tuple[str, tuple[str, str, int]], str] = {}
+        self._wake = asyncio.Event()
+
+    def report(self, service: str, endpoint: tuple[str, str, int], cause: str) -> None:
+        """See ``Report``."""
+        self._pending[service, endpoint] = cause
+        self._wake.set()
+
+    async def run(self) -> None:
+        """Record the events, until cancelled."""
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            pending, self._pending = self._pending, {}
+            for (key, endpoint), cause in pending.items():
+                explanation = await asyncio.to_thread(explain, endpoint, cause)
+                service, where = self._find_service(key), host_port(*endpoint[1:])
+                if service is not None and cause:
+                    reason = PORT_IN_USE if cause.startswith(IN_USE) else LISTEN_FAILED
+                    self._events.warning(service, reason, f"Cannot listen on {where}: {explanation}")
+                elif service is not None:
+                    self._events.normal(service, LISTENING, f"Listening on {where}")

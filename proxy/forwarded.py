@@ -1,0 +1,55 @@
+"""Reports the ports of Services that the port forwarder of a rootless cluster cannot open on the host."""
+
+import asyncio
+import json
+import time
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+
+from control.api import meta
+from protos.k8s.core_v1_pb2 import Service
+from proxy.conflicts import Report
+from proxy.services import plan_listeners
+
+POLL_S, REPEAT_S = 2.0, 30.0
+
+Endpoint = tuple[str, str, int]
+
+
+def find_blocked(ports: Iterable[Mapping[str, str]]) -> dict[Endpoint, str]:
+    """Return the endpoints that no port of the host leads to, each with the cause. ``ports`` are those of the
+    forwarder's report. Pure."""
+    causes: dict[Endpoint, str] = {}
+    for port in ports:
+        address, _, number = port["cluster"].removesuffix("/udp").rpartition(":")
+        endpoint = "UDP" if port["cluster"].endswith("/udp") else "TCP", address, int(number)
+        remedy = "'ctl doctor' names the program that has it: stop that, or choose another port for this Service"
+        if not port["problem"]:
+            causes[endpoint] = ""
+        else:
+            causes.setdefault(endpoint, f"{port['problem']} on the host, at {port['machine']}; {remedy}")
+    return {endpoint: cause for endpoint, cause in causes.items() if cause}
+
+
+async def follow(path: Path, services: Callable[[], Iterable[Service]], report: Report) -> None:
+    """Report what the forwarder's report at ``path`` has, until cancelled."""
+    reported: dict[Endpoint, str] = {}
+    reported_at = 0.0
+    while True:
+        await asyncio.sleep(POLL_S)
+        blocked = _read_blocked(path)
+        if blocked == reported and not (blocked and time.monotonic() - reported_at >= REPEAT_S):
+            continue
+        changes = {**dict.fromkeys(reported, ""), **blocked}
+        for service in services():
+            for listener in plan_listeners(service, ()):
+                if listener.endpoint in changes:
+                    report(meta.key(service), listener.endpoint, changes[listener.endpoint])
+        reported, reported_at = blocked, time.monotonic()
+
+
+def _read_blocked(path: Path) -> dict[Endpoint, str]:
+    try:
+        return find_blocked(json.loads(path.read_bytes())["ports"])
+    except (OSError, ValueError, KeyError):  # the forwarder has not written it yet
+        return {}

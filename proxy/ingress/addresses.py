@@ -1,0 +1,79 @@
+"""Gives the listeners of the HTTP server ports of their own, behind redirects (``proxy/redirects.py``)."""
+
+from collections.abc import Collection
+
+from proxy.conflicts import Report
+from proxy.dataplane import ListenerStatus
+from proxy.ingress.plan import INGRESS_SERVICE, Plan
+from proxy.redirects import Redirects
+from proxy.services import ANY_IPV4, Listener
+from proxy.sockets import host_port
+
+Key = tuple[str, str, int]
+"""The router, the address and the port of a listener."""
+
+
+class Addresses:
+    """The claims of the HTTP server's listeners."""
+
+    def __init__(self, redirects: Redirects, report: Report) -> None:
+        self._redirects, self._report = redirects, report
+        self._ports: dict[Key, int] = {}  # the port on which the server listens
+        self._borrowed: set[Key] = set()
+        self._errors: dict[Key, str] = {}
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every listener of the last plan has a port."""
+        return self._errors.keys() <= self._ports.keys()
+
+    def assign(self, plan: Plan, host_addresses: Collection[str]) -> Plan:
+        """Return ``plan`` with the ports to listen on. At ``host_addresses``, other programs have precedence."""
+        listeners = {(entry["router"], entry["address"], entry["port"]): entry for entry in plan.get("listeners", ())}
+        for key in self._ports.keys() - listeners.keys():
+            self._release(key)
+        self._borrowed = {key for key in listeners if key[1] in host_addresses and _service_of(key) == INGRESS_SERVICE}
+        self._errors = {key: cause for key, cause in self._errors.items() if key in listeners}
+        for key in sorted(listeners.keys() - self._ports.keys()):
+            try:
+                self._ports[key] = self._redirects.claim(key, key[1], key[2], borrow=key in self._borrowed)
+            except OSError as err:
+                self._report_listener(key, err.strerror or str(err))
+            else:
+                if key in self._errors:
+                    self._report_listener(key, "")
+        assigned = [{**entry, "port": self._ports[key]} for key, entry in listeners.items() if key in self._ports]
+        return {**plan, "listeners": assigned}
+
+    def on_unavailable(self, router: str, address: str, cause: str) -> None:
+        """Handle the server's report that it cannot listen on ``address``, or, without a cause, that it now does."""
+        for key, port in list(self._ports.items()):
+            if key[0] == router and address in (host_port(key[1], port), f"{key[1]}:{port}"):
+                if port == key[2]:
+                    self._report_listener(key, cause)
+                elif cause:  # a program took the port after it was chosen; the next plan has another
+                    self._release(key)
+
+    def failures(self) -> list[ListenerStatus]:
+        """Return the listeners that are not open."""
+        statuses = []
+        for key, cause in self._errors.items():
+            (namespace, _, name), (_, address, port) = _service_of(key).partition("/"), key
+            role = "NodePort" if address == ANY_IPV4 else "ExternalIP"  # other addresses have no conflicts
+            listener = Listener(namespace, name, "", "TCP", address, port, role)
+            statuses.append(ListenerStatus(listener, f"cannot listen on {host_port(address, port)}: {cause}"))
+        return statuses
+
+    def _release(self, key: Key) -> None:
+        del self._ports[key]
+        self._redirects.release(key)
+
+    def _report_listener(self, key: Key, cause: str) -> None:
+        if key not in self._borrowed:
+            self._errors.pop(key, None)
+            self._errors |= {key: cause} if cause else {}
+            self._report(_service_of(key), ("TCP", key[1], key[2]), cause)
+
+
+def _service_of(key: Key) -> str:
+    return key[0].rpartition(":")[0]

@@ -1,0 +1,49 @@
+"""Keeps the address of a single-host cluster local while the host has no network, as when Wi-Fi is turned off.
+
+The kubelet and the API server listen on that address, so logs, exec and the API for pods depend on it. As soon as the
+host has a network again, the route is removed. If the address has changed then, the supervisor moves the cluster.
+"""
+
+import logging
+from ipaddress import ip_address
+
+from knarr.linux.addresses import source_address
+from proxy import routes
+from proxy.routes import AnyIPRoutes, RouteError
+
+log = logging.getLogger(__name__)
+
+
+class OfflineAddress:
+    """The local route for a node address that no interface has."""
+
+    def __init__(self, local_routes: AnyIPRoutes) -> None:
+        self._routes = local_routes
+        self._kept = ""
+
+    def keep(self, address: str) -> None:
+        """Add or remove the route. ``address`` is that of the cluster's only host; empty if it has several."""
+        desired = address if address and _is_offline(address) else ""
+        for stale in {self._kept, address} - {"", desired}:  # a killed proxy may have left the second
+            if _is_routable(stale):
+                self._routes.remove(stale)
+        if desired and desired != self._kept:
+            try:
+                self._routes.make(desired)
+            except RouteError as err:
+                return log.warning("cannot keep the node's address", extra={"cause": str(err)})
+            log.info("this host has no network: keeping the node's address", extra={"address": desired})
+        self._kept = desired
+        return None
+
+
+def _is_routable(address: str) -> bool:
+    return ":" not in address and not ip_address(address).is_loopback
+
+
+def _is_offline(address: str) -> bool:
+    """Whether the host has lost ``address``, and has no route to its network either."""
+    if not _is_routable(address) or address in routes.own_addresses():
+        return False
+    neighbors = (ip_address(int(ip_address(address)) ^ bit) for bit in (1, 2))  # one may be the broadcast address
+    return not any(source_address(str(neighbor)) for neighbor in neighbors)

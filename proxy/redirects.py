@@ -1,0 +1,219 @@
+"""Keeps service ports apart from the ports of the host: chooses the ports that the proxy really listens on.
+
+``knarr/linux/redirects.py`` has the kernel's table. An endpoint of a service is in one of these states:
+
+| state | set by | its connections |
+| --- | --- | --- |
+| reserved | ``reserve`` | are refused, so that no program on 0.0.0.0 receives them |
+| claimed | ``claim`` | are redirected to a port of ``OWN_PORTS`` at the same address, on which the caller listens |
+| borrowed | ``claim(borrow=True)`` | likewise, but only while no other program has the port; for the host's addresses |
+
+Node ports, IPv6 addresses, and external IPs that are addresses of this host are not redirected: they are bound as they
+are, and can conflict.
+
+The table outlives a proxy that is killed. The next one replaces it in one transaction, once it knows all services.
+"""
+
+import asyncio
+import errno
+import logging
+import os
+import socket
+from collections.abc import Collection, Hashable, Iterable, Sequence
+from contextlib import suppress
+from functools import cache
+from ipaddress import ip_address, ip_network
+from typing import NamedTuple, Self
+
+from knarr.linux import conntrack, nft
+from knarr.linux import redirects as table
+from knarr.linux.firewall import kernel
+from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
+from knarr.linux.redirects import REFUSE, Content, Endpoint
+from proxy import routes
+from proxy.sockets import is_free, is_host_local
+
+log = logging.getLogger(__name__)
+
+OWN_PORTS = range(61_000, 65_536)
+"""The ports above Linux's ephemeral range. Each service address has all of them."""
+
+PROTOCOLS: dict[str, int] = {"TCP": socket.IPPROTO_TCP, "UDP": socket.IPPROTO_UDP}
+
+POLL_S = 0.25
+"""How often to check whether a program has bound a borrowed port, in seconds. The kernel does not report it."""
+RETRY_S = 5.0
+
+
+class Claim(NamedTuple):
+    """A listener on the port ``target``, for ``endpoints``. They differ only in their protocol."""
+
+    endpoints: tuple[Endpoint, ...]
+    target: int
+    is_borrowed: bool
+
+
+def candidates(port: int) -> Iterable[int]:
+    """Return the own ports to try for a service port: 64080 for 80 or 8080, then the following ones. Pure.
+
+    The next proxy makes the same choice, so that the UDP flows in the conntrack table stay valid.
+    """
+    first = OWN_PORTS.index(64_000 + port % 1000)
+    ordered = (OWN_PORTS[(first + step) % len(OWN_PORTS)] for step in range(len(OWN_PORTS)))
+    return (candidate for candidate in ordered if candidate != port)
+
+
+class Redirects:
+    """The redirects of one cluster. Outside of its context, or if the kernel lacks NAT, it redirects nothing."""
+
+    def __init__(self, name: str = "", networks: Sequence[str] = ()) -> None:
+        """``name`` is that of the table. ``networks`` are the CIDRs whose addresses only services use."""
+        self._name = name
+        parsed = [ip_network(network, strict=False) for network in networks]
+        self._is_exclusive = cache(lambda address: any(ip_address(address) in network for network in parsed))
+        self._socket: Netlink | None = None
+        self._reserved: dict[Hashable, frozenset[Endpoint]] = {}
+        self._claims: dict[Hashable, Claim] = {}
+        self._claimed: set[Endpoint] = set()  # the endpoints of the claims that are not borrowed
+        self._targets: set[Endpoint] = set()
+        self._borrowed: dict[Endpoint, int] = {}
+        self._written: Content | None = None  # None: unknown, so write everything
+        self._changed = asyncio.Event()
+
+    def __enter__(self) -> Self:
+        """Create the table, unless an earlier proxy left it."""
+        self._socket = Netlink(NETLINK_NETFILTER)
+        try:
+            if table.read(self._socket, self._name) is None:
+                self._send(table.create(self._name))
+        except NetlinkError as err:
+            details = {"cause": _format_error(err), "remedy": "load the kernel modules nft_nat and nft_fib_inet"}
+            log.warning("service ports can conflict with the ports of this host", extra=details)
+            self._socket.close()
+            self._socket = None
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Remove the table."""
+        if self._socket is not None:
+            with suppress(NetlinkError):
+                self._send([nft.delete_table(self._name)])
+            self._socket.close()
+            self._socket = None
+
+    def reserve(self, owner: Hashable, endpoints: Iterable[tuple[str, str, int]]) -> None:
+        """Set the endpoints (``Listener.endpoint``) that refuse connections while they are not claimed."""
+        before = self._reserved.pop(owner, frozenset())
+        requested = (Endpoint(PROTOCOLS[name], ip, port) for name, ip, port in endpoints if name in PROTOCOLS)
+        if after := frozenset(end for end in requested if end in before or self._can_redirect(end.address)):
+            self._reserved[owner] = after
+        if after != before:
+            self._changed.set()
+
+    def claim(
+        self, owner: Hashable, address: str, port: int, protocols: Collection[str] = ("TCP",), borrow: bool = False
+    ) -> int:
+        """Return the port on which ``owner`` must listen to serve ``port``. An owner has one claim until ``release``.
+
+        Raises OSError if another owner has the endpoint, or if no port is free.
+        """
+        if owner in self._claims:
+            return self._claims[owner].target
+        if not (self._socket is not None if borrow else self._can_redirect(address)):
+            return port
+        endpoints = tuple(Endpoint(PROTOCOLS[name], address, port) for name in protocols)
+        for target in candidates(port) if borrow or self._claimed.isdisjoint(endpoints) else ():
+            own = [endpoint._replace(port=target) for endpoint in endpoints]
+            if self._targets.isdisjoint(own) and all(is_free(*endpoint) for endpoint in own):
+                self._claims[owner] = Claim(endpoints, target, borrow)
+                self._targets.update(own)
+                if borrow:
+                    self._borrowed |= dict.fromkeys(endpoints, target)
+                else:
+                    self._claimed.update(endpoints)
+                self._changed.set()
+                return target
+        raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
+
+    def release(self, owner: Hashable) -> None:
+        """Release the claim of ``owner``, if it has one."""
+        if (claim := self._claims.pop(owner, None)) is None:
+            return
+        for endpoint in claim.endpoints:
+            self._targets.remove(endpoint._replace(port=claim.target))
+            if claim.is_borrowed:
+                self._borrowed.pop(endpoint, None)
+            else:
+                self._claimed.remove(endpoint)
+        self._changed.set()
+
+    def _can_redirect(self, address: str) -> bool:
+        """A Service must not take a port of the host's own addresses, such as 22, from the program that has it."""
+        if self._socket is None or ":" in address or is_host_local(address):
+            return False
+        return self._is_exclusive(address) or address not in routes.own_addresses()
+
+    async def keep(self) -> None:
+        """Keep the table up to date, and restore it when another program changes it. Runs until cancelled."""
+        if self._socket is None:
+            return
+        async with asyncio.TaskGroup() as tasks:
+            self._write()
+            tasks.create_task(kernel.follow([self._name], self._verify), name="check of redirects")
+            while True:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(POLL_S if self._borrowed else None if self._written else RETRY_S):
+                        await self._changed.wait()
+                if self._changed.is_set() or self._written is None or self._written.host != self._free_borrowed():
+                    self._write()
+
+    async def _verify(self) -> None:
+        if self._socket is not None and table.read(self._socket, self._name) != self._written:
+            self._written = None
+            self._changed.set()
+
+    def _free_borrowed(self) -> dict[Endpoint, int]:
+        return {endpoint: target for endpoint, target in self._borrowed.items() if is_free(*endpoint)}
+
+    def _desired(self) -> Content:
+        services = {endpoint: REFUSE for endpoints in self._reserved.values() for endpoint in endpoints}
+        claims = (claim for claim in self._claims.values() if not claim.is_borrowed)
+        services |= {endpoint: claim.target for claim in claims for endpoint in claim.endpoints}
+        exclusive = filter(self._is_exclusive, {endpoint.address for endpoint in services})
+        return Content(services, self._free_borrowed(), frozenset(exclusive))
+
+    def _write(self) -> None:
+        self._changed.clear()
+        old, new, self._written = self._written, self._desired(), None
+        requests = [*([] if old else table.create(self._name)), *table.update(self._name, old or Content(), new)]
+        try:
+            if requests:
+                self._send(requests)
+            self._delete_stale_flows(old or Content(), new)
+        except NetlinkError as err:
+            if old is not None:  # another program changed the table
+                return self._write()
+            return log.error("services are unreachable: cannot redirect them", extra={"cause": _format_error(err)})
+        self._written = new
+        return None
+
+    def _delete_stale_flows(self, old: Content, new: Content) -> None:
+        """Delete the UDP flows that lead to another port than they should: they would last as long as clients send."""
+        changed = {endpoint for endpoint, _ in old.services.items() ^ new.services.items()}
+        targets = {
+            (int(ip_address(endpoint.address)), endpoint.port): new.services.get(endpoint)
+            for endpoint in changed
+            if endpoint.protocol == conntrack.UDP
+        }
+        if targets and self._socket is not None:
+            flows = (flow for flow in conntrack.connections(self._socket, conntrack.UDP) if flow.server == flow.asked)
+            stale = [flow for flow in flows if targets.get((flow.asked, flow.asked_port), flow.port) != flow.port]
+            conntrack.forget(self._socket, stale)
+
+    def _send(self, requests: list[Request]) -> None:
+        if self._socket is not None:
+            self._socket.request(*nft.transaction(requests))
+
+
+def _format_error(err: NetlinkError) -> str:
+    return f"cannot {err.filename}: {err.strerror}"

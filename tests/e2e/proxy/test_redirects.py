@@ -1,0 +1,94 @@
+"""Services and the programs of the host have the same ports, without conflicts."""
+
+import asyncio
+
+import pytest
+import yaml
+from podservers import VIP, named
+from waiting import until_async
+
+pytestmark = pytest.mark.root
+
+ADDRESSES = (VIP, "10.98.0.1", "192.0.2.7")
+
+
+def rewrite(proxy, *objects):
+    new = proxy.folder / "new.yaml"
+    new.write_text(yaml.safe_dump_all(objects))
+    new.replace(proxy.file)
+
+
+async def responses(ns, port, addresses=ADDRESSES):
+    """What each address responds; None if it refuses."""
+    requests = (asyncio.wait_for(ns.ask(address, port), 15) for address in addresses)
+    results = await asyncio.gather(*requests, return_exceptions=True)
+    return [None if isinstance(result, ConnectionRefusedError) else result for result in results]
+
+
+async def test_programs_on_all_addresses_get_no_connection_of_a_service(ns, pods, start_proxy, service, slices):
+    await pods("10.244.0.2", named("pod"), 9000)
+    for port in (80, 64080, 8080):  # the service's port, the proxy's first choice for it, and a port of no service
+        await pods("0.0.0.0", named("host"), port)
+    web = service(
+        type="LoadBalancer",
+        ports=[{"name": "a", "port": 80}, {"name": "b", "port": 443}],
+        externalIPs=["192.0.2.7"],
+        status={"loadBalancer": {"ingress": [{"ip": "10.98.0.1"}]}},
+    )
+    endpoints = {**slices("10.244.0.2"), "ports": [{"name": name, "port": 9000} for name in "ab"]}
+    proxy = await start_proxy(web, endpoints, flags=("--pod-cidr=10.244.0.0/24",))
+    await pods("0.0.0.0", named("host"), 443)  # this one starts after the service
+    for port in (80, 443):
+        assert await responses(ns, port) == [b"pod"] * 3
+        assert await ns.ask("127.0.0.1", port) == b"host"
+    assert [listener.connections_accepted for listener in await proxy.listeners()] == [1] * 6
+    assert await responses(ns, 8080, ADDRESSES[:2]) == [None] * 2
+
+    async def all_respond(expected):
+        return await responses(ns, 80) == [expected] * 3
+
+    ns.run("nft", "flush", "ruleset")
+    await until_async(lambda: all_respond(b"pod"), "the redirects to be restored")
+    rewrite(proxy, web)
+    await until_async(lambda: all_respond(None), "a service without endpoints to refuse")
+    proxy.terminate()
+    assert await proxy.wait() == 0
+    assert "redirects" not in ns.run("nft", "list", "tables")
+
+
+async def test_a_udp_client_keeps_its_port_while_a_service_gets_its_first_pod(ns, start_proxy, service, slices):
+    dns, endpoints = service(ports=[{"port": 53, "protocol": "UDP"}]), slices("10.244.0.2", port=5353)
+    endpoints["ports"][0]["protocol"] = "UDP"
+    with ns.datagram_socket("0.0.0.0", 53) as host, ns.datagram_socket("10.244.0.2", 5353) as pod:
+        proxy = await start_proxy(dns)
+        with ns.datagram_socket() as client:
+            client.connect((VIP, 53))
+            client.send(b"early")
+            with pytest.raises(ConnectionRefusedError):
+                client.recv(9)
+            rewrite(proxy, dns, endpoints)
+            pod.setblocking(False)
+
+            def arrives():
+                client.send(b"query")
+                return pod.recvfrom(9)
+
+            _, sender = await until_async(arrives, retry_on=(BlockingIOError, ConnectionRefusedError))
+            pod.sendto(b"response", sender)
+            assert await until_async(lambda: client.recv(9), retry_on=ConnectionRefusedError) == b"response"
+        host.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            host.recv(9)
+
+
+async def test_an_external_ip_does_not_take_a_port_of_the_hosts_own_address(ns, pods, start_proxy, service, slices):
+    ns.run("sh", "-ec", "ip link add eth0 up type bridge; ip address add 192.0.2.1/24 dev eth0")
+    await pods("10.244.0.2", named("pod"))
+    await pods("0.0.0.0", named("sshd"), 22)
+    ports = [{"port": 22, "targetPort": 8080}]
+    first = service(ports=ports, externalIPs=["192.0.2.1", "192.0.2.7"])
+    second = service("second", clusterIP="10.96.0.11", ports=ports, externalIPs=["192.0.2.7"])
+    proxy = await start_proxy(first, slices("10.244.0.2"), second, slices("10.244.0.2", name="second"))
+    assert await responses(ns, 22, ("192.0.2.1", "192.0.2.7")) == [b"sshd", b"pod"]
+    failed = sorted(listener.address for listener in await proxy.listeners() if "already in use" in listener.error)
+    assert failed == ["192.0.2.1:22", "192.0.2.7:22"], "only one of two services gets an address"
