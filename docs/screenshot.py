@@ -17,7 +17,7 @@ sys.path.insert(0, str(ROOT / "tests"))
 from browser import PROGRAM, Browser  # noqa: E402
 
 IMAGE = ROOT / "docs" / "images" / "web-ui.png"
-WIDTH, HEIGHT, BYTES_MAX = 1180, 800, 100_000
+WIDTH, HEIGHT, BYTES_MAX = 1180, 820, 100_000
 SERVER = ["python3", "-m", "http.server", "8080"]
 CRASH = ["python3", "-c", "import os; os.environ['SMTP_HOST']"]
 APPS = {"frontend": (4, SERVER), "api": (3, SERVER), "db": (1, SERVER), "mailer": (1, CRASH)}
@@ -55,12 +55,13 @@ def deploy(cluster: Cluster) -> None:
 async def capture(cluster: Cluster, profile: Path) -> None:
     """Save the picture when the app has settled."""
     async with Browser(profile) as browser:
+        await browser.call("Network.enable")
+        await browser.call("Network.setBlockedURLs", urls=["*/metrics.k8s.io/*"])  # the load of this host
         await browser.sign_in(lambda: cluster.ctl("ui", "--no-browser", "-n", "shop").split()[0])
         await browser.sees("8 pods are running on 3 nodes. One is failing.", "#summary")
         await browser.sees("KeyError", "#failing")
         await browser.sees("crash-looping", "#failing")
         await browser.sees("http://shop.localhost", "#services")
-        await browser.sees(" used", "#nodes")
         await browser.sees("Time", "#time")
         await browser.run("document.documentElement.style.overflow = 'hidden'; activity.style.visibility = 'hidden'")
         await browser.screenshot(IMAGE, WIDTH, HEIGHT)

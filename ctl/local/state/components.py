@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 SERVING = "kubelet-server"
 """The serving certificate of a joined host's kubelet. Kubernetes signs it separately from the client certificate."""
 
+PORT_REPORT = "outside.json"
+"""The file among the logs in which the port forwarder of a rootless cluster lists its ports."""
+
 POD_LOGS = "/var/log/pods"
 """The directory for logs of the default cluster's pods: Kubernetes' own, where log collectors look."""
 
@@ -118,7 +121,10 @@ def apiserver(cluster: LocalCluster) -> Component:
         f"--kubelet-client-key={client.key}",
         f"--kubelet-certificate-authority={client.ca}",
         f"--service-cluster-ip-range={settings.service_cidr}",
+        f"--ui-engine-socket={layout.engine_socket}",
     ]
+    if rootless_user():
+        argv.append(f"--forwarded-ports-file={layout.logs / PORT_REPORT}")
     if settings.store:
         argv += ["--store-apart", f"--store-prefix={settings.store_prefix}"]
     needs = ["store"]
@@ -277,7 +283,7 @@ def proxy(cluster: LocalCluster) -> Component:
     elif not settings.port_offset:  # the ports belong to the host: additional clusters leave them alone
         argv.append("--ingress-host-ports")
     if rootless_user():
-        argv.append(f"--forwarded-ports-file={cluster.layout.logs / 'outside.json'}")
+        argv.append(f"--forwarded-ports-file={cluster.layout.logs / PORT_REPORT}")
     if not settings.kernel_path:
         argv.append("--no-kernel-path")
     if settings.runtime:

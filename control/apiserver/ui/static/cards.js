@@ -17,7 +17,7 @@ const cards = new Map(); // by application and reason
 export function drawCards({ byHealth, nodes }, filter) {
   const alive = new Set();
   for (const [health, entries] of byHealth.filter(([health]) => health === "failing" || health === "pending")) {
-    const grouped = new Map(); // a hundred replicas with the entries reason are one card
+    const grouped = new Map(); // a hundred replicas with the same reason are one card
     for (const entry of entries.filter(filter.pod)) {
       const key = `${health} ${appKey(entry)} ${entry.state.cause ?? entry.state.summary}`;
       if (!grouped.has(key)) grouped.set(key, []);

@@ -7,7 +7,7 @@ import { moment } from "./timetravel.js";
 const LINES = 500;
 const MAX_KEPT = 5000;
 const PODS = 20;
-const POLL_MS = 1500; // a browser opens six connections at limit, so it cannot follow many logs
+const POLL_MS = 1500; // a browser opens six connections at most, so it cannot follow many logs
 const CONTROLS = /\x1b\[[0-9;?]*[A-Za-z]|\x1b\][^\x07]*\x07|[\x00-\x08\x0b-\x1f]/g;
 
 export const stripControls = (text) => text.replace(CONTROLS, "");

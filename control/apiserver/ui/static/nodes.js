@@ -1,5 +1,5 @@
-// Draws the node overview: a card for each node, with a tile for each pod. An element lives as long as its object, so that the
-// browser animates changes, and a thousand pods are cheap to update.
+// Draws the node overview: a card for each node, with a tile for each pod. An element lives as long as its object, so
+// that the browser animates changes, and a thousand pods are cheap to update.
 
 import { byId, el, setAttribute, setChildren, setText } from "./dom.js";
 import { linkTo } from "./links.js";
