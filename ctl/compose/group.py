@@ -44,6 +44,7 @@ compose = cli.Group(
         },
         **{name: f"ctl.compose.stop_commands:{name}" for name in ("down", "stop", "kill", "rm")},
         **{name: f"ctl.compose.inspect_commands:{name}" for name in ("ps", "ls", "logs", "port", "config", "convert")},
+        "watch": "ctl.compose.watch:watch",
         "exec": "ctl.compose.start_commands:exec_",
     },
     parameters=FLAGS,
@@ -63,11 +64,11 @@ class Session:
         """The engine client. Starts the engine if it is not running."""
         return connect(self.context)
 
-    def project(self, names: Sequence[str] = ()) -> Project:
-        """The project of the files, with all active services and those of ``names``. Raises CtlError."""
+    def project(self, names: Sequence[str] = (), sources: set[Path] | None = None) -> Project:
+        """The project of the files, with all active services and those of ``names``: see ``loader.load``."""
         from ctl.client.compose.loader import Options, load
 
-        return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names)
+        return load(Options(**self.context.of_compose), Path.cwd(), os.environ, self._warn, names, sources)
 
     def existing(self, names: Sequence[str] = ()) -> tuple[str, Project | None, list[Container]]:
         """The project's name, its files' content, and the containers of ``names`` or of all services.

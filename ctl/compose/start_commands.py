@@ -29,7 +29,7 @@ from ctl.compose.logs import Logs
 from ctl.compose.up import Up
 from ctl.lib.errors import fail
 from ctl.lib.parsing import cli
-from ctl.lib.parsing.flags import warn_ignored
+from ctl.lib.parsing.flags import refuse_with, warn_ignored
 
 NO_DEPS = cli.option("--no-deps", is_flag=True, help="Do not start dependencies.")
 IMAGES = cli.options(
@@ -70,6 +70,7 @@ PROCESS_OPTIONS = cli.options(
 @cli.option("--wait-timeout", type=cli.at_least(0), default=0, metavar="SECONDS", help="Timeout for --wait.")
 @cli.option("--abort-on-container-exit", "aborts", is_flag=True, help="Stop all containers when one exits.")
 @cli.option("--exit-code-from", "judge", metavar="SERVICE", help="Also stop all, and return this service's exit code.")
+@cli.option("-w", "--watch", is_flag=True, help="Sync files or rebuild images when their sources change.")
 @cli.option("--no-color", is_flag=True, help="Disable colored output.")
 @cli.option("--no-log-prefix", is_flag=True, help="Do not prefix lines with the container name.")
 def up(
@@ -79,6 +80,7 @@ def up(
     wait_timeout: int,
     aborts: bool,
     judge: str | None,
+    watch: bool,
     no_color: bool,
     no_log_prefix: bool,
     **creation: Any,
@@ -94,6 +96,10 @@ def up(
     if (detach or wait) and (aborts or judge):
         fail("--abort-on-container-exit and --exit-code-from stay attached: omit --detach and --wait")
     warn_ignored("without --wait", {"--wait-timeout": wait_timeout and not wait})
+    if watch:
+        refuse_with("--watch", {"--detach": detach, "--wait": wait, "--abort-on-container-exit": aborts})
+        refuse_with("--watch", {"--exit-code-from": judge, "--no-build": creation["builds"] is False})
+        return _up_and_watch(session, Logs(session.client, not no_log_prefix, not no_color, follow=True), creation)
     if judge and judge not in session.project(creation["names"]).choose(creation["names"]).services:
         fail(f"--exit-code-from {judge}: no such service is started")
     project, steps = _create(session, **creation)
@@ -125,6 +131,26 @@ def up(
     return code
 
 
+def _up_and_watch(session: Session, logs: Logs, creation: dict[str, Any]) -> int:
+    """Run the edit loop, which always builds the images, and stop the containers after Ctrl-C."""
+    from ctl.client.watch.loop import Loop
+    from ctl.compose.watch import Containers
+
+    def load(sources: set[Path]) -> Project:
+        return _select(session, creation["names"], creation["no_deps"], creation["scales"], sources)
+
+    if creation["recreates"] is False:
+        fail("--watch replaces containers, so it cannot be used with --no-recreate")
+    if any(creation[key] for key in ("policy", "recreates", "renews", "remove_orphans")):
+        _create(session, **creation)
+    target = Containers(session, load, logs, creation["timeout"])
+    with suppress(KeyboardInterrupt):
+        Loop(session.context).run(target)
+    if target.is_started:
+        _stop(session, target.project, creation["timeout"])
+    return 130
+
+
 def _stop(session: Session, project: Project, timeout: int | None) -> None:
     report_progress("Stopping the containers; press Ctrl-C to kill them")
     containers = [
@@ -145,6 +171,21 @@ def create(session: Session, **creation: Any) -> None:
     _create(session, **creation)
 
 
+def _select(
+    session: Session, names: Sequence[str], no_deps: bool, scales: Sequence[str], sources: set[Path] | None = None
+) -> Project:
+    """The project with the services to start, scaled."""
+    project = session.project(names, sources).choose(names, not no_deps)
+    if not project.services:
+        fail("no service selected: name one, or activate a profile with --profile")
+    for name, _, number in (text.partition("=") for text in scales):
+        if name not in project.services or not number.isdecimal():
+            fail(f"--scale {name}={number}: expected SERVICE=NUMBER, with one of {', '.join(project.services)}")
+        project.services[name]["scale"] = int(number)
+    check(project)
+    return project
+
+
 def _create(
     session: Session,
     names: Sequence[str],
@@ -158,14 +199,7 @@ def _create(
     scales: Sequence[str],
     remove_orphans: bool,
 ) -> tuple[Project, Up]:
-    project = session.project(names).choose(names, not no_deps)
-    if not project.services:
-        fail("no service selected: name one, or activate a profile with --profile")
-    for name, _, number in (text.partition("=") for text in scales):
-        if name not in project.services or not number.isdecimal():
-            fail(f"--scale {name}={number}: expected SERVICE=NUMBER, with one of {', '.join(project.services)}")
-        project.services[name]["scale"] = int(number)
-    check(project)
+    project = _select(session, names, no_deps, scales)
     images.ensure_images(session.context, session.client, project, builds, policy, quiet_pull)
     for orphan in containers_of(session.client, project.name):
         if orphan.service in project.services | project.inactive:

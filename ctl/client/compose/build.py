@@ -22,8 +22,6 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
     """Build the images of the services ``names``, after those that they have as ``service:`` contexts."""
     if not names:
         return
-    from ctl.client.images.build import build as build_command
-
     services = project.services | project.inactive
     graph, names = {}, list(names)
     for name in names:  # the list grows during the loop
@@ -37,9 +35,15 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
         report_progress(f"Image {project.image_of(name)} Building")
         warn_unsupported_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
         with tempfile.TemporaryDirectory() as scratch:
-            args = ["build", *_build_args(project, name, services[name], Path(scratch)), *flags]
-            command, _, values = read(Group("", {"build": build_command}), args, lambda: context)
-            command.run(context, **values)
+            run_build(context, [*_build_args(project, name, services[name], Path(scratch)), *flags])
+
+
+def run_build(context: Any, args: Sequence[str]) -> None:
+    """Run ``ctl image build`` with ``args`` in this process."""
+    from ctl.client.images.build import build as build_command
+
+    command, _, values = read(Group("", {"build": build_command}), ["build", *args], lambda: context)
+    command.run(context, **values)
 
 
 def _build_args(project: Project, name: str, service: Service, scratch: Path) -> list[str]:

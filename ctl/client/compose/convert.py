@@ -65,7 +65,7 @@ class Conversion:
             self._note_omitted(name, *CONVERT.unsupported("services", service))
             self._workload(name, service)
             self._services(name, service)
-            if policy := network_policy(project, name, _name):
+            if policy := network_policy(project, name, object_name):
                 self._add("networking.k8s.io/v1", "NetworkPolicy", name, spec=policy)
         for section in RESOURCES:
             for key, resource in project.used(section).items():
@@ -81,7 +81,10 @@ class Conversion:
 
     def _add(self, api_version: str, kind: str, key: str, **fields: Any) -> str:
         """Add an object, and return its name."""
-        metadata = {"name": (name := _name(key)), "labels": {"app.kubernetes.io/part-of": _name(self._project.name)}}
+        metadata = {
+            "name": (name := object_name(key)),
+            "labels": {"app.kubernetes.io/part-of": object_name(self._project.name)},
+        }
         manifest = {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
         if self.objects.setdefault((kind, name), manifest) != manifest:
             fail(f"two objects of kind {kind} would be named {name}: rename {key}")
@@ -117,14 +120,14 @@ class Conversion:
         pod = _non_empty(
             containers=[self._container(name, service) | _non_empty(volumeMounts=mounts)],
             volumes=volumes,
-            hostname=service.get("hostname") and _name(service["hostname"]),
+            hostname=service.get("hostname") and object_name(service["hostname"]),
             hostAliases=aliases,
             securityContext=_non_empty(supplementalGroups=groups, sysctls=sysctls),
         )
         if "stop_grace_period" in service:
             pod["terminationGracePeriodSeconds"] = _seconds(service["stop_grace_period"])
         pod["enableServiceLinks"] = False  # variables such as REDIS_PORT=tcp://... mislead programs
-        selector = {"app": _name(name)}
+        selector = {"app": object_name(name)}
         labels = service.get("labels", {}) | service.get("annotations", {})
         annotations = self._filter_valid(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
         template = {"metadata": _non_empty(labels=selector, annotations=annotations), "spec": pod}
@@ -165,7 +168,7 @@ class Conversion:
                 self.notes.append(f"{name}: the reservation of {key} is lowered to its limit")
                 requests[key] = limits[key]
         return _non_empty(
-            name=_name(name),
+            name=object_name(name),
             image=self._project.image_of(name),
             imagePullPolicy={"always": "Always", "never": "Never"}.get(service.get("pull_policy", ""), "IfNotPresent"),
             command=command,
@@ -188,7 +191,7 @@ class Conversion:
             if any(earlier["mountPath"] == target for earlier in mounts):
                 self.notes.append(f"{name}: omitted: a second mount at {target}")
                 return
-            key = _name(key)
+            key = object_name(key)
             while volumes.setdefault(key, source) != source:
                 key = f"{key[:55]}-{len(volumes)}"
             mounts.append({"name": key, "mountPath": target, **_non_empty(**options)})
@@ -230,7 +233,7 @@ class Conversion:
                 ("Secret", "secret", "secretName") if is_secret else ("ConfigMap", "configMap", "name")
             )
             if resource.get("external"):
-                key = _name(resource["name"])
+                key = object_name(resource["name"])
                 self.notes.append(f"{name}: create the {kind} {key} with the key 'content'")
             else:
                 key = self._file(kind, use["source"], self._project.content_of(resource))
@@ -250,8 +253,8 @@ class Conversion:
 
     def _claim(self, key: str) -> str:
         if (volume := self._project.model["volumes"][key]).get("external"):
-            self.notes.append(f"create the PersistentVolumeClaim {_name(volume['name'])}")
-            return _name(volume["name"])
+            self.notes.append(f"create the PersistentVolumeClaim {object_name(volume['name'])}")
+            return object_name(volume["name"])
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": CLAIM_SIZE}}}
         return self._add("v1", "PersistentVolumeClaim", key, spec=spec)
 
@@ -265,7 +268,7 @@ class Conversion:
 
     def _services(self, name: str, service: Service) -> None:
         """Add Services. A headless Service resolves to the pod addresses, so all ports work, as in Compose."""
-        selector = {"app": _name(name)}
+        selector = {"app": object_name(name)}
         aliases = [alias for network in service.get("networks", {}).values() for alias in network.get("aliases", ())]
         links = [link.partition(":") for other in self._project.services.values() for link in other.get("links", ())]
         aliases += [service.get("container_name", ""), *(alias for key, _, alias in links if key == name)]
@@ -274,7 +277,7 @@ class Conversion:
             headless["publishNotReadyAddresses"] = True
         for alias in dict.fromkeys(filter(None, (name, *aliases))) if not self._project.is_job(name) else ():
             if self._add("v1", "Service", alias, spec=headless) != alias.lower():
-                self.notes.append(f"{name}: other pods must call it {_name(alias)} instead of {alias}")
+                self.notes.append(f"{name}: other pods must call it {object_name(alias)} instead of {alias}")
         ports = {}
         for port in service.get("ports", ()):
             number, protocol = int(port.get("published", "").partition("-")[0] or 0) or port["target"], port["protocol"]
@@ -302,7 +305,7 @@ def _memory_volume(size: int | str | None) -> Data:
     return {"emptyDir": _non_empty(medium="Memory", sizeLimit=_resources({"memory": size}).get("memory"))}
 
 
-def _name(text: str) -> str:
+def object_name(text: str) -> str:
     """Convert ``text`` to a name that is valid for every kind."""
     return re.sub(r"^(?=\d)", "n", re.sub(r"[^a-z0-9]+", "-", text.lower()).strip("-"))[:63].rstrip("-") or "x"
 

@@ -67,16 +67,29 @@ _Yaml.add_constructor("!override", _Yaml.construct_override)
 _Yaml.add_constructor("!reset", lambda loader, node: _Tagged(None))
 
 
-def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn, names: Sequence[str] = ()) -> Project:
-    """The project with the services of its active profiles, and the services ``names``. Raises CtlError."""
+def load(
+    options: Options,
+    cwd: Path,
+    environment: Mapping[str, str],
+    warn: Warn,
+    names: Sequence[str] = (),
+    sources: set[Path] | None = None,
+) -> Project:
+    """The project with the services of its active profiles, and the services ``names``. Raises CtlError.
+
+    ``sources`` receives the paths of the files that were read or looked for, also after an error.
+    """
     env_files = options.env_files or [*filter(None, environment.get("COMPOSE_ENV_FILES", "").split(","))]
     start = _absolute(cwd, options.project_directory)
     if options.files and not options.project_directory:
         start = _absolute(cwd, options.files[0]).parent
-    reader = _Reader(start, dict(environment), warn, Budget()).with_env_files(start, [cwd / name for name in env_files])
+    reader = _Reader(start, dict(environment), warn, Budget(), set() if sources is None else sources)
+    reader = reader.with_env_files(start, [cwd / name for name in env_files])
     compose_files = reader.variables.get("COMPOSE_FILE", "").split(reader.variables.get("COMPOSE_PATH_SEPARATOR", ":"))
     files = [STDIN if name == "-" else _absolute(cwd, name) for name in options.files or compose_files if name]
-    files = files or _find_files(start)
+    if not files:
+        files = _find_files(start)
+        reader.sources.update(files[0].with_name(name) for name in OVERRIDES)
     directory = start if options.project_directory or files[0] == STDIN else files[0].parent
     if directory != start and not env_files:
         reader = reader.with_env_files(directory)
@@ -148,6 +161,7 @@ def _read_environment(service: Data, reader: "_Reader") -> None:
     for file in service.pop("env_file", ()):
         if "path" not in file:
             raise ValueError("an item of env_file needs a path")
+        reader.sources.add(Path(file["path"]))
         if file.get("required", True) or Path(file["path"]).exists():
             known = {**environment, **{name: value for name, value in inline.items() if value is not None}, **variables}
             environment |= reader.env_file(Path(file["path"]), known, "format" in file)
@@ -169,6 +183,7 @@ class _Reader:
     variables: dict[str, str]
     warn: Warn
     budget: Budget
+    sources: set[Path]
     including: tuple[Path, ...] = ()
     """The files that include these."""
     _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
@@ -180,12 +195,14 @@ class _Reader:
     def with_env_files(self, directory: Path, files: Sequence[Path] = ()) -> "_Reader":
         """A reader for ``directory`` that also has the variables of ``files``, or else of the directory's ``.env``."""
         added: dict[str, str] = {}
+        self.sources.update(files or [directory / ".env"])
         for file in files or [path for path in [directory / ".env"] if path.is_file()]:
             added |= self.env_file(file, added | self.variables)
         return replace(self, directory=directory, variables=added | self.variables, _bases={})
 
     def env_file(self, file: Path, variables: Mapping[str, str], is_raw: bool = False) -> dict[str, str]:
         """The variables that an env file sets."""
+        self.sources.add(file)
         text = read_text(file, TEXT_MAX)
         with _error_context(file):
             if is_raw:
@@ -198,6 +215,7 @@ class _Reader:
     def documents(self, files: Sequence[Path]) -> list[tuple[Path, Any]]:
         """The YAML documents of Compose files, each with its file. Some of the files may be empty."""
         documents = []
+        self.sources.update(files)
         for file in files:
             text = text_of("stdin", sys.stdin.buffer.read()) if file == STDIN else read_text(file, TEXT_MAX)
             with _error_context(file):

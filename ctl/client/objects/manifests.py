@@ -31,16 +31,22 @@ def read_objects(files: Sequence[str], recursive: bool = False, validation: str 
 
 
 def read_manifests(
-    files: Sequence[str], recursive: bool = False, validation: str = "strict", selector: str = ""
+    files: Sequence[str],
+    recursive: bool = False,
+    validation: str = "strict",
+    selector: str = "",
+    sources: set[Path] | None = None,
 ) -> list[Manifest]:
     """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
 
     ``validation``: the value of ``--validate``, which controls unknown and duplicate fields. ``selector``:
-    return only the objects whose labels in the file match it.
+    return only the objects whose labels in the file match it. ``sources`` receives the local files and directories
+    that are read.
 
     Raises CtlError, which names file and field, also if there is no object at all.
     """
-    manifests = [manifest for name, text in _texts(files, recursive) for manifest in _parse(name, text, validation)]
+    texts = _texts(files, recursive, set() if sources is None else sources)
+    manifests = [manifest for name, text in texts for manifest in _parse(name, text, validation)]
     if not manifests:
         raise CtlError(f"no objects in {', '.join('standard input' if name == '-' else name for name in files)}")
     if not selector:
@@ -51,12 +57,12 @@ def read_manifests(
     return [manifest for manifest in manifests if labels.matches(manifest.obj.metadata.labels)]
 
 
-def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
+def _texts(files: Sequence[str], recursive: bool, sources: set[Path]) -> Iterator[tuple[str, str]]:
     for name in files:
         if isinstance(name, Kustomization):
             from ctl.lib.kustomize.build import build
 
-            yield f"the kustomization {name}", build(Path(name))
+            yield f"the kustomization {name}", build(Path(name), sources)
             continue
         if name.startswith(("http://", "https://")):
             yield name, text_of(name, download(name))
@@ -64,7 +70,10 @@ def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
         if name == "-":
             yield "standard input", text_of("standard input", sys.stdin.buffer.read())
             continue
-        yield from ((str(path), read_text(path)) for path in _paths(Path(name), recursive))
+        sources.add(Path(name))
+        paths = _paths(Path(name), recursive)
+        sources.update(paths)
+        yield from ((str(path), read_text(path)) for path in paths)
 
 
 def _paths(path: Path, recursive: bool) -> list[Path]:

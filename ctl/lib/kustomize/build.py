@@ -29,9 +29,12 @@ UNPREFIXED_KINDS = tuple(Type(kind=kind) for kind in ("CustomResourceDefinition"
 Settings = dict[str, Any]
 
 
-def build(path: Path) -> str:
-    """The manifests of the kustomization in the directory ``path``. Raises KustomizeError."""
-    directory = Directory(path)
+def build(path: Path, sources: set[Path] | None = None) -> str:
+    """The manifests of the kustomization in the directory ``path``. Raises KustomizeError.
+
+    ``sources`` receives the paths of the files that it is built from.
+    """
+    directory = Directory(path, sources=sources)
     settings = _settings(directory, False)
     resources = _accumulate(directory, settings, [])
     for resource in resources:

@@ -1,0 +1,180 @@
+"""Finds out which files have changed.
+
+Events of the file system only say where to look. A change is a difference between the files that are there now and an
+index of those that were there before. So it does not matter how an editor saves a file, or whether a directory was
+renamed as a whole, and only a file that existed on the host can count as deleted.
+"""
+
+import os
+import stat
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import watchfiles
+
+from ctl.client.watch.rules import Rule
+from ctl.lib.errors import CtlError
+
+QUIET_MS = 20
+"""A batch of events ends after this time without another one."""
+BATCH_MS = 1000
+"""Or after this time, if the events do not stop."""
+EVENTS_MAX = 500
+"""For a larger batch, all files are checked: the kernel may have dropped events."""
+EVERYTHING = Path("/")
+
+
+class Stamp(NamedTuple):
+    """What the index knows of a file. Of a directory it knows only the type."""
+
+    mode: int
+    size: int = 0
+    inode: int = 0
+    changed_ns: int = 0
+
+    @property
+    def is_directory(self) -> bool:
+        """Whether it is the stamp of a directory."""
+        return stat.S_ISDIR(self.mode)
+
+
+class Change(NamedTuple):
+    """A path that a rule applies to. ``old`` is None for a new one, and ``new`` for a deleted one."""
+
+    rule: Rule
+    path: Path
+    old: Stamp | None
+    new: Stamp | None
+
+
+class Index:
+    """The files, symbolic links and directories that one rule applies to."""
+
+    def __init__(self, rule: Rule) -> None:
+        self.rule = rule
+        self.stamps: dict[Path, Stamp] = {}
+        self.directories: set[Path] = set()
+        """The directories that may contain such files."""
+        self.update(rule.path)
+
+    def update(self, path: Path) -> list[Change]:
+        """Check what is at and below ``path`` again, and return the differences."""
+        if self.rule.path.is_relative_to(path):
+            path = self.rule.path
+        elif path.parent not in self.directories:
+            return []
+        known = [path]
+        if path in self.directories:
+            known = [other for other in self.stamps if other.is_relative_to(path)]
+            self.directories -= {other for other in self.directories if other.is_relative_to(path)}
+        old = {other: self.stamps.pop(other) for other in known if other in self.stamps}
+        new = dict(self._scan(path))
+        self.stamps |= new
+        changed = sorted(other for other in old.keys() | new.keys() if old.get(other) != new.get(other))
+        return [Change(self.rule, other, old.get(other), new.get(other)) for other in changed]
+
+    def _scan(self, path: Path) -> Iterator[tuple[Path, Stamp]]:
+        try:
+            status = path.lstat()
+            if not stat.S_ISDIR(status.st_mode):
+                is_supported = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
+                if is_supported and self.rule.matches(path) and not _is_own_output(status):
+                    yield path, Stamp(status.st_mode, status.st_size, status.st_ino, status.st_ctime_ns)
+                return
+            if self.rule.skips(path):
+                return
+            children = list(path.iterdir())
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            return
+        self.directories.add(path)
+        if path != self.rule.path and self.rule.matches(path):
+            yield path, Stamp(stat.S_IFDIR)
+        for child in children:
+            yield from self._scan(child)
+
+
+def _is_own_output(status: os.stat_result) -> bool:
+    """After ``ctl dev > log``, each message would otherwise cause another rebuild."""
+    with suppress(OSError):
+        return any(os.path.samestat(status, os.fstat(descriptor)) for descriptor in (1, 2))
+    return False
+
+
+class Watcher:
+    """Watches the files of rules. ``notify`` is called from another thread, with paths for ``changes`` or an error.
+
+    Each directory has its own watch, so that ignored ones such as node_modules cost nothing. When the set of
+    directories changes, a new thread takes over, and reports EVERYTHING to cover the time in between.
+    """
+
+    def __init__(self, notify: Callable[[set[Path] | CtlError], object]) -> None:
+        self._notify = notify
+        self._indexes: dict[Rule, Index] = {}
+        self._directories: set[Path] = set()
+        self._stop = threading.Event()
+
+    def set_rules(self, rules: Sequence[Rule]) -> None:
+        """Watch for ``rules`` from now on. Those that stay the same miss no change."""
+        self._indexes = {rule: self._indexes.get(rule) or Index(rule) for rule in rules}
+        for rule, index in self._indexes.items():
+            index.rule = rule  # with its new hook
+        self._watch_directories(())
+
+    def files_of(self, rule: Rule) -> list[Change]:
+        """All files of a rule, as if they were new."""
+        return [Change(rule, path, None, stamp) for path, stamp in self._indexes[rule].stamps.items()]
+
+    def changes(self, paths: Collection[Path]) -> list[Change]:
+        """What has changed at and below ``paths`` since the last call."""
+        checked = [EVERYTHING] if len(paths) > EVENTS_MAX or EVERYTHING in paths else sorted(paths)
+        changes = [change for index in self._indexes.values() for path in checked for change in index.update(path)]
+        self._watch_directories(paths)
+        return changes
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._stop.set()
+
+    def _watch_directories(self, reported: Collection[Path]) -> None:
+        """A directory with an event of its own may have been replaced, which ends its watch."""
+        directories = {directory for index in self._indexes.values() for directory in index.directories}
+        for rule in self._indexes:
+            directories.add(next(parent for parent in (*rule.path.parents, EVERYTHING) if os.path.isdir(parent)))  # noqa: PTH112 - never raises
+        if directories != self._directories or self._stop.is_set() or directories & {*reported} - {EVERYTHING}:
+            previous, self._stop, self._directories = self._stop, threading.Event(), directories
+            threading.Thread(target=self._watch, args=(directories, self._stop, previous), daemon=True).start()
+
+    def _watch(self, directories: set[Path], stop: threading.Event, previous: threading.Event) -> None:
+        batches = watchfiles.watch(
+            *(path for path in directories if os.access(path, os.R_OK) and _is_utf8(path)),
+            watch_filter=None,
+            recursive=False,
+            step=QUIET_MS,
+            debounce=BATCH_MS,
+            rust_timeout=200,
+            yield_on_timeout=True,
+            stop_event=stop,
+        )
+        try:
+            for number, batch in enumerate(batches):
+                paths = {Path(name) for _, name in batch}
+                if number == 0:
+                    previous.set()
+                    paths.add(EVERYTHING)
+                if paths:
+                    self._notify(paths)
+        except (FileNotFoundError, PermissionError, RuntimeError):  # a directory is gone, or a name is not UTF-8
+            stop.set()
+            self._notify({EVERYTHING})
+        except OSError as err:
+            remedy = "add large directories to .dockerignore, or raise the limits in /proc/sys/fs/inotify"
+            self._notify(CtlError(f"cannot watch {len(directories)} directories ({err}): {remedy}"))
+        finally:
+            previous.set()
+
+
+def _is_utf8(path: Path) -> bool:
+    return str(path) == os.fsencode(path).decode(errors="replace")

@@ -1,0 +1,248 @@
+"""The edit loop: turns changes of files into builds, deployments and syncs.
+
+The loop records what is still to do, and removes a step only when it has succeeded. After a failure it prints the
+error, and the next change tries again.
+
+| a change to | is recorded as | and causes |
+| --- | --- | --- |
+| a Compose file, env file or manifest | ``_needs_load`` | a load, a build of all images, and a deployment |
+| a file of a ``rebuild`` rule, or a Dockerfile | ``_unbuilt`` | a build of the service's image, and a deployment |
+| a file of a ``sync`` rule | an entry in the service's overlay | a copy to its containers |
+
+The overlay of a service is all that was synced since its last build. The target keeps each container equal to its image
+plus the overlay, also a container that starts later. So a restart never brings back old files.
+"""
+
+import queue
+import time
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cache
+from os.path import relpath
+from pathlib import Path
+from typing import Protocol
+
+from ctl.client.compose.build import build
+from ctl.client.compose.model import Hook
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import Project
+from ctl.client.context import Context
+from ctl.client.watch.files import Change, Watcher
+from ctl.client.watch.images import Images
+from ctl.client.watch.overlay import Overlay
+from ctl.client.watch.rules import RELOAD, Rule, reload_rules, rules_of
+from ctl.lib.errors import CtlError, explain
+
+POLL_S = 0.5
+PRUNE_S = 60.0
+NAMES_SHOWN = 3
+
+Overlays = Mapping[str, Overlay]
+"""By service."""
+
+
+class NeedsRebuild(CtlError):
+    """Only a new image can bring a service's containers up to date."""
+
+    def __init__(self, service: str, reason: str) -> None:
+        super().__init__(reason)
+        self.service = service
+
+
+class Target(Protocol):
+    """Where the services run. The methods raise the errors that ``ctl.lib.errors.explain`` knows."""
+
+    def load(self, sources: set[Path]) -> Project:
+        """Read the project. Add the files that define it to ``sources``, also those that are missing or invalid."""
+
+    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None) -> None:
+        """Run the project with its current images. ``rebuilt`` are the services whose images may have changed, or None
+        after a load. A sync of an earlier run must not survive the first call."""
+
+    def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
+        """Bring a service's containers up to date, then run ``hooks`` in them or restart them. Raises NeedsRebuild."""
+
+    def poll(self, overlays: Overlays) -> None:
+        """Bring new containers up to date, follow their logs, and report their state. Raises NeedsRebuild."""
+
+
+@cache
+def warn(text: str) -> None:
+    """Print a warning, once."""
+    report_progress(f"Warning: {text}")
+
+
+class Loop:
+    """The edit loop of one project. Only ``wake`` may be called from another thread."""
+
+    def __init__(self, context: Context, prunes: bool = True) -> None:
+        self._context, self._prunes = context, prunes
+        self.images = Images(context)
+        self._events: queue.SimpleQueue[set[Path] | CtlError] = queue.SimpleQueue()
+        self._watcher = Watcher(self._events.put)
+        self.overlays: dict[str, Overlay] = defaultdict(Overlay)
+        self._sources: set[Path] = set()
+        self._rules: list[Rule] = []
+        self._needs_load = self._needs_full_deploy = False
+        self._unbuilt: set[str] = set()
+        self._undeployed: set[str] = set()
+        self._poll_error = ""
+
+    def wake(self) -> None:
+        """Call the target's ``poll`` soon."""
+        self._events.put(set())
+
+    def run(self, target: Target, is_running: bool = False) -> None:
+        """Deploy the project unless it ``is_running``, and watch it until KeyboardInterrupt.
+
+        Raises CtlError if the project cannot be loaded at the start, or its files cannot be watched.
+        """
+        self._target = target
+        try:
+            self._load()
+            if is_running:
+                self._unbuilt, self._needs_full_deploy = set(), False
+            self._converge()
+            report_progress("Watching for changes. Press Ctrl-C to stop.")
+            pruned_at = time.monotonic()
+            while True:
+                if changes := self._watcher.changes(paths) if (paths := self._wait()) else []:
+                    self._handle(changes)
+                self._poll()
+                if self._prunes and time.monotonic() > pruned_at + PRUNE_S:
+                    self.images.prune()
+                    pruned_at = time.monotonic()
+        except KeyboardInterrupt:
+            if self._prunes:
+                self.images.prune()
+            raise
+        finally:
+            self._watcher.close()
+
+    def _wait(self) -> set[Path]:
+        """The paths of all events that have arrived, or that arrive within POLL_S."""
+        paths: set[Path] = set()
+        with suppress(queue.Empty):
+            event = self._events.get(timeout=POLL_S)
+            while not isinstance(event, CtlError):
+                paths |= event
+                event = self._events.get_nowait()
+            raise event
+        return paths
+
+    def _load(self) -> None:
+        """The watch begins before the build, so that a file that is saved during the build is not missed."""
+        try:
+            self._project = self._target.load(self._sources)
+            self._unbuilt = {name for name, service in self._project.services.items() if "build" in service}
+            self._update_rules()
+        finally:
+            self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
+        for name in self.overlays.keys() - self._project.services.keys():
+            del self.overlays[name]
+        for rule in self._rules:
+            for change in self._watcher.files_of(rule) if rule.initial_sync and rule.target else ():
+                self.overlays[rule.service].add(change)
+        self._needs_load, self._needs_full_deploy = False, True
+
+    def _update_rules(self) -> None:
+        self._rules = rules_of(self._project, warn)
+        self._watcher.set_rules([*reload_rules(self._sources), *self._rules])
+
+    def _handle(self, changes: Sequence[Change]) -> None:
+        report_progress(f"Changed: {_summarize([*dict.fromkeys(relpath(change.path) for change in changes)])}")
+        by_service: dict[str, list[Change]] = defaultdict(list)
+        for change in changes:
+            if change.rule.action == RELOAD:
+                self._needs_load = True
+                continue
+            by_service[change.rule.service].append(change)
+            if change.rule.target:
+                self.overlays[change.rule.service].add(change)
+            if change.rule.action == "rebuild":
+                self._unbuilt.add(change.rule.service)
+        for name, own in by_service.items():  # first, because builds take longer
+            if name not in self._unbuilt and name in self._project.services:
+                with _reporting(report_progress):
+                    self._sync(name, own)
+        self._converge(any(change.path.name.endswith(".dockerignore") for change in changes))
+
+    def _remember_hooks(self, name: str, changes: Sequence[Change]) -> list[Hook]:
+        rules = dict.fromkeys(change.rule for change in changes)
+        hooks = [rule.hook for rule in rules if rule.action == "sync+exec" and rule.hook]
+        self.overlays[name].hooks += [hook for hook in hooks if hook not in self.overlays[name].hooks]
+        return hooks
+
+    def _sync(self, name: str, changes: Sequence[Change]) -> None:
+        restart = any(change.rule.action.endswith("restart") for change in changes)
+        try:
+            if any(c.old and c.new and c.old.is_directory != c.new.is_directory and c.rule.target for c in changes):
+                raise NeedsRebuild(name, "a file has replaced a directory, or a directory a file")
+            self._target.sync(name, self.overlays, restart, self._remember_hooks(name, changes))
+        except NeedsRebuild as err:
+            self._schedule_rebuild(err)
+
+    def _schedule_rebuild(self, err: NeedsRebuild) -> None:
+        if "build" not in self._project.services[err.service]:
+            raise CtlError(f"cannot sync {err.service}, which has no build section: {err}") from None
+        report_progress(f"Rebuilding {err.service}: {err}")
+        self._unbuilt.add(err.service)
+
+    def _converge(self, has_new_ignores: bool = False) -> None:
+        """Do what is still to do, up to the first failure."""
+        with _reporting(lambda text: report_progress(f"{text}\nWaiting for a change to try again.")):
+            if self._needs_load:
+                self._load()
+            elif has_new_ignores:
+                self._update_rules()
+            self._unbuilt = {*_with_dependents(self._project, self._unbuilt)}
+            for name in sorted(self._unbuilt):
+                build(self._context, self._project, [name])
+                self.images.record_build(self._project.image_of(name))
+                self.overlays[name].forget_built()
+                self._unbuilt.remove(name)
+                self._undeployed.add(name)
+            if self._needs_full_deploy or self._undeployed:
+                self._target.deploy(self.overlays, None if self._needs_full_deploy else self._undeployed)
+                self._needs_full_deploy, self._undeployed = False, set()
+
+    def _poll(self) -> None:
+        """An error that persists, such as a stopped cluster, is printed once."""
+        errors: list[str] = []
+        with _reporting(errors.append):
+            try:
+                self._target.poll(self.overlays)
+            except NeedsRebuild as err:
+                self._schedule_rebuild(err)
+                self._converge()
+        if (error := "".join(errors)) and error != self._poll_error:
+            report_progress(error)
+        self._poll_error = error
+
+
+@contextmanager
+def _reporting(report: Callable[[str], object]) -> Iterator[None]:
+    """Report a failure that the user can act on, and continue. Bugs are raised."""
+    try:
+        yield
+    except Exception as err:
+        if isinstance(err, BrokenPipeError) or (text := explain(err)) is None:
+            raise
+        report(text)
+
+
+def _with_dependents(project: Project, names: Collection[str]) -> list[str]:
+    """``names``, and the services whose builds use their images as ``service:`` contexts."""
+    result = list(names)
+    for name in result:  # the list grows during the loop
+        for other, service in project.services.items():
+            contexts = service["build"].get("additional_contexts", {}) if "build" in service else {}
+            if f"service:{name}" in contexts.values() and other not in result:
+                result.append(other)
+    return result
+
+
+def _summarize(names: Sequence[str]) -> str:
+    rest = f" and {len(names) - NAMES_SHOWN} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(names[:NAMES_SHOWN]) + rest

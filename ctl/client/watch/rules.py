@@ -1,0 +1,196 @@
+"""The watch rules of a project: ``develop.watch``, validated and with defaults. Reads files, but changes nothing."""
+
+import posixpath
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from pathlib import Path
+
+from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore, IgnoreError
+from ctl.client.compose.model import Hook, Service, WatchRule
+from ctl.client.compose.project import Project
+from ctl.client.images.context import find_dockerfile, read_ignore
+from ctl.lib.console.text_files import SUFFIXES
+from ctl.lib.errors import fail
+
+ACTIONS = ("sync", "sync+restart", "sync+exec", "restart", "rebuild")
+RELOAD = "reload"
+"""The action for the files that define the project itself."""
+
+_TEMPORARY = Ignore(
+    f"**/{pattern}"
+    for patterns in (
+        ".git .hg .svn .DS_Store __pycache__ .pytest_cache .mypy_cache .ruff_cache",
+        "*~ .*.sw[a-px] 4913",  # vim, which creates 4913 to test a directory
+        ".#* #*#",  # Emacs
+        ".idea *___jb_tmp___ *___jb_old___",  # JetBrains
+        ".goutputstream-* .*.kate-swp *.crswap *.vsctmp",  # GNOME, Kate, Chromium, VS Code
+    )
+    for pattern in patterns.split()
+)
+
+
+@dataclass(frozen=True)
+class Rule:
+    """What to do for a service when a file at or below ``path`` changes. Host paths have no symbolic links.
+
+    Two rules are equal if they select the same files for the same action.
+    """
+
+    service: str
+    action: str
+    path: Path
+    target: str = ""
+    """Where ``path`` is in the container; empty if the rule copies nothing."""
+    ignore: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()
+    """Both are relative to ``path``."""
+    context: Path | None = None
+    """The build context, if it contains ``path``."""
+    dockerignore: tuple[str, ...] = ()
+    """Relative to ``context``."""
+    mounted: tuple[Path, ...] = ()
+    """Bind mounts that the rule skips, because the container sees their changes directly."""
+    initial_sync: bool = False
+    hook: Hook | None = field(default=None, compare=False)
+
+    def matches(self, path: Path) -> bool:
+        """Whether the rule applies to a path at or below its own."""
+        if self._excludes(path, Ignore.excludes):
+            return False
+        name = path.name if path == self.path else path.relative_to(self.path).as_posix()
+        return not self.include or _patterns(self.include).excludes(name)
+
+    def skips(self, directory: Path) -> bool:
+        """Whether the rule applies to nothing below a directory."""
+        return self._excludes(directory, Ignore.prunes)
+
+    def _excludes(self, path: Path, test: Callable[[Ignore, str], bool]) -> bool:
+        if any(map(path.is_relative_to, self.mounted)):
+            return True
+        if path == self.path:
+            return False
+        name = path.relative_to(self.path).as_posix()
+        if _TEMPORARY.excludes(name) or test(_patterns(self.ignore), name):
+            return True
+        return bool(self.context and test(_patterns(self.dockerignore), path.relative_to(self.context).as_posix()))
+
+    def target_of(self, path: Path, is_directory: bool) -> str:
+        """Where a path is in the container. A single file goes into a target that ends with a slash."""
+        if path == self.path and not is_directory and self.target.endswith("/"):
+            return posixpath.normpath(posixpath.join(self.target, path.name))
+        return posixpath.normpath(posixpath.join(self.target, path.relative_to(self.path).as_posix()))
+
+
+@cache
+def _patterns(lines: tuple[str, ...]) -> Ignore:
+    return Ignore(lines)
+
+
+def reload_rules(sources: Iterable[Path]) -> list[Rule]:
+    """The rules for the files that define a project. A directory stands for the manifests in it."""
+    manifests = tuple(f"*{suffix}" for suffix in SUFFIXES)
+    paths = sorted({source.resolve() for source in sources})
+    return [Rule("", RELOAD, path, ignore=("*/*",), include=manifests if path.is_dir() else ()) for path in paths]
+
+
+def rules_of(project: Project, warn: Callable[[str], object]) -> list[Rule]:
+    """The rules of all selected services. Raises CtlError for an invalid one, and BuildError for a .dockerignore."""
+    return [rule for name, service in project.services.items() for rule in _service_rules(name, service, warn)]
+
+
+def has_sync_rules(project: Project, name: str) -> bool:
+    """Whether the containers of a service may have files that an earlier run has synced."""
+    rules = project.services[name].get("develop", {}).get("watch", ())
+    return any(rule.get("action", "").startswith("sync") for rule in rules)
+
+
+def _service_rules(name: str, service: Service, warn: Callable[[str], object]) -> Iterator[Rule]:
+    """Without ``develop.watch``, each change in a build context causes a rebuild. One of the Dockerfile always does."""
+    context, dockerignore = None, tuple[str, ...]()
+    binds = {
+        m["target"]: Path(m["source"]) for m in service.get("volumes", ()) if m["type"] == "bind" and "source" in m
+    }
+    declared = service.get("develop", {}).get("watch")
+    if "build" in service and Path(service["build"]["context"]).is_absolute():  # not a URL
+        build = service["build"]
+        context = Path(build["context"]).resolve()
+        dockerfile = find_dockerfile(context, str(context / build.get("dockerfile", "Dockerfile")))
+        dockerignore = tuple(read_ignore(context, str(dockerfile)).patterns)
+        for path in (dockerfile, dockerfile.with_name(dockerfile.name + DOCKERIGNORE), context / DOCKERIGNORE):
+            yield Rule(name, "rebuild", path.resolve())
+        if declared is None:
+            mounted = tuple(path for path in map(Path.resolve, binds.values()) if path.is_relative_to(context))
+            yield Rule(name, "rebuild", context, context=context, dockerignore=dockerignore, mounted=mounted)
+            for source in map(Path, build.get("additional_contexts", {}).values()):
+                if source.is_absolute() and source.is_dir():
+                    yield Rule(name, "rebuild", source.resolve(), ignore=tuple(read_ignore(source, None).patterns))
+    for index, item in enumerate(declared or ()):
+        where = f"services.{name}.develop.watch[{index}]"
+        _validate(where, item, service)
+        path = Path(item["path"]).resolve()
+        if not path.exists():
+            warn(f"{where}: {path} does not exist yet")
+        target, mounted = "", ()
+        if item["action"].startswith("sync"):
+            target, mounted = _without_binds(path, _absolute_target(where, item["target"], service), binds)
+            if not target:
+                warn(f"{where}: files are not copied to {item['target']}, because it is mounted from the host")
+        # A rule that names an ignored path overrides .dockerignore.
+        is_in_context = (
+            context is not None
+            and path.is_relative_to(context)
+            and (path == context or not _patterns(dockerignore).prunes(path.relative_to(context).as_posix()))
+        )
+        yield Rule(
+            name,
+            item["action"],
+            path,
+            target,
+            tuple(item.get("ignore", ())),
+            tuple(item.get("include", ())),
+            context if is_in_context else None,
+            dockerignore if is_in_context else (),
+            mounted,
+            item.get("initial_sync", False),
+            item.get("exec"),
+        )
+
+
+def _validate(where: str, item: WatchRule, service: Service) -> None:
+    action = item.get("action", "")
+    if "path" not in item:
+        fail(f"{where} needs a path: the file or directory to watch")
+    if action not in ACTIONS:
+        fail(f"{where}: the action must be one of {', '.join(ACTIONS)}")
+    if action.startswith("sync") and not item.get("target"):
+        fail(f"{where}: {action} needs a target: the path in the container")
+    if action == "sync+exec" and not item.get("exec", {}).get("command"):
+        fail(f"{where}: sync+exec needs exec.command")
+    if action == "rebuild" and "build" not in service:
+        fail(f"{where}: rebuild needs a service with a build section")
+    if any(character in item["path"] for character in "*?") and not Path(item["path"]).exists():
+        fail(f"{where}: the path cannot be a pattern: specify a directory, and the pattern under include")
+    for patterns in (item.get("ignore", ()), item.get("include", ())):
+        try:
+            _patterns(tuple(patterns))
+        except IgnoreError as err:
+            fail(f"{where}: {str(err).partition(': ')[2]}")
+
+
+def _absolute_target(where: str, target: str, service: Service) -> str:
+    if not target.startswith("/") and "working_dir" not in service:
+        fail(f"{where}: the target {target} must be an absolute path, unless the service has a working_dir")
+    return posixpath.join(service.get("working_dir", "/"), target)
+
+
+def _without_binds(path: Path, target: str, binds: dict[str, Path]) -> tuple[str, tuple[Path, ...]]:
+    """A rule's ``target`` and ``mounted``. A sync into a bind mount would overwrite or delete files on the host."""
+    if is_below(target, [*binds]):
+        return "", ()
+    return target, tuple(path / Path(mount).relative_to(target) for mount in binds if is_below(mount, [target]))
+
+
+def is_below(path: str, directories: Sequence[str]) -> bool:
+    """Whether a path in a container is one of ``directories``, or below one."""
+    return any(Path(posixpath.normpath(path)).is_relative_to(directory) for directory in directories)

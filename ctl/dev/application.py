@@ -1,0 +1,187 @@
+"""Finds what to deploy, and which of its images to build. Reads files, but changes nothing."""
+
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from ctl.client.compose.convert import Conversion, object_name
+from ctl.client.compose.loader import NAMES, Options, load
+from ctl.client.compose.model import Service, model_of
+from ctl.client.compose.project import Project
+from ctl.client.compose.schema import Data
+from ctl.client.images.context import find_dockerfile
+from ctl.client.objects.manifests import Kustomization, read_manifests
+from ctl.client.watch.loop import warn
+from ctl.dev.workloads import containers_of, template_of
+from ctl.lib.console.text_files import SUFFIXES
+from ctl.lib.errors import fail
+from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
+
+MANIFEST_DIRECTORIES = ("k8s", "kubernetes", "manifests", "deploy")
+DOCKER_GRACE_S = 10
+_COMPOSE_FILE = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The flags that select the application."""
+
+    files: Sequence[str] = ()
+    images: Sequence[str] = ()
+    profiles: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Application:
+    """The objects to deploy, and a project whose services describe how their images are built and watched."""
+
+    project: Project
+    documents: list[Data]
+    is_converted: bool
+    """Whether the objects come from the project itself, instead of from manifests."""
+    services_by_image: dict[str, list[str]] = field(default_factory=dict)
+    """For manifests: the services that provide each image, by its name in the manifests."""
+
+    def service_of(self, container: Data) -> str | None:
+        """The service that provides a container's image. Among several, the one of the same name is preferred."""
+        candidates = (
+            [*self.project.services] if self.is_converted else self.services_by_image.get(container["image"], [])
+        )
+        named = [name for name in candidates if object_name(name) == container["name"]]
+        return next(iter(named or candidates), None)
+
+
+def load_application(selection: Selection, directory: Path, sources: set[Path]) -> Application:
+    """Read the application in ``directory``, and add the files that define it to ``sources``. Raises CtlError."""
+    compose_files = [name for name in selection.files if _COMPOSE_FILE.fullmatch(Path(name).name)]
+    manifests = [name for name in selection.files if name not in compose_files]
+    project = None
+    if compose_files or os.environ.get("COMPOSE_FILE") or any((directory / name).is_file() for name in NAMES):
+        project = load(Options(compose_files, profiles=selection.profiles), directory, os.environ, warn, (), sources)
+    elif selection.profiles:
+        fail(f"--profile needs a compose.yaml, and {directory} has none")
+    if project and not manifests:
+        if selection.images:
+            fail("--image is for manifests: specify them with -f or -k")
+        return _convert(project, sources)
+    files = manifests or _find_manifests(directory)
+    documents = [manifest.document for manifest in read_manifests(files, sources=sources)]
+    return _with_builds(documents, project, selection.images, directory)
+
+
+def _convert(project: Project, sources: set[Path]) -> Application:
+    if not project.services:
+        fail("no service selected: activate a profile with --profile")
+    for service in project.services.values():  # these files become ConfigMaps and Secrets
+        mounted = [Path(mount.get("source", "")) for mount in service.get("volumes", ()) if mount["type"] == "bind"]
+        sources.update(path for path in mounted if path.is_file() and path.is_relative_to(project.directory))
+        sources.update(Path(resource["file"]) for _, _, resource in project.files_of(service) if "file" in resource)
+    conversion = Conversion(project)
+    for note in conversion.notes:
+        if "ctl compose build" not in note:
+            warn(note)
+    documents = [*conversion.objects.values()]
+    for template in filter(None, map(template_of, documents)):
+        template["spec"].setdefault("terminationGracePeriodSeconds", DOCKER_GRACE_S)
+    return Application(project, documents, is_converted=True)
+
+
+def _find_manifests(directory: Path) -> list[str]:
+    for candidate in (directory, *(directory / name for name in MANIFEST_DIRECTORIES)):
+        if any((candidate / name).is_file() for name in KUSTOMIZATIONS):
+            return [Kustomization(candidate)]
+        if candidate != directory and any(map(_is_manifest, candidate.glob("*"))):
+            return [str(candidate)]
+    return [str(path) for path in sorted(directory.iterdir()) if _is_manifest(path)] or fail(
+        f"{directory} has no compose.yaml, and no manifests in it or in {', '.join(MANIFEST_DIRECTORIES)}: "
+        "change to the application's directory, or specify its manifests with -f or -k"
+    )
+
+
+def _is_manifest(path: Path) -> bool:
+    return (
+        path.suffix in SUFFIXES and path.is_file() and all(key in path.read_bytes() for key in (b"apiVersion", b"kind"))
+    )
+
+
+def _with_builds(documents: list[Data], project: Project | None, flags: Sequence[str], directory: Path) -> Application:
+    """Find the source of each image: in ``--image``, else in the Compose project, else in a Dockerfile."""
+    templates = filter(None, map(template_of, documents))
+    images = sorted({item["image"] for template in templates for item in containers_of(template) if "image" in item})
+    contexts = _contexts_of_flags(flags, images, directory)
+    services: dict[str, Service] = {}
+    by_image: dict[str, list[str]] = {}
+    for image in images if project else ():
+        if project and image not in contexts and (names := _services_with_image(project, image)):
+            by_image[image] = names
+            services |= {name: project.services[name] for name in names}
+    if not flags and not any("build" in service for service in services.values()):
+        contexts = _guess_contexts([image for image in images if image not in by_image], directory)
+    for image, context in contexts.items():
+        name = object_name(_base_name(image))
+        name += f"-{len(services)}" if name in services else ""
+        # The manifests may name an image from a registry, which this build must not replace.
+        services[name] = {"image": _dev_name(image), "build": {"context": str(context), "dockerfile": "Dockerfile"}}
+        by_image[image] = [name]
+    if not project:
+        return Application(
+            Project(object_name(directory.name), directory, [], {}, model_of(services), {}), documents, False, by_image
+        )
+    inactive = {
+        name: service for name, service in (project.services | project.inactive).items() if name not in services
+    }
+    project = replace(project, model={**project.model, "services": services}, inactive=inactive)
+    return Application(project, documents, False, by_image)
+
+
+def _contexts_of_flags(flags: Sequence[str], images: Sequence[str], directory: Path) -> dict[str, Path]:
+    contexts: dict[str, Path] = {}
+    for flag in flags:
+        name, _, path = flag.partition("=")
+        matching = [image for image in images if name in (image, _repository(image), _base_name(image))]
+        if not matching:
+            fail(f"--image {flag}: no container has that image; the manifests have {', '.join(images) or 'none'}")
+        contexts |= dict.fromkeys(matching, (directory / path).resolve())
+    return contexts
+
+
+def _services_with_image(project: Project, image: str) -> list[str]:
+    """The watched services with this image, or else those that build one of its name with another registry or tag."""
+    services = project.services
+    watched = [name for name in services if "build" in services[name] or "develop" in services[name]]
+    built = [name for name in watched if "build" in services[name]]
+    return [name for name in watched if project.image_of(name) == image] or [
+        name for name in built if _base_name(project.image_of(name)) == _base_name(image)
+    ]
+
+
+def _guess_contexts(images: Sequence[str], directory: Path) -> dict[str, Path]:
+    """A Dockerfile builds the image that is named after its directory, or the only image of the manifests."""
+    contexts = {}
+    for image in images:
+        for context in (directory / _base_name(image), directory):
+            if context.name == _base_name(image) and find_dockerfile(context, None).is_file():
+                contexts[image] = context
+    if contexts:
+        return contexts
+    if not find_dockerfile(directory, None).is_file():
+        warn(f"no image is built, because {directory} has no Dockerfile: specify one with --image NAME=DIR")
+        return {}
+    if len({*map(_repository, images)}) != 1:
+        fail(f"which image does the Dockerfile build? Specify one with --image: {', '.join(images) or 'there is none'}")
+    return dict.fromkeys(images, directory)
+
+
+def _repository(image: str) -> str:
+    return re.sub(r":[^/]*$", "", image.partition("@")[0])
+
+
+def _base_name(image: str) -> str:
+    return _repository(image).rpartition("/")[2]
+
+
+def _dev_name(image: str) -> str:
+    name = image.partition("@")[0]
+    return f"{name}:dev" if name == _repository(image) else f"{name}-dev"

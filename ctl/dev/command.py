@@ -1,0 +1,96 @@
+"""The ``ctl dev`` command: its flags, and the check that the selected cluster is the local one."""
+
+import signal
+from collections.abc import Sequence
+from pathlib import Path
+
+from control.client import Client
+from ctl.client.command import resolve_files
+from ctl.client.compose.progress import report_progress
+from ctl.client.context import Context
+from ctl.dev.application import Selection
+from ctl.dev.objects import Objects, project_id
+from ctl.lib.errors import fail
+from ctl.lib.parsing import cli
+from ctl.lib.parsing.flags import refuse_with
+from knarr.rpc.blocking_client import run_blocking
+
+
+@cli.command()
+@cli.option(
+    "-f",
+    "--filename",
+    "files",
+    multiple=True,
+    metavar="FILE",
+    help="A manifest, a directory of them, or a Compose file.",
+)
+@cli.option("-k", "--kustomize", "kustomization", default="", metavar="DIRECTORY", help="Deploy a kustomization.")
+@cli.option(
+    "--image", "images", multiple=True, metavar="NAME[=DIR]", help="Build this image of the manifests from DIR [.]."
+)
+@cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a Compose profile; repeatable.")
+@cli.option("--down", is_flag=True, help="Delete the objects that 'ctl dev' created from this directory, and exit.")
+@cli.option("--volumes", is_flag=True, help="With --down: also delete their volume claims, and the data in them.")
+def dev(
+    context: Context,
+    files: Sequence[str],
+    kustomization: str,
+    images: Sequence[str],
+    profiles: Sequence[str],
+    down: bool,
+    volumes: bool,
+) -> None:
+    """Build the application in this directory, run it in the local cluster, and update it when you save a file.
+
+    It deploys compose.yaml if there is one, or else the manifests here or in k8s/, with an image built from the
+    Dockerfile. It prints URLs, logs and the cause of each failure. A change rebuilds the image, unless a develop.watch
+    rule in compose.yaml syncs the file. The application keeps running after Ctrl-C.
+
+    \b
+        ctl dev
+        ctl dev -f k8s/
+        ctl dev --down
+    """
+    if volumes and not down:
+        fail("--volumes needs --down")
+    if down:
+        refuse_with("--down", {"-f": files, "-k": kustomization, "--image": images, "--profile": profiles})
+    if "-" in files:
+        fail("stdin cannot be watched: specify a file with -f")
+    _require_local_cluster(context)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    client = context.client(blocking=True)
+    run_blocking(client.version())  # fail before the build if the cluster is stopped
+    objects = Objects(client, project_id(Path.cwd(), context.current_namespace()))
+    if down:
+        run_blocking(objects.delete_all(volumes))
+    else:
+        _develop(context, client, objects, Selection(resolve_files(files, kustomization), images, profiles))
+
+
+def _require_local_cluster(context: Context) -> None:
+    """The images are built in this host's runtime, so no other cluster could run them."""
+    if not context.is_own_cluster() or context.server:
+        context.note_other_state_dir()
+        fail(
+            f"ctl dev deploys only to the cluster of 'ctl up' in {context.layout.state_dir}, but "
+            f"{context.target().server} is selected: omit --context, --server and --kubeconfig, or start that cluster"
+        )
+
+
+def _develop(context: Context, client: Client, objects: Objects, selection: Selection) -> None:
+    from ctl.client.watch.loop import Loop
+    from ctl.dev.target import Cluster
+
+    loop = Loop(context)
+    target = Cluster(context, client, objects, selection, loop)
+    try:
+        loop.run(target)
+    except KeyboardInterrupt:
+        if target.is_deployed:
+            flag = f" -n {context.namespace}" if context.namespace else ""
+            report_progress(f"\nThe application keeps running. To delete it, run: ctl dev --down{flag}")
+        if target.is_deployed and (names := target.unsaved_services(loop.overlays)):
+            report_progress(f"Synced files of {', '.join(names)} are not in the image: a restarted pod will lose them.")
+        raise

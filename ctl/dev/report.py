@@ -1,0 +1,185 @@
+"""Reports the state of a deployed application: when a workload is ready, why it is not, and the URLs."""
+
+import re
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, field
+
+from control.api import meta
+from control.client import Client, errors
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.schema import Data
+from ctl.client.context import Context
+from ctl.client.urls.lookup import object_urls
+from ctl.dev.pods import Pods
+from ctl.dev.workloads import REVISION, Key, Workload, key_of
+from ctl.lib.errors import CtlError
+from knarr.rpc.blocking_client import run_blocking
+from protos.k8s.core_v1_pb2 import Pod
+from protos.knarr import insight_pb2 as pb
+
+STARTUP_S = 5.0
+"""How long a workload may be unready without a failed container before ``why`` is asked."""
+STABLE_S = 5.0
+"""How long a container must run after a restart to count as ready."""
+CHECK_S = 2.0
+URL_CHECK_S = 0.3
+URL_TIMEOUT_S = 15.0
+REASONS_SHOWN = 4
+ROUTES = ("Ingress", "HTTPRoute", "GRPCRoute")
+
+
+@dataclass
+class _State:
+    """What has been reported of one revision of a workload. Times are monotonic."""
+
+    workload: Workload
+    unready_since: float = field(default_factory=time.monotonic)
+    is_ready: bool = False
+    next_check: float = 0
+    problems: set[str] = field(default_factory=set)
+
+
+class Reporter:
+    """Prints each change of state once."""
+
+    def __init__(self, context: Context, client: Client, pods: Pods) -> None:
+        self._context, self._client, self._pods = context, client, pods
+        self._states: dict[str, _State] = {}
+        self._exposed: dict[Key, Data] = {}
+        self._unannounced: dict[Key, float | None] = {}
+        """The objects whose URLs are still to be printed, and when to stop waiting for them."""
+        self._next_url_check = 0.0
+
+    def expect(self, workloads: Sequence[Workload], documents: Sequence[Data]) -> None:
+        """Follow what has just been applied."""
+        self._states = {item.revision: self._states.get(item.revision) or _State(item) for item in workloads}
+        for workload in workloads:
+            self._states[workload.revision].workload = workload  # its replicas may have changed
+        exposed = {key_of(document): document for document in _exposed(documents)}
+        changed = [key for key in exposed if key in self._unannounced or exposed[key] != self._exposed.get(key)]
+        self._exposed, self._unannounced = exposed, dict.fromkeys(changed)
+
+    def poll(self) -> None:
+        """Report what has changed. Raises ApiError."""
+        for state in self._states.values():
+            self._check(state)
+        is_settled = all(state.is_ready or state.problems for state in self._states.values())
+        if self._unannounced and is_settled and time.monotonic() >= self._next_url_check:
+            for key in [*self._unannounced]:
+                self._announce(key)
+            is_failing = any(state.problems for state in self._states.values())
+            self._next_url_check = time.monotonic() + (CHECK_S if is_failing else URL_CHECK_S)
+
+    def _check(self, state: _State) -> None:
+        workload, now = state.workload, time.monotonic()
+        pods = self._pods.of_revision(workload.revision)
+        unready = [pod for pod in pods if not _is_ready(pod)]
+        is_complete = any(pod.status.phase == "Succeeded" for pod in pods)
+        if (is_complete and workload.key.kind == "Job") or (
+            not unready and (state.is_ready or len(pods) >= workload.replicas)
+        ):
+            if not state.is_ready and pods:
+                report_progress(f"{workload.key} " + ("has completed" if is_complete else "is ready"))
+            state.is_ready, state.unready_since, state.problems = True, now, set()
+            return
+        state.is_ready = False
+        failed = [pod for pod in unready if _has_failed(pod)]
+        if now < state.next_check or not (failed or now > state.unready_since + STARTUP_S):
+            return
+        state.next_check = now + CHECK_S
+        key, api_version = workload.key, workload.api_version
+        if unready:
+            key, api_version = Key("Pod", key.namespace, min(pod.metadata.name for pod in failed or unready)), "v1"
+        reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
+        with suppress(errors.NotFound):
+            self._report_problem(state, key, run_blocking(self._client.why(pb.WhyRequest(object=reference))))
+        if key.kind == "StatefulSet":
+            self._delete_stuck_pods(workload)
+
+    def _report_problem(self, state: _State, key: Key, response: pb.WhyResponse) -> None:
+        identity = re.sub(r"\d+\w*", "", response.summary.replace(key.name, ""))  # without counts and ages
+        if not response.is_problem or identity in state.problems:
+            return
+        state.problems.add(identity)
+        lines = [f"{state.workload.key} is not ready: {response.summary}"]
+        if response.last_line not in response.summary:
+            lines.append(f"  Last log line: {response.last_line}")
+        lines += [f"  - {reason.text}" for reason in response.reasons[:REASONS_SHOWN]]
+        if any(_is_ready(pod) for pod in self._old_pods(state.workload)):
+            lines.append("  Pods of the previous version still receive the requests.")
+        namespace = "" if key.namespace == "default" else f" -n {key.namespace}"
+        report_progress("\n".join([*lines, f"  For details, run: ctl why {key}{namespace}"]))
+
+    def _old_pods(self, workload: Workload) -> list[Pod]:
+        """A Deployment owns its pods through ReplicaSets, whose names are its own and a hash."""
+        key = workload.key
+        return [
+            pod
+            for pod in self._pods.all()
+            for owner in pod.metadata.ownerReferences
+            if (owner.name.rpartition("-")[0] if key.kind == "Deployment" else owner.name) == key.name
+            and pod.metadata.namespace == key.namespace
+            and pod.metadata.annotations.get(REVISION) not in self._states
+        ]
+
+    def _delete_stuck_pods(self, workload: Workload) -> None:
+        """A StatefulSet does not replace a pod that never became ready, even after its template is fixed."""
+        for pod in filter(_has_failed, self._old_pods(workload)):
+            with suppress(errors.NotFound, errors.Conflict):
+                run_blocking(self._client.delete(Pod, pod.metadata.name, pod.metadata.namespace, uid=pod.metadata.uid))
+
+    def _announce(self, key: Key) -> None:
+        """Print the URLs of an object as soon as they work, or the reason why they do not."""
+        context, now = copy(self._context), time.monotonic()
+        context.namespace = key.namespace
+        deadline = self._unannounced[key] = self._unannounced[key] or now + URL_TIMEOUT_S
+        try:
+            urls = run_blocking(object_urls(context, [str(key)], True, 0))
+        except (CtlError, errors.NotFound) as err:
+            if any(state.problems for state in self._states.values()):
+                self._unannounced[key] = None  # that problem has been reported: wait for its fix
+            elif now > deadline or "port-forward" in str(err):
+                report_progress(f"Warning: {err}")
+                del self._unannounced[key]
+            return
+        del self._unannounced[key]
+        for text in dict.fromkeys(map(str, urls)):
+            report_progress(f"{key}: {text}")
+        for note in dict.fromkeys(note for url in urls for note in url.notes()):
+            report_progress(note)
+
+
+def _exposed(documents: Sequence[Data]) -> Iterator[Data]:
+    """The objects that are meant for clients outside the cluster; if there are none, the Services with an address."""
+    services = [item for item in documents if item["kind"] == "Service" and (item.get("spec") or {}).get("ports")]
+    services = [
+        item for item in services if any(port.get("protocol", "TCP") == "TCP" for port in item["spec"]["ports"])
+    ]
+    external = [item for item in services if item["spec"].get("type") in ("LoadBalancer", "NodePort")]
+    external += [item for item in documents if item["kind"] in ROUTES]
+    internal = (
+        item for item in services if item["spec"].get("clusterIP") != "None" and "externalName" not in item["spec"]
+    )
+    yield from external or internal
+
+
+def _is_ready(pod: Pod) -> bool:
+    """A container without a readiness probe is ready during each short run of a crash loop, which does not count."""
+    has_just_restarted = any(
+        status.restartCount and time.time() - status.state.running.startedAt.seconds < STABLE_S
+        for status in pod.status.containerStatuses
+    )
+    return pod.status.phase == "Succeeded" or (
+        meta.condition_is(pod.status.conditions, "Ready") and not has_just_restarted
+    )
+
+
+def _has_failed(pod: Pod) -> bool:
+    return pod.status.phase == "Failed" or any(
+        status.state.terminated.exitCode
+        or status.state.waiting.reason not in ("", "ContainerCreating", "PodInitializing")
+        for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
+    )

@@ -1,0 +1,37 @@
+"""Builds an image from a service's image and its synced files, without running its Dockerfile.
+
+A pod loses its files when its container restarts. So this is how synced files reach a container that must start with
+them, or that cannot receive them because it has no tar, or no permission to write.
+"""
+
+import io
+import json
+import posixpath
+import tempfile
+from contextlib import redirect_stdout
+from pathlib import Path
+
+from ctl.client.compose.build import run_build
+from ctl.client.context import Context
+from ctl.client.watch.overlay import Entries, archive, copied
+
+
+def build_snapshot(context: Context, base: str, user: str, entries: Entries, tag: str) -> None:
+    """Build ``tag`` from ``base`` and the files of ``entries``, which ``user`` will own. Raises CtlError, OSError."""
+    files = copied(entries)
+    roots = sorted({entry.root for entry in files.values()})
+    sources = {
+        f"{roots.index(entry.root)}/{posixpath.relpath(target, entry.root)}": entry.source
+        for target, entry in files.items()
+    }
+    owner = f"--chown={user} " if user else ""
+    lines = [f"FROM {base}", *(f"COPY {owner}{_arguments(f'{n}/', f'{root}/')}" for n, root in enumerate(roots))]
+    with tempfile.TemporaryDirectory() as scratch, redirect_stdout(io.StringIO()):
+        dockerfile, tar = Path(scratch, "Dockerfile"), Path(scratch, "context.tar")
+        dockerfile.write_text("\n".join(lines))
+        tar.write_bytes(archive(sources))
+        run_build(context, [str(tar), f"--file={dockerfile}", f"--tag={tag}", "--quiet"])
+
+
+def _arguments(*paths: str) -> str:
+    return json.dumps([path.replace("$", "\\$") for path in paths])

@@ -1,0 +1,224 @@
+"""The cluster as the target of the edit loop.
+
+Files reach a container in one of two ways. A running container gets them through ``tar``, which is fastest. Otherwise
+its pods are replaced, with an image that has the files (``snapshot.py``). That happens for a restart, if ``tar`` fails,
+and if a container has started without files that were synced earlier.
+"""
+
+import os
+import shlex
+from collections import Counter
+from collections.abc import Collection, Iterator, Sequence
+from copy import deepcopy
+from pathlib import Path
+from typing import NamedTuple
+
+from control.api.kinds import by_kind
+from control.client import Client
+from ctl.client.compose.convert import object_name
+from ctl.client.compose.model import Hook
+from ctl.client.compose.progress import report_progress
+from ctl.client.compose.project import Project
+from ctl.client.context import Context
+from ctl.client.objects.discovery import KindDiscovery
+from ctl.client.watch.loop import Loop, NeedsRebuild, Overlays, warn
+from ctl.client.watch.overlay import Entries, Entry, Overlay, archive, copied, removal_commands
+from ctl.client.watch.rules import has_sync_rules, is_below
+from ctl.dev.application import Selection, load_application
+from ctl.dev.objects import Objects
+from ctl.dev.pods import Pods
+from ctl.dev.report import Reporter
+from ctl.dev.snapshot import build_snapshot
+from ctl.dev.workloads import Slot, Version, Workload, prepare
+from ctl.lib.errors import fail
+from knarr.rpc.blocking_client import run_blocking
+from protos.k8s.core_v1_pb2 import Pod
+
+UNPACK = ("tar", "-x", "-f", "-", "-C", "/")
+
+
+class Replica(NamedTuple):
+    """A service's container in one pod. ``id`` is empty unless it is running."""
+
+    pod: Pod
+    slot: Slot
+    id: str
+
+
+class Cluster:
+    """A ``Target`` of the edit loop."""
+
+    def __init__(self, context: Context, client: Client, objects: Objects, selection: Selection, loop: Loop) -> None:
+        self._context, self._objects, self._selection, self._images = context, objects, selection, loop.images
+        self._pods = Pods(context, objects.project, loop.wake)
+        self._reporter = Reporter(context, client, self._pods)
+        self._run_id = os.urandom(8).hex()
+        self._restarts: Counter[str] = Counter()
+        self._versions: dict[str, Version] = {}
+        self._snapshots: dict[str, Entries] = {}
+        """What the image of each service's version has of its overlay."""
+        self._present: dict[str, Entries] = {}
+        """What each running container has of its service's overlay, by ID."""
+        self._workloads: list[Workload] = []
+        self.is_deployed = False
+
+    def load(self, sources: set[Path]) -> Project:
+        """See ``Target``."""
+        with KindDiscovery(self._context):
+            application = load_application(self._selection, Path.cwd(), sources)
+        namespace = self._context.current_namespace()
+        for document in application.documents:
+            metadata = document.setdefault("metadata", {})
+            declared = metadata.pop("namespace", None)
+            if by_kind(document["apiVersion"], document["kind"]).namespaced:
+                if declared and self._context.namespace not in (None, declared):
+                    fail(f"{document['kind']} {metadata.get('name')} is in the namespace {declared}: omit -n")
+                metadata["namespace"] = declared or namespace
+        self._application = application
+        return application.project
+
+    def deploy(self, overlays: Overlays, rebuilt: Collection[str] | None) -> None:
+        """See ``Target``."""
+        project = self._application.project
+        if rebuilt is None:
+            run_blocking(self._objects.ensure_namespace(self._context.current_namespace()))
+            self._versions.clear()
+        images = {project.image_of(name) for name, service in project.services.items() if "build" in service}
+        changed = images if rebuilt is None else {*map(project.image_of, rebuilt)}
+        for name in project.services:
+            synced = {target for replica in self._replicas(name) for target in self._present.get(replica.id, ())}
+            self._restarts[name] += bool(synced - {*overlays[name].entries})  # the image may be the same as before
+            if project.image_of(name) in changed or (rebuilt is None and "develop" in project.services[name]):
+                self._update_version(name, overlays[name])
+        self._apply(checks_all=rebuilt is None)
+
+    def sync(self, name: str, overlays: Overlays, restart: bool, hooks: Sequence[Hook]) -> None:
+        """See ``Target``."""
+        replicas, overlay = [*self._replicas(name)], overlays[name]
+        if name not in self._versions:  # the deployment has failed, and is tried again next
+            return
+        if restart:
+            return self._replace_pods(name, overlay, "")
+        if not replicas or not all(replica.id for replica in replicas):
+            return self._replace_pods(name, overlay, "a container is not running")
+        if self._update_replicas(name, overlay, replicas):
+            for replica in replicas:
+                self._run_hooks(replica, hooks)
+
+    def poll(self, overlays: Overlays) -> None:
+        """See ``Target``."""
+        if self._pods.error:
+            raise self._pods.error.with_traceback(None)
+        running = {status.containerID for pod in self._pods.all() for status in pod.status.containerStatuses}
+        self._present = {key: entries for key, entries in self._present.items() if key in running}
+        for name in self._versions:
+            new = [replica for replica in self._replicas(name) if replica.id and replica.id not in self._present]
+            if new and self._update_replicas(name, overlays[name], new):
+                for replica in new:
+                    self._run_hooks(replica, overlays[name].hooks)
+        self._reporter.poll()
+
+    def unsaved_services(self, overlays: Overlays) -> list[str]:
+        """The services whose containers have files that their images lack."""
+        return [name for name in self._snapshots if overlays[name].missing_from(self._snapshots[name])]
+
+    def _update_version(self, name: str, overlay: Overlay) -> None:
+        project = self._application.project
+        reference = project.image_of(name)
+        image = self._images.find(reference)
+        entries = {target: entry for target, entry in overlay.entries.items() if entry.stamp or entry.is_added}
+        if has_files := bool(copied(entries)):
+            tag = f"{object_name(project.name)}-{object_name(name)}:synced"
+            build_snapshot(self._context, reference, image.user if image else "", entries, tag)
+            self._images.record_build(tag)
+            reference, image = tag, self._images.find(tag)
+        is_built = has_files or "build" in project.services[name] or "develop" not in project.services[name]
+        run_id = self._run_id if has_sync_rules(project, name) else ""  # pods may have the files of an earlier run
+        token = f"{image.id if image and is_built else ''} {run_id} {self._restarts[name]}"
+        self._versions[name], self._snapshots[name] = Version(reference, token), entries
+
+    def _apply(self, checks_all: bool = False) -> None:
+        application = self._application
+        documents = deepcopy(application.documents)
+        workloads = prepare(documents, self._objects.project, application.service_of, self._versions)
+        run_blocking(self._objects.apply(documents, application.is_converted, checks_all))
+        self._workloads, self.is_deployed = workloads, True
+        self._reporter.expect(workloads, documents)
+
+    def _replace_pods(self, name: str, overlay: Overlay, reason: str) -> None:
+        report_progress(f"Restarting {name} with the current files" + (f": {reason}" if reason else ""))
+        self._restarts[name] += 1
+        if any(entry.needs_build for entry in overlay.entries.values()):
+            raise NeedsRebuild(name, "files were deleted")
+        self._update_version(name, overlay)
+        self._apply()
+
+    def _replicas(self, name: str) -> Iterator[Replica]:
+        for workload in self._workloads:
+            for slot in (slot for slot in workload.slots if slot.service == name):
+                for pod in self._pods.of_revision(workload.revision):
+                    statuses = [status for status in pod.status.containerStatuses if status.name == slot.container]
+                    is_running = statuses and statuses[0].state.HasField("running")
+                    yield Replica(pod, slot, statuses[0].containerID if is_running else "")
+
+    def _update_replicas(self, name: str, overlay: Overlay, replicas: Sequence[Replica]) -> bool:
+        """Bring running containers up to date. Returns False if their pods are replaced instead."""
+        synced = 0
+        for replica in replicas:
+            slot, is_new = replica.slot, replica.id not in self._present
+            in_image = {key: entry for key, entry in self._snapshots[name].items() if not is_below(key, slot.mounts)}
+            missing = overlay.missing_from(self._present.get(replica.id, in_image))
+            missing = {target: entry for target, entry in missing.items() if not is_below(target, slot.host_mounts)}
+            self._present[replica.id] = dict(overlay.entries)
+            can_replace = any(_fits_in_image(target, entry, slot) for target, entry in missing.items())
+            if is_new and can_replace:
+                problem = f"pod {replica.pod.metadata.name} has started without the synced files"
+            else:
+                problem = self._copy(replica, missing)
+            if problem and not can_replace:
+                report_progress(f"error: {problem}")
+            elif problem:
+                self._replace_pods(name, overlay, problem)
+                return False
+            synced += bool(missing and not problem)
+        if synced:
+            report_progress(f"Synced {name} ({synced} {'pod' if synced == 1 else 'pods'})")
+        return True
+
+    def _copy(self, replica: Replica, entries: Entries) -> str:
+        """Apply ``entries`` to a running container. Returns the problem, if there is one."""
+        steps: list[tuple[Sequence[str], bytes | None]] = [(command, None) for command in removal_commands(entries)]
+        if files := copied(entries):
+            steps.append((UNPACK, archive({target: entry.source for target, entry in files.items()})))
+        for command, stdin in steps:
+            code, output = self._pods.execute(replica.pod, replica.slot.container, command, stdin)
+            if code and command[0] != "rmdir":
+                cause = output.partition("\n")[0] or f"exit code {code}"
+                return f"{command[0]} failed in pod {replica.pod.metadata.name} ({cause})"
+        return ""
+
+    def _run_hooks(self, replica: Replica, hooks: Sequence[Hook]) -> None:
+        for hook in hooks:
+            if hook.get("user") or hook.get("privileged"):
+                warn(f"{replica.slot.service}: in a pod, sync+exec ignores user and privileged")
+            code, output = self._pods.execute(replica.pod, replica.slot.container, _command_of(hook))
+            if output:
+                report_progress(output)
+            if code:
+                report_progress(
+                    f"Warning: the command of sync+exec exited with code {code} in {replica.pod.metadata.name}"
+                )
+
+
+def _fits_in_image(target: str, entry: Entry, slot: Slot) -> bool:
+    """Whether a new image would apply an entry."""
+    return bool(entry.stamp or entry.is_in_image) and not is_below(target, slot.mounts)
+
+
+def _command_of(hook: Hook) -> list[str]:
+    """The exec API of pods has no working directory or environment, so a shell sets them."""
+    variables = {name: value for name, value in hook.get("environment", {}).items() if value is not None}
+    steps = [["export", f"{name}={value}"] for name, value in variables.items()]
+    steps += [["cd", hook["working_dir"]]] if "working_dir" in hook else []
+    command = hook.get("command") or []
+    return ["sh", "-c", " && ".join(map(shlex.join, [*steps, ["exec", *command]]))] if steps else command

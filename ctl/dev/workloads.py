@@ -1,0 +1,132 @@
+"""Prepares the pod templates of an application for the edit loop. Pure.
+
+Each template gets the images that were built, the project's label, and a revision: a hash of everything that its pods
+depend on. A new revision makes the workload's controller replace the pods, and tells new pods from old ones.
+"""
+
+import json
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Any, NamedTuple
+
+from ctl.client.compose.schema import Data
+
+PROJECT = "knarr.dev/project"
+"""The label of the objects that ``ctl dev`` has created, and of the pods that it follows."""
+REVISION = "knarr.dev/revision"
+"""An annotation of pods."""
+
+
+class Key(NamedTuple):
+    """The identity of an object."""
+
+    kind: str
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind.lower()}/{self.name}"
+
+
+class Version(NamedTuple):
+    """The image that a service runs. ``token`` changes whenever its pods must be replaced."""
+
+    image: str
+    token: str
+
+
+@dataclass(frozen=True)
+class Slot:
+    """A container of a template that runs the image of a service."""
+
+    container: str
+    service: str
+    mounts: tuple[str, ...]
+    """Where volumes hide the image's files."""
+    host_mounts: tuple[str, ...]
+    """Those of them that are paths of the host."""
+
+
+@dataclass(frozen=True)
+class Workload:
+    """An object with a pod template. ``replicas`` is 0 if it need not have a pod."""
+
+    key: Key
+    api_version: str
+    revision: str
+    replicas: int
+    slots: list[Slot] = field(default_factory=list)
+
+
+def key_of(document: Data) -> Key:
+    """The key of a document that has its final namespace."""
+    return Key(document["kind"], document["metadata"].get("namespace", ""), document["metadata"].get("name", ""))
+
+
+def template_of(document: Data) -> Data | None:
+    """The pod template of an object, which for a pod is the object itself."""
+    template: Any = document
+    if document["kind"] != "Pod":
+        for key in ("spec", *(("jobTemplate", "spec") if document["kind"] == "CronJob" else ()), "template"):
+            template = template.get(key) if isinstance(template, dict) else None
+    spec = template.get("spec") if isinstance(template, dict) else None
+    return template if isinstance(spec, dict) and spec.get("containers") else None
+
+
+def containers_of(template: Data) -> list[Data]:
+    """The init containers and containers of a template."""
+    return [*(template["spec"].get("initContainers") or ()), *template["spec"]["containers"]]
+
+
+def prepare(
+    documents: Sequence[Data],
+    project_id: str,
+    service_of: Callable[[Data], str | None],
+    versions: Mapping[str, Version],
+) -> list[Workload]:
+    """Change the templates of ``documents`` in place, and describe their workloads."""
+    settings = {key_of(document): document for document in documents if document["kind"] in ("ConfigMap", "Secret")}
+    workloads = []
+    for document in documents:
+        if not (template := template_of(document)):
+            continue
+        key, slots, tokens = key_of(document), [], []
+        for container in containers_of(template):
+            if {"name", "image"} <= container.keys() and (service := service_of(container) or "") in versions:
+                container.update(image=versions[service].image, imagePullPolicy="IfNotPresent")
+                tokens.append(versions[service].token)
+                if container in template["spec"]["containers"]:
+                    slots.append(_slot(template, container, service))
+        used = [settings.get(Key(kind, key.namespace, name)) for kind, name in _references(template["spec"])]
+        content = json.dumps([project_id, key, template, tokens, used], sort_keys=True)
+        revision = sha256(content.encode()).hexdigest()[:16]
+        add_metadata(template, "labels", PROJECT, project_id)
+        add_metadata(template, "annotations", REVISION, revision)
+        replicas = 0 if key.kind == "CronJob" else document["spec"].get("replicas")
+        workloads.append(Workload(key, document["apiVersion"], revision, 1 if replicas is None else replicas, slots))
+    return workloads
+
+
+def add_metadata(document: Data, section: str, key: str, value: str) -> None:
+    """Add a label or an annotation. The old mappings stay as they are, because a selector may be one of them."""
+    metadata = document.get("metadata") or {}
+    document["metadata"] = {**metadata, section: {**(metadata.get(section) or {}), key: value}}
+
+
+def _slot(template: Data, container: Data, service: str) -> Slot:
+    on_host = {volume.get("name") for volume in template["spec"].get("volumes") or () if "hostPath" in volume}
+    mounts = [(mount.get("name"), mount.get("mountPath", "")) for mount in container.get("volumeMounts") or ()]
+    host_mounts = tuple(path for name, path in mounts if name in on_host)
+    return Slot(container["name"], service, tuple(path for _, path in mounts), host_mounts)
+
+
+def _references(value: Any) -> Iterator[tuple[str, str]]:
+    """The kinds and names of the ConfigMaps and Secrets that a pod spec uses."""
+    for key, item in value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ():
+        if key in ("configMap", "configMapRef", "configMapKeyRef") and isinstance(item, dict):
+            yield "ConfigMap", item.get("name", "")
+        elif key in ("secret", "secretRef", "secretKeyRef") and isinstance(item, dict):
+            yield "Secret", item.get("secretName") or item.get("name", "")
+        else:
+            yield from _references(item)

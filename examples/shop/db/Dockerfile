@@ -1,0 +1,3 @@
+FROM python:host
+COPY db.py /db.py
+CMD ["python3", "-u", "/db.py"]
