@@ -355,7 +355,7 @@ class Lifecycle:
         with suppress(ProcessLookupError):
             fd = compat.pidfd_open(pid := container.pid)
             try:
-                if (await self._status(container))[1].get("pid") == pid:  # so the pid was not reused
+                if (await self._status(container))[1].pid == pid:  # so the pid was not reused
                     self.announce(container, "kill", signal=str(int(number)))
                     compat.pidfd_send_signal(fd, number)
             finally:
