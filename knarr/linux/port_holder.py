@@ -12,6 +12,7 @@ TABLES = {socket.IPPROTO_TCP: ("tcp", "0A"), socket.IPPROTO_UDP: ("udp", "07")}
 """The name of each protocol's table, and the state of a server's socket in it."""
 WILDCARDS = ("0.0.0.0", "::")
 
+STOP = "stop it"
 MOVE_CLUSTER = "move the cluster's ports with 'ctl down; ctl up --port-offset N'"
 CHANGE_SERVICE = "change the port of the Service that 'ctl get services -A' shows"
 COMPONENTS = {
@@ -39,10 +40,12 @@ class Server(NamedTuple):
 
 
 class Holder(NamedTuple):
-    """What holds a port, such as ``nginx (pid 812)``, and how to free the port."""
+    """What holds a port, such as ``nginx (pid 812)``, and how to free the port. ``module`` is what it runs with
+    ``python -m``, if anything."""
 
     name: str
-    remedy: str = "stop it"
+    remedy: str = STOP
+    module: str = ""
 
 
 def servers(protocol: int) -> Iterator[Server]:
@@ -82,8 +85,8 @@ def find_holder(protocol: int, address: str, port: int) -> Holder | None:
         program = Path(f"/proc/{pid}/comm").read_text().strip()
     except OSError:
         return Holder("another program", search)
-    name, remedy = COMPONENTS.get(module, Holder(program))
-    return Holder(f"{name} (pid {pid})", remedy)
+    name, remedy = COMPONENTS.get(module, (program, STOP))
+    return Holder(f"{name} (pid {pid})", remedy, module)
 
 
 def process_of(inodes: set[int]) -> int:

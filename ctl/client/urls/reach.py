@@ -8,7 +8,7 @@ from pathlib import Path
 from ctl.client.urls.model import Socket, Target, Url
 from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, is_loopback
 from ctl.local.host.port_forwarder.start import forwarded_ports
-from ctl.local.host.ports import have_same_listener, is_shadowed
+from ctl.local.host.ports import find_node_port_rival, have_same_listener, is_shadowed
 from knarr.linux.addresses import source_address
 
 CONNECT_S = 1.0
@@ -45,8 +45,7 @@ class Shell:
         for index, inside in enumerate(target.sockets):
             try:
                 places = self._translate(inside)
-                if inside.port != target.node_port:
-                    self._check_owner(inside)
+                self._check_owner(inside, inside.port == target.node_port)
                 self._check(places[0])
             except Unreachable as err:
                 failures.append(err)
@@ -73,10 +72,12 @@ class Shell:
             raise Unreachable(f"the port forwarder cannot listen on {ports[0]['machine']}: {ports[0]['problem']}")
         return sorted(places, key=lambda place: place.host == LOCALHOST)  # load balancers compete for localhost
 
-    def _check_owner(self, inside: Socket) -> None:
+    def _check_owner(self, inside: Socket, is_node_port: bool) -> None:
         """A program such as nginx, on all addresses, gets the connections that the proxy does not redirect."""
         is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
-        if is_proxied and is_shadowed(*inside):
+        if is_proxied and is_node_port and (rival := find_node_port_rival(inside.port)):
+            raise Unreachable(f"{rival} listens on the node port {inside.port}", is_refused=True)
+        if is_proxied and not is_node_port and is_shadowed(*inside):
             raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)
 
     def _find_by_name(self, target: Target, inside: Socket, places: list[Socket]) -> Socket | None:

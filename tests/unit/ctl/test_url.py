@@ -141,6 +141,7 @@ def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.M
     monkeypatch.setattr(reach, "_connect", lambda address: None)
     listeners, redirects = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)], {}
     monkeypatch.setattr("ctl.local.host.ports.servers", lambda protocol: listeners)
+    monkeypatch.setattr(reach, "find_node_port_rival", lambda port: "")
     monkeypatch.setattr("ctl.local.host.ports._redirected_ports", lambda: redirects)
     target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
     assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"
@@ -149,6 +150,12 @@ def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.M
     listeners[0] = Server("127.98.0.1", 80, 1)
     redirects.clear()
     assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
+
+
+def test_a_program_on_a_node_port_is_not_mistaken_for_the_proxy() -> None:
+    with socket.create_server(("", 0)) as program, pytest.raises(Unreachable, match=r"\(pid \d+\) listens on the node"):
+        port = program.getsockname()[1]
+        Shell(is_member=True).reach(Target("http", (Socket("127.0.0.1", port),), node_port=port))
 
 
 def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
