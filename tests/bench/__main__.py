@@ -2,72 +2,54 @@
 
 import argparse
 import compileall
+import importlib
 import os
 import signal
 import sys
+import time
+import traceback
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``bench``
 
-from bench import (
-    section_controlplane,
-    section_ctl,
-    section_docker,
-    section_failover,
-    section_images,
-    section_ingress,
-    section_join,
-    section_machines,
-    section_memory,
-    section_pods,
-    section_proxy,
-    section_push,
-    section_scale,
-    section_store,
-)
-from bench.report import Section, Skip, machine, markdown, table
+from bench import page
+from bench.report import Section, Skip, machine, table
 
-SECTIONS = {
-    section.NAME: section.run
-    for section in (
-        section_proxy,
-        section_ingress,
-        section_store,
-        section_failover,
-        section_pods,
-        section_docker,
-        section_scale,
-        section_images,
-        section_push,
-        section_memory,
-        section_controlplane,
-        section_ctl,
-        section_machines,
-        section_join,
-    )
-}
+ROOT = Path(__file__).resolve().parents[2]
+FIRST = ("startup", "kubernetes", "large", "memory", "ctl", "store", "failover", "pods", "scale", "docker", "images")
+SECTIONS = [*dict.fromkeys((*FIRST, *sorted(path.stem[8:] for path in Path(__file__).parent.glob("section_*.py"))))]
+"""Each is a module ``section_NAME`` with a function ``run(rounds, seconds)``."""
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
+SECTION_TIMEOUT_S = 300
+"""For each round."""
 
 
 def main() -> None:
-    """Run the chosen sections and print the table."""
+    """Run the chosen sections and print their tables. Exits with 1 if a section could not be measured."""
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description=__doc__)
     parser.add_argument("sections", nargs="*", metavar="SECTION", help=f"of {', '.join(SECTIONS)} (all)")
-    parser.add_argument("--rounds", type=int, default=3, help="times that ours and the peer alternate (%(default)s)")
-    parser.add_argument("--seconds", type=float, default=3, help="length of one load (%(default)s)")
-    parser.add_argument("--markdown", metavar="FILE", type=Path, help="also write the tables as Markdown")
+    parser.add_argument("--rounds", type=int, default=2, help="how often knarr and the peer alternate (%(default)s)")
+    parser.add_argument("--seconds", type=float, default=1, help="length of one load (%(default)s)")
+    parser.add_argument("--write", action="store_true", help="update docs/benchmarks.md and the README's figures")
     options = parser.parse_args()
-    if unknown := set(options.sections) - SECTIONS.keys():
+    if unknown := set(options.sections) - set(SECTIONS):
         parser.error(f"no section named {', '.join(sorted(unknown))}; there are {', '.join(SECTIONS)}")
+    if options.rounds < 1 or options.seconds <= 0:
+        parser.error("--rounds and --seconds must be positive")
     signal.signal(signal.SIGTERM, _unwind)
-    facts = machine()
-    print(facts)
+    signal.signal(signal.SIGALRM, _time_out)
+    print(f"{machine()} The load average is {os.getloadavg()[0]:.1f}.")
     compile_sources()
-    sections = [measure(name, options.rounds, options.seconds) for name in options.sections or SECTIONS]
-    print(table(sections))
-    if options.markdown is not None:
-        flags = f"--rounds {options.rounds} --seconds {options.seconds:g}"
-        options.markdown.write_text(markdown(facts, flags, sections))
+    missing = []
+    for name in options.sections or SECTIONS:
+        start = time.monotonic()
+        section = measure(name, options.rounds, options.seconds)
+        print(f"{table(section)}\n  took {time.monotonic() - start:.0f} s", flush=True)
+        missing += [name] if section.skipped else []
+        if options.write:
+            write(section, f"--rounds {options.rounds} --seconds {options.seconds:g}")
+    if missing:
+        sys.exit(f"not measured: {' '.join(missing)}")
 
 
 def _unwind(number: int, frame: object) -> None:
@@ -75,21 +57,39 @@ def _unwind(number: int, frame: object) -> None:
     sys.exit(128 + number)
 
 
+def _time_out(number: int, frame: object) -> None:
+    raise Skip("the section timed out")
+
+
 def compile_sources() -> None:
     """Write bytecode next to the sources, as an installation does, even if the environment disables that. The goal is
     to measure the program, not its compilation at every start (which also increases memory usage)."""
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     for package in PACKAGES:
-        compileall.compile_dir(package, quiet=2)
+        compileall.compile_dir(ROOT / package, quiet=2)
 
 
 def measure(name: str, rounds: int, seconds: float) -> Section:
-    """Run one section, or record why it was skipped."""
-    print(f"measuring: {name} …", file=sys.stderr, flush=True)
+    """Run one section, or record why it could not be measured."""
+    print(f"\nmeasuring: {name} …", flush=True)
+    os.sync()  # otherwise this section's syncs would wait for the previous section's files
+    signal.alarm(SECTION_TIMEOUT_S * rounds)
     try:
-        return SECTIONS[name](rounds, seconds)
-    except Skip as err:
-        return Section(name, name.capitalize(), skipped=str(err))
+        section: Section = importlib.import_module(f"bench.section_{name}").run(rounds, seconds)
+        return section
+    except Exception as err:
+        if not isinstance(err, Skip):
+            traceback.print_exc()
+        return Section(name, name.capitalize(), skipped=" ".join(str(err).split()) or repr(err))
+    finally:
+        signal.alarm(0)
+
+
+def write(section: Section, flags: str) -> None:
+    """Put a section into docs/benchmarks.md, and update the README's table from that page."""
+    figures, readme = ROOT / "docs/benchmarks.md", ROOT / "README.md"
+    figures.write_text(page.with_section(figures.read_text(), section, flags, machine(), SECTIONS))
+    readme.write_text(page.with_headlines(readme.read_text(), figures.read_text()))
 
 
 if __name__ == "__main__":

@@ -10,6 +10,7 @@ from pathlib import Path
 from bench.processes import PYTHON, folder, need_root
 from bench.report import Skip
 
+CTL = str(Path(PYTHON).with_name("ctl"))
 PORT_OFFSET = 21_000
 """Avoids conflicts with a cluster that is running on the default ports."""
 
@@ -20,9 +21,14 @@ class Cluster:
 
     state: Path
 
+    @property
+    def url(self) -> str:
+        """The address of its HTTP API."""
+        return str(json.loads((self.state / "kubeconfig").read_text())["clusters"][0]["cluster"]["server"])
+
     def command(self, *arguments: str) -> list[str]:
         """Return the command line that runs ``ctl`` against this cluster."""
-        return [PYTHON, "-m", "ctl", "--state-dir", str(self.state), "--config", str(self.state / "config"), *arguments]
+        return [CTL, "--state-dir", str(self.state), "--config", str(self.state / "config"), *arguments]
 
     def ctl(self, *arguments: str, text: str | None = None) -> str:
         """Run ``ctl`` and return its output. Raises Skip if it fails."""
@@ -43,7 +49,7 @@ def cluster(*flags: str) -> Iterator[Cluster]:
             instance.ctl("up", "--port-offset", str(PORT_OFFSET), "--node-name", "bench", "--no-kubeconfig", *flags)
             yield instance
         finally:
-            subprocess.run(instance.command("down"), capture_output=True)
+            subprocess.run(instance.command("down", "--purge"), capture_output=True)
 
 
 def pods_manifest(count: int) -> str:

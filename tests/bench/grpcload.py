@@ -79,7 +79,7 @@ class Connection:
         self._result = result
         self._stream = 1
         self._sent_at: dict[int, float] = {}
-        self._answered: set[int] = set()  # streams whose response message has arrived
+        self._responded: set[int] = set()  # streams whose response message has arrived
         self._window = WINDOW_DEFAULT
         self._received = 0
         self._inbox = b""
@@ -124,7 +124,7 @@ class Connection:
             kind, flags = inbox[at + 3], inbox[at + 4]
             stream = int.from_bytes(inbox[at + 5 : at + 9], "big")
             if kind == DATA:
-                self._answered.add(stream)
+                self._responded.add(stream)
                 self._received += size
             elif kind != HEADERS:
                 self._control(kind, flags, inbox[at + 9 : at + 9 + size])
@@ -141,9 +141,9 @@ class Connection:
             self._send(free)
 
     def _finish(self, stream: int) -> None:
-        if stream not in self._answered:  # trailers only: an error status
-            raise CallFailed("the server answered with an error")
-        self._answered.discard(stream)
+        if stream not in self._responded:  # trailers only: an error status
+            raise CallFailed("the server responded with an error")
+        self._responded.discard(stream)
         self._result.calls += 1
         self._result.latencies.append(time.perf_counter() - self._sent_at.pop(stream))
 
@@ -157,7 +157,7 @@ class Connection:
             # update streams also update the connection, so the error never exceeds the data in flight.
             self._window += int.from_bytes(payload, "big")
         elif kind in (GOAWAY, RST_STREAM):
-            raise CallFailed(f"the server gave up: {payload[8:].decode(errors='replace') or payload.hex()}")
+            raise CallFailed(f"the server aborted the call: {payload[8:].decode(errors='replace') or payload.hex()}")
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
@@ -189,7 +189,7 @@ def text(value: str) -> bytes:
 # -- one call at a time ------------------------------------------------------------------------------------------
 
 SETTINGS_HEADER_TABLE_SIZE = 1
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 class Caller:
@@ -197,11 +197,11 @@ class Caller:
 
     def __init__(self, path: str) -> None:
         self._sock = socket.socket(socket.AF_UNIX)
-        self._sock.settimeout(PATIENCE_S)
+        self._sock.settimeout(TIMEOUT_S)
         self._sock.connect(path)
         self._stream = 1
         self._headers: dict[str, bytes] = {}
-        self._answer = self._inbox = b""
+        self._response = self._inbox = b""
         # Without a dynamic table, header blocks are independent of each other, so they can be skipped.
         settings = struct.pack(">HIHI", SETTINGS_HEADER_TABLE_SIZE, 0, SETTINGS_INITIAL_WINDOW_SIZE, WINDOW_MAX)
         grant = struct.pack(">I", WINDOW_MAX - WINDOW_DEFAULT)
@@ -224,7 +224,7 @@ class Caller:
         stream, self._stream = self._stream, self._stream + 2
         block = self._headers.get(method) or self._headers.setdefault(method, headers(method, "localhost"))
         body = b"\0" + struct.pack(">I", len(message)) + message
-        self._answer = b""
+        self._response = b""
         self._sock.sendall(frame(HEADERS, END_HEADERS, stream, block) + frame(DATA, END_STREAM, stream, body))
 
     def receive(self) -> bytes | None:
@@ -236,18 +236,18 @@ class Caller:
         while len(inbox) >= 9 and len(inbox) >= (end := 9 + int.from_bytes(inbox[:3], "big")):
             kind, flags, payload, inbox = inbox[3], inbox[4], inbox[9:end], inbox[end:]
             if kind == DATA:
-                self._answer += payload
+                self._response += payload
             elif kind == SETTINGS and not flags & ACK:
                 self._sock.sendall(frame(SETTINGS, ACK, 0, b""))
             elif kind == PING and not flags & ACK:
                 self._sock.sendall(frame(PING, ACK, 0, payload))
             elif kind in (GOAWAY, RST_STREAM):
-                raise CallFailed("the server gave up")
-            elif kind == HEADERS and flags & END_STREAM and not self._answer:
+                raise CallFailed("the server aborted the call")
+            elif kind == HEADERS and flags & END_STREAM and not self._response:
                 raise CallFailed(dict(hpack.Decoder().decode(payload)).get("grpc-message", "without a message"))
             ended = ended or (kind in (DATA, HEADERS) and bool(flags & END_STREAM))
         self._inbox = inbox
-        return self._answer[5:] if ended else None
+        return self._response[5:] if ended else None
 
     def close(self) -> None:
         """Close the connection."""
@@ -269,8 +269,8 @@ def fan_out(
     """
     result = Result()
     shares = [min(WATCHERS_PER_CONNECTION, watchers - at) for at in range(0, watchers, WATCHERS_PER_CONNECTION)]
-    connections = [_Watching(address, watch, share) for share in shares]
-    putting = _Watching(address, b"", 0)
+    connections = [_WatchConnection(address, watch, share) for share in shares]
+    putting = _WatchConnection(address, b"", 0)
     epoll = select.epoll()
     by_fd = {connection.sock.fileno(): connection for connection in (*connections, putting)}
     for fd in by_fd:
@@ -281,7 +281,7 @@ def fan_out(
         while missing > 0:
             for fd, _ in epoll.poll(30) or [(-1, 0)]:
                 if fd == -1:
-                    raise CallFailed("an event did not come within 30 s")
+                    raise CallFailed("an event did not arrive within 30 s")
                 count = by_fd[fd].receive()
                 missing -= count if by_fd[fd] is not putting else 0
 
@@ -302,7 +302,7 @@ def fan_out(
     return result
 
 
-class _Watching:
+class _WatchConnection:
     """A connection with one Watch stream per watcher."""
 
     def __init__(self, address: tuple[str, int], watch: bytes, watchers: int) -> None:
@@ -345,7 +345,7 @@ class _Watching:
             elif kind == PING and not flags & ACK:
                 self.sock.sendall(frame(PING, ACK, 0, inbox[at + 9 : at + 9 + size]))
             elif kind in (GOAWAY, RST_STREAM):
-                raise CallFailed("the server gave up")
+                raise CallFailed("the server aborted the call")
             at += 9 + size
         self._inbox = inbox[at:]
         return messages

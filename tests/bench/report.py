@@ -3,6 +3,7 @@
 import os
 import platform
 import statistics
+import sysconfig
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -36,7 +37,7 @@ class Section:
     title: str
     rows: list[Row] = field(default_factory=list)
     skipped: str = ""
-    facts: str = ""  # the setup of the run, in a sentence or two
+    facts: str = ""  # the method, with the settings of both sides
 
 
 class Skip(Exception):
@@ -46,52 +47,17 @@ class Skip(Exception):
 HEADINGS = ("measure", "knarr", "peer", "", "ratio", "note")
 
 
-def table(sections: Sequence[Section]) -> str:
-    """Format the sections for a terminal."""
-    lines = []
-    for section in sections:
-        lines += ["", f"{section.title}", f"  {section.facts}" if section.facts else ""]
-        if section.skipped:
-            lines.append(f"  skipped: {section.skipped}")
-            continue
-        cells = [HEADINGS, *(_cells(row) for row in section.rows)]
-        widths = [max(len(line[column]) for line in cells) for column in range(len(HEADINGS))]
-        lines += [
-            "  " + "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)) for line in cells
-        ]
-    return "\n".join(line.rstrip() for line in lines if line is not None)
+def table(section: Section) -> str:
+    """Format a section for a terminal."""
+    if section.skipped:
+        return f"  not measured: {section.skipped}"
+    lines = [HEADINGS, *map(cells, section.rows)]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return "\n".join("  " + "  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
 
 
-def markdown(machine_then: str, flags: str, sections: Sequence[Section]) -> str:
-    """Format the sections for docs/benchmarks.md, each with its host (``machine`` before the run) and command."""
-    lines = []
-    for section in sections:
-        lines += [f"## {section.title}", "", f"`python -m tests.bench {section.name} {flags}`: {machine_then}", ""]
-        if section.facts:
-            lines += [section.facts, ""]
-        if section.skipped:
-            lines += [f"Skipped: {section.skipped}.", ""]
-            continue
-        lines += [*_markdown_table(section.rows), ""]
-    return "\n".join(lines)
-
-
-def _markdown_table(rows: Sequence[Row]) -> list[str]:
-    """The lines of a table without empty columns. A peer that all rows share is named in the heading only."""
-    cells = [_cells(row) for row in rows]
-    headings = list(HEADINGS)
-    if len(peers := {row.peer_name for row in rows}) == 1:
-        headings[2] = peers.pop()
-        cells = [(*row[:3], "", *row[4:]) for row in cells]
-    used = [column for column in range(len(headings)) if any(row[column] not in ("", "-") for row in cells)]
-    rules = ["---" if headings[column] in ("measure", "", "note") else "---:" for column in used]
-    return [
-        "| " + " | ".join(line) + " |"
-        for line in ([headings[c] for c in used], rules, *([row[c] for c in used] for row in cells))
-    ]
-
-
-def _cells(row: Row) -> tuple[str, ...]:
+def cells(row: Row) -> tuple[str, ...]:
+    """The text of a row in each column of HEADINGS."""
     ratio = "" if row.ratio is None else f"{row.ratio:.2f}"
     return (f"{row.measure}, {row.unit}", number(row.ours), number(row.peer), row.peer_name, ratio, row.note)
 
@@ -112,9 +78,11 @@ def machine() -> str:
         platform.machine(),
     )
     memory = next(int(line.split()[1]) for line in Path("/proc/meminfo").read_text().splitlines() if "MemTotal" in line)
+    is_optimized = "--enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
+    optimized = "" if is_optimized else " without profile-guided optimization"
     return (
         f"{os.cpu_count()} cores ({model}), {memory / 2**20:.0f} GiB, Linux {platform.release()}, "
-        f"Python {platform.python_version()}, load average before the run {os.getloadavg()[0]:.1f}."
+        f"Python {platform.python_version()}{optimized}."
     )
 
 

@@ -1,6 +1,5 @@
 """``ctl`` against ``kubectl`` on the same cluster: the commands that people type all day."""
 
-import resource
 import shutil
 import subprocess
 import sys
@@ -8,7 +7,8 @@ import time
 from pathlib import Path
 
 from bench.cluster import Cluster, cluster, pods_manifest
-from bench.report import Row, Section, Skip, median, quantile
+from bench.processes import children_cpu_s, version
+from bench.report import Row, Section, Skip, median
 
 NAME = "ctl"
 PODS = 100
@@ -27,9 +27,10 @@ def run(rounds: int, seconds: float) -> Section:
         NAME,
         "Command line",
         facts=(
-            f"`get pods` with {PODS} pods, from start to exit, taking turns on one cluster of `ctl up`: ctl uses "
-            "gRPC, kubectl HTTP, with its discovery cache filled. `--help` does not contact a cluster. CPU is "
-            "processor time, which depends less on what else runs. The other commands are about one of the pods."
+            f"`get pods` with {PODS} pods, from start to exit, alternating on one cluster of `ctl up`: ctl uses "
+            "gRPC, kubectl HTTP, with its discovery cache filled. `--help` does not contact a cluster. CPU is the "
+            "client's CPU time; for `get`, `describe` and `apply`, ctl leaves part of the work to the server. "
+            "The other commands are about one of the pods."
         ),
     )
     kubectl = _kubectl()
@@ -52,13 +53,13 @@ def run(rounds: int, seconds: float) -> Section:
         ours, our_cpu = zip(*times[f"ctl {what}"], strict=True)
         theirs, their_cpu = zip(*times.get(f"kubectl {what}", []), strict=True) if kubectl else ((), ())
         section.rows.append(_row(f"{label}, p50", median(ours), median(theirs) if theirs else None))
-        section.rows.append(_row(f"{label}, p99", quantile(ours, 0.99), quantile(theirs, 0.99) if theirs else None))
         section.rows.append(_row(f"{label}, CPU, p50", median(our_cpu), median(their_cpu) if theirs else None))
     return section
 
 
 def _row(label: str, ours: float, theirs: float | None) -> Row:
-    return Row(label, "ms", ours, theirs, "kubectl", False, "" if theirs else "no kubectl")
+    peer = f"kubectl {version(kubectl, 'version', '--client')}" if (kubectl := _kubectl()) else "no kubectl"
+    return Row(label, "ms", ours, theirs, peer, False)
 
 
 def _kubectl() -> str | None:
@@ -83,16 +84,10 @@ def _commands(running: Cluster, kubectl: str | None) -> dict[str, list[str]]:
 
 def _once(command: list[str]) -> tuple[float, float]:
     """Run a command, and return its wall-clock time and CPU time in ms."""
-    start, before = time.perf_counter(), _cpu_s()
+    start, before = time.perf_counter(), children_cpu_s()
     result = subprocess.run(command, capture_output=True, text=True)
-    times = (time.perf_counter() - start) * 1e3, (_cpu_s() - before) * 1e3
+    times = (time.perf_counter() - start) * 1e3, (children_cpu_s() - before) * 1e3
     count = result.stdout.count("bench-")
     if result.returncode or (command[-1] == "pods" and count != PODS):
-        raise Skip(f"{Path(command[0]).name} get pods gave {count} of {PODS} pods: {result.stderr.strip()}")
+        raise Skip(f"{Path(command[0]).name} get pods returned {count} of {PODS} pods: {result.stderr.strip()}")
     return times
-
-
-def _cpu_s() -> float:
-    """Return the CPU time of all child processes that have exited."""
-    used = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return used.ru_utime + used.ru_stime

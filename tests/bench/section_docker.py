@@ -9,9 +9,20 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.processes import PYTHON, folder, naming, need, need_root, network_namespace, process, wait_until
+from bench.processes import (
+    PYTHON,
+    folder,
+    naming,
+    need,
+    need_root,
+    network_namespace,
+    process,
+    pss_mib,
+    version,
+    wait_until,
+)
 from bench.report import Row, Section, Skip, median
-from bench.section_pods import REST_S, pss_or_none
+from bench.section_pods import REST_S
 
 NAME = "docker"
 HELD, STEPS = 10, 5
@@ -49,11 +60,11 @@ def run(rounds: int, seconds: float) -> Section:
     for plugin in ("compose", "buildx"):
         if subprocess.run(["docker", plugin, "version"], capture_output=True).returncode:
             raise Skip(f"docker has no plugin {plugin}")
-    version = subprocess.run(["dockerd", "--version"], capture_output=True, text=True).stdout.split(",")[0]
     facts = (
-        f"One `docker` binary against both, in turns, so each time includes the client's own. The peer is {version} "
-        f"with overlay2. Each of the five services has a published port and a volume. The build has a COPY and {STEPS} "
-        f"RUN steps. Memory is measured with {HELD} running containers, before any build."
+        f"One `docker` {version('docker', '--version')} alternates between both, so each time includes the client's "
+        f"own. dockerd has its default settings, on containerd {version('containerd', '--version')}. Each of the five "
+        f"services has a published port and a volume. The build has a COPY and {STEPS} RUN steps. Memory is measured "
+        f"with {HELD} running containers, before any build."
     )
     with folder() as path, ExitStack() as stack:
         project = path / "project"
@@ -70,21 +81,25 @@ def run(rounds: int, seconds: float) -> Section:
         return Section(NAME, "Docker's API", [*_times(daemons, project, rounds), *memory], facts=facts)
 
 
+def _peer() -> str:
+    return f"dockerd {version('dockerd', '--version')}"
+
+
 def _start_ours(stack: ExitStack, base: Path) -> Daemon:
     command = [*stack.enter_context(network_namespace()), PYTHON, "-m", "cri_runtime", f"--root={base}/root"]
     command += [f"--state={base}/state", f"--listen=unix://{base}/cri.sock", f"--engine-dir={base}"]
     stack.callback(subprocess.run, [*command, "--teardown"], capture_output=True)
-    return _started(stack, command, Daemon(base, "cri_runtime.engine"))
+    return _start(stack, command, Daemon(base, "cri_runtime.engine"))
 
 
 def _start_dockerd(stack: ExitStack, base: Path) -> Daemon:
     command = [*stack.enter_context(network_namespace()), str(shutil.which("dockerd")), f"-Hunix://{base}/docker.sock"]
     command += [f"--data-root={base}/data", f"--exec-root={base}/exec", f"--pidfile={base}/pid"]
     stack.callback(subprocess.run, ["umount", f"{base}/exec/netns/default"], capture_output=True)
-    return _started(stack, command, Daemon(base, "dockerd -H"))
+    return _start(stack, command, Daemon(base, "dockerd -H"))
 
 
-def _started(stack: ExitStack, command: list[str], daemon: Daemon) -> Daemon:
+def _start(stack: ExitStack, command: list[str], daemon: Daemon) -> Daemon:
     daemon.base.mkdir()
     child = stack.enter_context(process(command, daemon.base / "log"))
     wait_until((daemon.base / "docker.sock").exists, daemon.word, child, daemon.base / "log")
@@ -99,12 +114,12 @@ def _memory(daemons: tuple[Daemon, Daemon]) -> list[Row]:
             daemon.run("docker", "run", "-d", "--name", f"held{number}", "base", "sleep", "3600")
     time.sleep(2)
     for daemon in daemons:
-        sizes = {pid: (line, pss_or_none(pid)) for pid, line in naming(daemon.base).items()}
+        sizes = {pid: (line, pss_mib(pid)) for pid, line in naming(daemon.base).items()}
         alone.append(sum(size for line, size in sizes.values() if daemon.word in line))
         together.append(sum(size for _, size in sizes.values()))
     return [
-        Row("the API's process, PSS", "MiB", *alone, "dockerd", False),
-        Row("that, the runtime below it, shims and containers, PSS", "MiB", *together, "dockerd", False),
+        Row("the API's process, PSS", "MiB", *alone, _peer(), False),
+        Row("all processes, including runtime and containers, PSS", "MiB", *together, _peer(), False),
     ]
 
 
@@ -130,4 +145,4 @@ def _times(daemons: tuple[Daemon, Daemon], project: Path, rounds: int) -> list[R
                 measure(
                     f"docker build, {builder}, {cache} cache", "build", "-t", "built", ".", DOCKER_BUILDKIT=is_buildkit
                 )
-    return [Row(what, "ms", median(ours), median(theirs), "dockerd", False) for what, (ours, theirs) in samples.items()]
+    return [Row(what, "ms", median(ours), median(theirs), _peer(), False) for what, (ours, theirs) in samples.items()]

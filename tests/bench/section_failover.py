@@ -1,66 +1,73 @@
-"""How long writes stall when the leader is killed: three members, default timings, repeated kills."""
+"""How long writes stall when the leader is killed or frozen: three members, and equal timeouts."""
 
 import asyncio
 import itertools
-import tempfile
 import time
-from pathlib import Path
+from dataclasses import replace
 
 import grpc
-from bench.processes import need, need_root
-from bench.report import Row, Section, Skip, quantile
-from chaos.cluster import KINDS, Cluster
+from bench.processes import folder, need, need_root, version
+from bench.report import Row, Section, Skip, median
+from chaos.cluster import KINDS, Cluster, Member
 from chaos.disk import is_available
+from waiting import until_async
 
 from protos.etcd import rpc_pb2
 
 NAME = "failover"
-KILLS = 20
+TIMEOUTS = ("--heartbeat-interval", "100", "--election-timeout", "1000")
+FAULTS = {"killed": Member.kill, "frozen": Member.stop}
 PROBE_EVERY_S = 0.02
 GIVE_UP_S = 30.0
 
 
 def run(rounds: int, seconds: float) -> Section:
-    """Measure. ``rounds`` and ``seconds`` are ignored, since each outage determines its own length. Raises Skip."""
-    del rounds, seconds
+    """Measure. ``seconds`` is ignored, since each outage determines its own length. Raises Skip."""
     need("etcd", "ip", "nft")
     need_root()
     if missing := is_available():
         raise Skip(f"missing: {missing}")
-    gaps = {kind: asyncio.run(_gaps(kind)) for kind in ("knarr", "etcd")}
+    count, peer = 2 * rounds + 1, f"etcd {version('etcd', '--version')}"
+    gaps = [asyncio.run(_gaps(kind, count)) for kind in ("knarr", "etcd")]
     facts = (
-        f"Three members each, default timings, each in a network namespace with its own disk. {KILLS} times: SIGKILL "
-        "of the leader, then a new put every 20 ms at the members that are left, until one is acknowledged."
+        f"Three members, each in a network namespace with its own disk. Both have `{' '.join(TIMEOUTS)}`, their "
+        f"default. The leader gets SIGKILL or SIGSTOP, {count} times each. Then the other members get a new put every "
+        "20 ms, until one is acknowledged. A killed leader's connections close, so knarr's followers start an election "
+        "early. A frozen leader is like a host that has lost power: both stores must wait for the timeout."
     )
     rows = [
-        Row(
-            f"leader killed to next put, {name}", "s", *(quantile(gaps[k], q) for k in ("knarr", "etcd")), "etcd", False
-        )
-        for name, q in (("p50", 0.5), ("p95", 0.95))
+        Row(f"leader {fault}, {name}", "s", *(figure(side[fault]) for side in gaps), peer, False)
+        for fault in FAULTS
+        for name, figure in (("p50", median), ("maximum", max))
     ]
     return Section(NAME, "Failover", facts=facts, rows=rows)
 
 
-async def _gaps(kind: str) -> list[float]:
-    """Return the length of each outage in seconds. Raises Skip if the cluster does not start or does not recover."""
+async def _gaps(name: str, count: int) -> dict[str, list[float]]:
+    """Return the length of each outage in seconds, by fault. Raises Skip if the cluster does not start or recover."""
+    kind = replace(KINDS[name], program=(*KINDS[name].program, *TIMEOUTS))
     try:
-        with tempfile.TemporaryDirectory(prefix="knarr-bench-") as path:
-            async with Cluster(KINDS[kind], 3, Path(path)) as cluster:
+        with folder() as path:
+            async with Cluster(kind, 3, path) as cluster:
                 await cluster.wait_ready()
-                return [await _kill_leader(cluster) for _ in range(KILLS)]
+                return {fault: [await _outage(cluster, fault) for _ in range(count)] for fault in FAULTS}
     except TimeoutError as error:
-        raise Skip(f"three members of {kind}: {error}") from error
+        raise Skip(f"three members of {name}: {error}") from error
 
 
-async def _kill_leader(cluster: Cluster) -> float:
-    async with asyncio.timeout(GIVE_UP_S):
-        leader = None
-        while leader is None:
-            leader = await cluster.leader()
-    await asyncio.to_thread(cluster.members[leader].kill)
-    killed = time.monotonic()
-    gap = await _first_put(cluster, [n for n in range(3) if n != leader]) - killed
-    cluster.members[leader].start()
+async def _outage(cluster: Cluster, fault: str) -> float:
+    async def find_leader() -> Member | None:
+        number = await cluster.leader()
+        return None if number is None else cluster.members[number]
+
+    leader = await until_async(find_leader, "a leader")
+    start = time.monotonic()
+    FAULTS[fault](leader)
+    gap = await _first_put(cluster, [number for number in range(3) if number != leader.number]) - start
+    if leader.is_running:
+        leader.cont()
+    else:
+        leader.start()
     await cluster.wait_ready()
     return gap
 

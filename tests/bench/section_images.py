@@ -1,7 +1,7 @@
 """Images: pull and unpack, push with nothing new, and builds, against containerd, skopeo with umoci, and buildah."""
 
 import contextlib
-import json
+import shlex
 import shutil
 import subprocess
 import threading
@@ -14,9 +14,8 @@ from typing import Any
 
 import grpc
 from bench.layers import write_base, write_large
-from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, wait_until
+from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, pss_mib, version, wait_until
 from bench.report import Row, Section, Skip, median
-from bench.section_memory import pss_mib
 
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc as rpc
@@ -92,7 +91,7 @@ def run(rounds: int, seconds: float) -> Section:
                   f"docker://{REGISTRY}/bench/{name}:latest"])  # fmt: skip
         context = _context(path / "context")
         parties = [_ours(stack, path, inside, context), _containerd(stack, path, inside), _tools(path, inside, context)]
-        for _ in range(rounds):
+        for _ in range((rounds + 1) // 2):
             for party in parties:
                 _round(samples, party)
     facts = (
@@ -100,7 +99,9 @@ def run(rounds: int, seconds: float) -> Section:
         f"{entries:,} files and directories, from {registry} on loopback. knarr and containerd get the same CRI call, "
         "which returns when the image is unpacked; skopeo copies to an OCI layout, which umoci unpacks. The files are "
         "in the page cache. The build has ten steps after FROM, two of them RUN; buildah runs with `--layers`, overlay "
-        "and chroot isolation. The time of a command is that from its start to its end."
+        "and chroot isolation. Commands are timed from start to exit. knarr syncs what it stores before it responds "
+        "([durability](reference/durability.md#the-price)); the peers have their default settings. This section runs "
+        "half as many rounds."
     )
     return Section(NAME, "Images", facts=facts, rows=_rows(samples))
 
@@ -222,6 +223,7 @@ def _tools(path: Path, inside: list[str], context: Path) -> Party:
 def _buildah(path: Path, inside: list[str], context: Path) -> Callable[[bool], None]:
     storage = ["--root", f"{path}/buildah/root", "--runroot", f"{path}/buildah/run", "--storage-driver", "overlay"]
     command = [*inside, "buildah", *storage, "bud", "-q", "--isolation", "chroot", "--tls-verify=false", "-t", BUILT]
+    command += ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"]  # its defaults exceed some hosts' limits
 
     def build(cached: bool) -> None:
         _run([*command, *(["--layers"] if cached else ["--layers", "--no-cache"]), str(context)])
@@ -289,7 +291,7 @@ def _context(path: Path) -> Path:
 def _run(command: list[str]) -> None:
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     if result.returncode != 0:
-        raise Skip(f"{json.dumps(command)} failed: {result.stderr.strip()[-300:]}")
+        raise Skip(f"{shlex.join(command)} failed: {result.stderr.strip()[-300:]}")
 
 
 def _rows(samples: Samples) -> list[Row]:
@@ -302,13 +304,9 @@ def _rows(samples: Samples) -> list[Row]:
         ("memory", "growth of the daemon during the pull, PSS"),
     ):
         for peer in [name for kind, name in samples if kind == what and name != "knarr"]:
-            name = (
-                "buildah"
-                if what in ("cold", "cached")
-                else "skopeo"
-                if (what, peer[:6]) == ("push", "skopeo")
-                else peer
-            )
+            program = "buildah" if what in ("cold", "cached") else peer.removesuffix("+umoci")
+            name = f"{program} {version(program, '--version')}"
+            name += " and umoci" if (what, program) == ("pull", "skopeo") else ""
             unit = "MiB" if what == "memory" else "s"
             rows.append(Row(noun, unit, median(samples[what, "knarr"]), median(samples[what, peer]), name, False))
     return rows

@@ -3,9 +3,8 @@
 import json
 from pathlib import Path
 
-from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, wait_until
+from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, pss_mib, version, wait_until
 from bench.report import Row, Section, median
-from bench.section_memory import pss_mib
 from bench.section_proxy import NGINX, wrk
 
 NAME = "ingress"
@@ -75,7 +74,7 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
     (path / "haproxy.cfg").write_text(HAPROXY)
     path.chmod(0o755)  # nginx's worker drops root
     log = path / "log"
-    rows = []
+    rows, peer = [], f"haproxy {version('haproxy', '-v')}"
     with (
         process([*inside, "nginx", "-c", f"{path}/nginx.conf", "-p", str(path)], log) as nginx,
         process([*inside, "haproxy", "-db", "-f", f"{path}/haproxy.cfg"], log) as haproxy,
@@ -93,11 +92,11 @@ def _measure(path: Path, inside: list[str], rounds: int, seconds: float) -> list
                 for figure in ("requests", "p99")
             )
             note = f"no proxy: {rate['direct']:,.0f}"
-            rows.append(Row(measure, "per s", rate["ours"], rate["peer"], "haproxy", note=note))
+            rows.append(Row(measure, "per s", rate["ours"], rate["peer"], peer, note=note))
             note = f"no proxy: {p99['direct']:.3g}"
-            rows.append(Row(f"{measure}, p99", "ms", p99["ours"], p99["peer"], "haproxy", False, note=note))
+            rows.append(Row(f"{measure}, p99", "ms", p99["ours"], p99["peer"], peer, False, note=note))
         memory = pss_mib(server.pid), pss_mib(haproxy.pid)
-    return [*rows, Row("memory after the load, PSS", "MiB", *memory, "haproxy", False)]
+    return [*rows, Row("memory after the load, PSS", "MiB", *memory, peer, False)]
 
 
 def _load(inside: list[str], who: str, flags: list[str], seconds: float) -> dict[str, float]:

@@ -1,15 +1,9 @@
 """How long it takes until a machine that joins a cluster runs its first pod."""
 
-import os
-import sys
 import time
-from pathlib import Path
 
 from bench.processes import folder, need, need_root
 from bench.report import Row, Section, median
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
-
 from machines import Machine, Machines
 
 NAME = "join"
@@ -32,10 +26,10 @@ def run(rounds: int, seconds: float) -> Section:
     need("busybox", "unshare", "nsenter")
     section = Section(
         NAME,
-        "A machine that joins",
+        "A host that joins",
         facts=(
-            "A second machine joins a cluster that has a DaemonSet, gets its image from the first one, and leaves "
-            "again. Both are namespaces on the same processors."
+            "A second host joins a cluster that has a DaemonSet, gets its image from the first one, and leaves "
+            "again. Both are namespaces on the same cores."
         ),
     )
     with folder() as path, Machines(2) as (first, second):
@@ -44,17 +38,16 @@ def run(rounds: int, seconds: float) -> Section:
         (path / "pods.yaml").write_text(PODS)
         first.ctl("create", "-f", str(path / "pods.yaml"))
         samples = [_join(first, second) for _ in range(rounds)]
-    ready, running, load = (median(list(column)) for column in zip(*samples, strict=True))
-    note = f"median of {rounds}, load average {load:.0f} on {os.cpu_count()} processors"
+    ready, running = (median(list(column)) for column in zip(*samples, strict=True))
     section.rows = [
-        Row("from `ctl join` to a Ready node", "s", ready, None, "", False, note),
-        Row("from `ctl join` to a running pod", "s", running, None, "", False, note),
+        Row("from `ctl join` to a Ready node", "s", ready, None, "", False),
+        Row("from `ctl join` to a running pod", "s", running, None, "", False),
     ]
     return section
 
 
-def _join(first: Machine, second: Machine) -> tuple[float, float, float]:
-    """Return the seconds until the node is Ready and until its pod is running, and the load average."""
+def _join(first: Machine, second: Machine) -> tuple[float, float]:
+    """Return the seconds until the node is Ready and until its pod is running."""
     command = first.ctl("token", "create").split()
     pods = ("get", "pods", "--field-selector", f"spec.nodeName={second.name}", "--no-headers", "--watch")
     with first.start("ctl", *pods) as watch:
@@ -67,6 +60,5 @@ def _join(first: Machine, second: Machine) -> tuple[float, float, float]:
             output, errors = joining.communicate()
         assert joining.returncode == 0, errors
         watch.terminate()
-    load = os.getloadavg()[0]
     second.ctl("leave")
-    return float(output.partition("joined in ")[2].split()[0]), running_s, load
+    return float(output.partition("joined in ")[2].split()[0]), running_s

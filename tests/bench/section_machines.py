@@ -1,15 +1,11 @@
 """Requests and bytes from pod to pod on two machines of a cluster, against plain TCP between the same machines."""
 
-import sys
 from contextlib import suppress
 from pathlib import Path
 
 from bench.processes import folder, need, need_root, process, wait_until
 from bench.report import Row, Section, median
 from bench.section_proxy import BIG_BYTES, LOADS, NGINX, wrk
-
-sys.path.insert(0, str(Path(__file__).parents[1]))
-
 from machines import Machine, Machines
 
 NAME = "machines"
@@ -32,10 +28,10 @@ def run(rounds: int, seconds: float) -> Section:
     need("nginx", "wrk", "busybox", "unshare", "nsenter", "ip", "nft")
     section = Section(
         NAME,
-        "Pods on two machines",
+        "Pods on two hosts",
         facts=(
-            "Two network namespaces on a bridge are the machines of one cluster. nginx (one worker) runs in the "
-            "network of a pod on one, and beside the pods of the same machine; wrk (one thread) likewise on the other."
+            "Two network namespaces on a bridge are the hosts of one cluster. nginx (one worker) runs in the "
+            "network of a pod on one, and wrk (one thread) in a pod on the other. For plain TCP, both run on the hosts."
         ),
     )
     with folder() as path, Machines(2) as machines:

@@ -1,125 +1,49 @@
-"""Idle memory and CPU time of all processes of a single-node cluster after ``ctl up``, and the additional cost of
-``ctl why``, ``ctl history``, ``ctl tree`` and ``ctl ui``."""
+"""Memory and CPU time of an idle single-node cluster, and of its control plane beside that of Kubernetes."""
 
-import os
-import subprocess
-import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections import Counter
 from pathlib import Path
 
-from bench.cluster import Cluster, cluster
-from bench.processes import naming
+from bench import kube
+from bench.cluster import cluster
+from bench.processes import cpu_s_by_program, folder, naming, need, need_root, pss_mib, short_name
 from bench.report import Row, Section
 
 NAME = "memory"
 SETTLE_S = 10.0
 IDLE_S = 10.0
-
-
-def pss_mib(pid: int, kind: str = "Pss") -> float:
-    """Return the proportional set size of a process in MiB, which divides shared pages among their users. ``Pss_Anon``
-    excludes file-backed pages, whose share depends on the other processes on the host."""
-    text = Path(f"/proc/{pid}/smaps_rollup").read_text()
-    kib = next(int(line.split()[1]) for line in text.splitlines() if line.startswith(f"{kind}:"))
-    return kib / 1024
-
-
-def cpu_s(pid: int) -> float:
-    """Return the CPU time that a process has used, in seconds."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+CONTROL_PLANE = ("raftstore", "apiserver", "scheduler", "controllers", "knarr.forks", "supervisor")
 
 
 def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
-    section = Section(
-        NAME,
-        "Idle cluster",
-        facts=(
-            "`ctl up` on one node, no pods, after ten idle seconds. Published figures of peers: k0s 510 MB, k3s "
-            "535 to 565 MB and 6 % of a core with its workload."
-        ),
+    need_root()
+    need(*kube.PROGRAMS)
+    facts = (
+        f"`ctl up` with one node and no pods, and beside it Kubernetes' control plane without nodes, {SETTLE_S:g} s "
+        "after their start. The control plane is store, API server, scheduler and controllers; knarr's also counts "
+        f"its supervisor and fork server. CPU time is the mean of the next {IDLE_S:g} s."
     )
-    with cluster("--no-rest") as running:
-        plain_s = _apiserver_s(naming(running.state))
+    with folder() as path, kube.control_plane(path), cluster() as running:
         time.sleep(SETTLE_S)
-        plain = _own_mib(naming(running.state))
-    with cluster() as running:
-        took_s = _apiserver_s(naming(running.state))
-        time.sleep(SETTLE_S)
-        processes = naming(running.state)
-        used = _used(processes)
-        sizes = {pid: pss_mib(pid) for pid in processes}
-        own = _own_mib(processes)
-        gateway = own - plain
-        for question in (("why", "node/bench"), ("history",), ("tree", "svc/kubernetes")):
-            running.ctl(*question)
-        after_queries = _own_mib(processes)
-        with _looking(running):
-            cpu_with_ui = _used(processes)
-            with_ui = _own_mib(processes)
-    saved = f"{gateway:.0f} of them for the HTTP API: `--no-rest` saves them"
-    section.rows.append(Row("all processes, PSS", "MiB", sum(sizes.values()), None, "", False, saved))
-    without = f"{plain_s:.1f} with `--no-rest`"
-    section.rows.append(
-        Row("processor time of the apiserver, until the node is Ready", "s", took_s, None, "", False, without)
-    )
-    section.rows.append(Row("processor time when idle", "% of a core", used, None, ""))
-    section.rows.append(Row("more after `ctl why`, `history` and `tree`", "MiB", after_queries - own, None, ""))
-    section.rows.append(Row("more while `ctl ui --text` shows the cluster", "MiB", with_ui - after_queries, None, ""))
-    section.rows.append(
-        Row("processor time meanwhile", "% of a core", cpu_with_ui, None, "", False, "without that of ctl")
-    )
-    for pid, command in processes.items():
-        section.rows.append(Row(short(command), "MiB", sizes[pid], None, ""))
-    return section
+        before = cpu_s_by_program(running.state), cpu_s_by_program(path)
+        time.sleep(IDLE_S)
+        our_cpu, their_cpu = cpu_s_by_program(running.state) - before[0], cpu_s_by_program(path) - before[1]
+        ours, theirs = _memory_by_program(running.state), _memory_by_program(path)
+    peer, percent = kube.name(), 100 / IDLE_S
+    our_mib, our_s = (sum(figures[name] for name in CONTROL_PLANE) for figures in (ours, our_cpu))
+    parts = ", ".join(f"{name} {mib:.0f}" for name, mib in ours.most_common())
+    rows = [
+        Row("control plane, PSS", "MiB", our_mib, theirs.total(), peer, False),
+        Row("control plane, CPU time", "% of a core", our_s * percent, their_cpu.total() * percent, peer, False),
+        Row("whole cluster, PSS", "MiB", ours.total(), None, "", False, parts),
+        Row("whole cluster, CPU time", "% of a core", our_cpu.total() * percent, None, "", False),
+    ]
+    return Section(NAME, "Idle cluster", rows, facts=facts)
 
 
-def _used(processes: Iterable[int]) -> float:
-    """Measure the CPU usage of processes over the next IDLE_S seconds, in percent of a core."""
-    before = {pid: cpu_s(pid) for pid in processes}
-    time.sleep(IDLE_S)
-    return sum(cpu_s(pid) - before[pid] for pid in before) / IDLE_S * 100
-
-
-@contextmanager
-def _looking(running: Cluster) -> Iterator[None]:
-    """Run ``ctl ui --text`` on a terminal during the block."""
-    primary, secondary = os.openpty()
-    viewer = subprocess.Popen(running.command("ui", "--text"), stdin=secondary, stdout=secondary, stderr=secondary)
-    os.close(secondary)
-    reader = threading.Thread(target=_drain, args=(primary,), daemon=True)
-    reader.start()
-    try:
-        time.sleep(SETTLE_S)
-        yield
-    finally:
-        viewer.terminate()
-        viewer.wait()
-        reader.join()
-        os.close(primary)
-
-
-def _drain(terminal: int) -> None:
-    with suppress(OSError):  # the other side is closed
-        while os.read(terminal, 1 << 16):
-            pass
-
-
-def _apiserver_s(processes: Mapping[int, str]) -> float:
-    return sum(cpu_s(pid) for pid, command in processes.items() if short(command) == "control apiserver")
-
-
-def _own_mib(processes: Iterable[int]) -> float:
-    return sum(pss_mib(pid, "Pss_Anon") for pid in processes)
-
-
-def short(command: str) -> str:
-    """Shorten ``python -m control kubelet --server ...`` to ``control kubelet``."""
-    words = command.split()
-    if "-m" not in words:
-        return Path(words[-1]).stem if words else "?"
-    module = words.index("-m") + 1
-    return " ".join(word for word in words[module : module + 2] if not word.startswith("-") and "/" not in word)
+def _memory_by_program(path: Path) -> Counter[str]:
+    sizes = Counter[str]()
+    for pid, command in naming(path).items():
+        sizes[short_name(command)] += pss_mib(pid)  # type: ignore[assignment]
+    return sizes

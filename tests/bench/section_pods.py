@@ -17,9 +17,19 @@ from typing import Any, TypeVar
 import grpc
 from bench.grpcload import Caller, CallFailed
 from bench.image import REFERENCE, unpack, write_image
-from bench.processes import PYTHON, folder, naming, need, need_root, network_namespace, process, wait_until
+from bench.processes import (
+    PYTHON,
+    folder,
+    naming,
+    need,
+    need_root,
+    network_namespace,
+    process,
+    pss_mib,
+    version,
+    wait_until,
+)
 from bench.report import Row, Section, Skip, median, quantile
-from bench.section_memory import pss_mib
 
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc as rpc
@@ -86,8 +96,8 @@ class Runtime:
         self.name = name
         self.handler = handler
         self.pid = pid
-        self.folder = socket.parent  # in the arguments of every process that the daemon starts, or of an ancestor
-        self.logs = self.folder / "pod-logs"
+        self.directory = socket.parent  # in the arguments of every process that the daemon starts, or of an ancestor
+        self.logs = self.directory / "pod-logs"
         self.channel = grpc.insecure_channel(f"unix:{socket}", options=[("grpc.default_authority", "localhost")])
         self.stub = rpc.RuntimeServiceStub(self.channel)
         self._socket = str(socket)
@@ -95,11 +105,11 @@ class Runtime:
 
     def call(self, name: str, request: Any) -> Any:
         """One call of RuntimeService. Raises Skip, naming the runtime and the call, when it fails."""
-        return _to_its_end(self._calling(self._caller(), name, request))
+        return _run_blocking(self._call_steps(self._caller(), name, request))
 
     def start(self) -> tuple[str, str]:
         """Start a pod, and return its ID and its container's ID. Raises Skip."""
-        return _to_its_end(self._starting(self._caller()))
+        return _run_blocking(self._start_steps(self._caller()))
 
     def start_many(self, count: int, at_once: int) -> tuple[list[tuple[str, float]], list[Skip]]:
         """Start pods, ``at_once`` at a time. Returns each pod's ID with its startup time in ms, and the errors.
@@ -114,7 +124,7 @@ class Runtime:
             for _ in numbers:
                 start = time.perf_counter()
                 try:
-                    sandbox, _ = yield from self._starting(caller)
+                    sandbox, _ = yield from self._start_steps(caller)
                     done.append((sandbox, (time.perf_counter() - start) * 1e3))
                 except Skip as err:
                     failed.append(err)
@@ -141,7 +151,7 @@ class Runtime:
         caller: Caller = self._own.caller
         return caller
 
-    def _calling(self, caller: Caller, name: str, request: Any) -> Generator[None, None, Any]:
+    def _call_steps(self, caller: Caller, name: str, request: Any) -> Generator[None, None, Any]:
         """Perform a call, yielding before each wait on the socket."""
         try:
             caller.send(f"/runtime.v1.RuntimeService/{name}", request.SerializeToString())
@@ -153,7 +163,7 @@ class Runtime:
             raise Skip(f"{self.name}: {name}: {err}") from err
         return getattr(pb, name + "Response").FromString(response)
 
-    def _starting(self, caller: Caller) -> Generator[None, None, tuple[str, str]]:
+    def _start_steps(self, caller: Caller) -> Generator[None, None, tuple[str, str]]:
         """RunPodSandbox, CreateContainer, StartContainer; the ids of the pod and the container."""
         uid = str(uuid.uuid4())
         pod = pb.PodSandboxConfig(
@@ -162,7 +172,7 @@ class Runtime:
         )
         pod.linux.SetInParent()
         request = pb.RunPodSandboxRequest(config=pod, runtime_handler=self.handler)
-        sandbox = (yield from self._calling(caller, "RunPodSandbox", request)).pod_sandbox_id
+        sandbox = (yield from self._call_steps(caller, "RunPodSandbox", request)).pod_sandbox_id
         config = pb.ContainerConfig(
             metadata=pb.ContainerMetadata(name="main"),
             image=pb.ImageSpec(image=REFERENCE),
@@ -171,8 +181,8 @@ class Runtime:
         )
         config.linux.SetInParent()
         create = pb.CreateContainerRequest(pod_sandbox_id=sandbox, config=config, sandbox_config=pod)
-        container = (yield from self._calling(caller, "CreateContainer", create)).container_id
-        yield from self._calling(caller, "StartContainer", pb.StartContainerRequest(container_id=container))
+        container = (yield from self._call_steps(caller, "CreateContainer", create)).container_id
+        yield from self._call_steps(caller, "StartContainer", pb.StartContainerRequest(container_id=container))
         return sandbox, container
 
     def exec_true(self, container: str) -> None:
@@ -186,7 +196,7 @@ class Runtime:
         self.call("StopPodSandbox", pb.StopPodSandboxRequest(pod_sandbox_id=sandbox))
         self.call("RemovePodSandbox", pb.RemovePodSandboxRequest(pod_sandbox_id=sandbox))
 
-    def answers(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether the daemon is up and its network is ready."""
         try:
             status = self.stub.Status(pb.StatusRequest(), timeout=2).status
@@ -206,9 +216,10 @@ def run(rounds: int, seconds: float) -> Section:
         "Pods",
         facts=(
             "Through CRI, with the image present and a bridge network. Pod start is RunPodSandbox, CreateContainer and "
-            f"StartContainer of `sleep`. The runtimes alternate pod by pod, with {REST_S} s of rest after each, in "
-            "which knarr creates the next sandbox (up to 16 of them after pods that came at once). State directories "
-            "are on a tmpfs, as /run is. Memory per pod is the PSS of all processes that a pod adds."
+            f"StartContainer of `sleep`. The runtimes alternate pod by pod, with a pause of {REST_S} s after each, in "
+            "which knarr creates the next sandbox (up to 16 of them after pods that started concurrently). State "
+            "directories are on a tmpfs, as /run is. Memory per pod is the PSS of all processes that a pod adds. "
+            f"containerd has its default settings, runc {version('runc', '--version')} and the CNI plugin bridge."
         ),
     )
     samples: Samples = {}
@@ -237,8 +248,9 @@ def _measure(samples: Samples, runtimes: list[Runtime], rounds: int) -> None:
 def _start_all(stack: ExitStack, path: Path, inside: list[str], image: Path) -> list[Runtime]:
     ours = start_ours(stack, path, inside, image)
     socket, pid = _start_containerd(stack, path, inside, image)
-    runtimes = [ours, Runtime("containerd+runc", socket, "runc", pid)]
-    crun = Runtime("containerd+crun", socket, "crun", pid)
+    name = f"containerd {version('containerd', '--version')}"
+    runtimes = [ours, Runtime(f"{name} with runc", socket, "runc", pid)]
+    crun = Runtime(f"{name} with crun", socket, "crun", pid)
     try:
         crun.stop(crun.start()[0])
     except Skip:
@@ -256,7 +268,7 @@ def start_ours(stack: ExitStack, path: Path, inside: list[str], image: Path) -> 
     child = stack.enter_context(process([*inside, *command], base / "log"))
     runtime = Runtime("knarr", base / "sock", pid=child.pid)
     stack.callback(remove_all, runtime)
-    wait_until(runtime.answers, "cri_runtime", child, base / "log")
+    wait_until(runtime.is_ready, "cri_runtime", child, base / "log")
     _load(runtime.channel, image)
     return runtime
 
@@ -286,7 +298,7 @@ def _start_containerd(stack: ExitStack, path: Path, inside: list[str], image: Pa
     child = stack.enter_context(process([*inside, "containerd", "--config", f"{base}/config.toml"], base / "log"))
     runtime = Runtime("containerd", base / "sock")
     stack.callback(remove_all, runtime)
-    wait_until(runtime.answers, "containerd", child, base / "log")
+    wait_until(runtime.is_ready, "containerd", child, base / "log")
     load = ["ctr", "--address", f"{base}/sock", "-n", "k8s.io", "images", "import", str(image)]
     subprocess.run(load, check=True, capture_output=True)
     return base / "sock", child.pid
@@ -326,11 +338,11 @@ def _timed(samples: Samples, what: str, runtime: Runtime) -> Iterator[None]:
 
 
 def _memory(samples: Samples, runtime: Runtime) -> None:
-    before = naming(runtime.folder)
+    before = naming(runtime.directory)
     pods = [runtime.start()[0] for _ in range(HELD)]
-    added = naming(runtime.folder).keys() - before.keys()
-    samples["memory", runtime.name] = [sum(pss_or_none(pid) for pid in added) / HELD]
-    samples["daemon", runtime.name] = [pss_or_none(runtime.pid)]
+    added = naming(runtime.directory).keys() - before.keys()
+    samples["memory", runtime.name] = [sum(pss_mib(pid) for pid in added) / HELD]
+    samples["daemon", runtime.name] = [pss_mib(runtime.pid)]
     for pod in pods:
         runtime.stop(pod)
 
@@ -350,7 +362,7 @@ def _parallel(samples: Samples, runtime: Runtime) -> bool:
     return not failed
 
 
-def _to_its_end(steps: Generator[None, None, T]) -> T:
+def _run_blocking(steps: Generator[None, None, T]) -> T:
     """Run ``steps`` to completion with blocking waits, and return its result."""
     while True:
         try:
@@ -358,14 +370,6 @@ def _to_its_end(steps: Generator[None, None, T]) -> T:
         except StopIteration as end:
             result: T = end.value
             return result
-
-
-def pss_or_none(pid: int) -> float:
-    """Return the PSS in MiB, or 0 if the process has exited."""
-    try:
-        return pss_mib(pid)
-    except (OSError, StopIteration):  # the process has exited, or is a kernel thread
-        return 0.0
 
 
 @dataclass(frozen=True)

@@ -1,16 +1,26 @@
-"""Requests, connections and bytes from pod to pod: ``python -m proxy`` against haproxy, with nginx and wrk."""
+"""Requests, connections and bytes from pod to pod: the kernel path against DNAT, and the proxy against haproxy."""
 
 import contextlib
-import os
 import re
-import resource
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
-from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, wait_until
-from bench.report import Row, Section, Skip, median, number
-from bench.section_memory import pss_mib
+from bench.processes import (
+    PYTHON,
+    children_cpu_s,
+    cpu_s,
+    folder,
+    need,
+    need_root,
+    network_namespace,
+    process,
+    pss_mib,
+    version,
+    wait_until,
+)
+from bench.report import Row, Section, Skip, median
 
 NAME = "proxy"
 
@@ -50,10 +60,26 @@ ports: [{{port: 8080}}]
 SERVICES = SERVICE.format(name="kernel", address="10.96.0.10", policy="round-robin")
 SERVICES += SERVICE.format(name="proxy", address="10.96.0.11", policy="least-connections")  # the kernel cannot do that
 
-TARGETS = {"ours": "10.96.0.10:80", "proxy": "10.96.0.11:80", "peer": "10.244.0.1:8082", "direct": "10.244.0.3:8080"}
+DNAT = """table ip bench {
+  chain prerouting {
+    type nat hook prerouting priority dstnat
+    ip daddr 10.96.0.10 tcp dport 80 dnat to 10.244.0.3:8080
+  }
+}
+"""
+
+TARGETS = {
+    "kernel": ("knarr", "10.96.0.10:80"),
+    "dnat": ("peers", "10.96.0.10:80"),
+    "userspace": ("knarr", "10.96.0.11:80"),
+    "haproxy": ("peers", "10.244.0.1:8082"),
+}
+"""The host and the address of each. The peers have their own host, so that their packets pass none of knarr's rules."""
+Samples = dict[tuple[str, str, str], list[float]]
+"""Keyed by load, target and figure."""
 BIG_BYTES = 64 << 20
 
-# (key, measure, unit, wrk's flags)
+# (key, measure, wrk's flags, path)
 LOADS = [
     ("keep", "keep-alive requests, 64 connections", ["-c64"], "/"),
     ("new", "new connections, one request each, 64 at a time", ["-c64", "-H", "Connection: close"], "/"),
@@ -64,44 +90,51 @@ LOADS = [
 def run(rounds: int, seconds: float) -> Section:
     """Measure. Raises Skip."""
     need_root()
-    need("nginx", "haproxy", "wrk", "unshare", "nsenter", "ip")
-    section = Section(
-        NAME,
-        "Service proxy",
-        facts=(
-            "Three network namespaces: a machine and two pods on its bridge, nginx (one worker) in one and wrk (one "
-            "thread) in the other. The kernel balances a ClusterIP with one endpoint; haproxy runs on the machine, one "
-            "thread in tcp mode. Processor time is that of all processes together: client, "
-            'server and proxy. "By the proxy" is the same service with `knarr.dev/balance: least-connections`, which '
-            "passes `python -m proxy`, as all do with `--no-kernel-path`."
-        ),
+    need("nginx", "haproxy", "wrk", "unshare", "nsenter", "ip", "nft")
+    if not Path("/proc/sys/net/bridge").exists():
+        raise Skip("the kernel module br_netfilter is not loaded")
+    facts = (
+        "Network namespaces form a host with two pods on its bridge: nginx (one worker) runs in one, and wrk (one "
+        "thread) in the other. The service has one endpoint. knarr's kernel path is compared with a single nftables "
+        "DNAT rule on an identical host. Its userspace proxy serves the same service with `knarr.dev/balance: "
+        "least-connections`, as it serves all with `--no-kernel-path`; haproxy runs one thread in tcp mode. CPU time "
+        "is that of client, server and proxy together."
     )
-    with folder() as path, network_namespace() as inside:
-        for command in MACHINE:
-            subprocess.run([*inside, *command.split()], check=True)
-        with _pod(inside, "10.244.0.2") as client, _pod(inside, "10.244.0.3") as server:
-            samples = _measure(path, inside, client, server, rounds, seconds)
-    section.rows = _rows(samples)
-    return section
+    with folder() as path, contextlib.ExitStack() as stack:
+        samples = _measure(stack, path, rounds, seconds)
+    return Section(NAME, "Service proxy", _rows(samples), facts=facts)
 
 
-MACHINE = (
+HOST_SETUP = (
     "ip link add knarr0 type bridge",
     "ip address add 10.244.0.1/24 dev knarr0",
     "ip link set knarr0 up",
-    "sysctl -qw net.ipv4.ip_forward=1",
+    "sysctl -qw net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1",
 )
 
 
+def _start_host(stack: contextlib.ExitStack, path: Path) -> tuple[list[str], list[str], subprocess.Popen[bytes]]:
+    """Create a host with two pods. Returns the command prefixes that enter the host and the client's pod, and nginx."""
+    host = stack.enter_context(network_namespace())
+    for command in HOST_SETUP:
+        subprocess.run([*host, *command.split()], check=True)
+    client, server = (stack.enter_context(_pod(host, address)) for address in ("10.244.0.2", "10.244.0.3"))
+    path.mkdir()
+    (path / "nginx.conf").write_text(NGINX.format(dir=path).replace("127.0.0.1:8080", "8080"))
+    (path / "big").write_bytes(bytes(BIG_BYTES))
+    nginx = process([*server, "nginx", "-c", f"{path}/nginx.conf", "-p", str(path)], path / "log")
+    return host, client, stack.enter_context(nginx)
+
+
 @contextlib.contextmanager
-def _pod(machine: list[str], address: str) -> Iterator[list[str]]:
+def _pod(host: list[str], address: str) -> Iterator[list[str]]:
     """Create a pod's network namespace on the host's bridge, and yield the command prefix that enters it."""
     with network_namespace() as inside:
         pid, name = inside[1].split("/")[2], "pod" + address.rpartition(".")[2]
         pair = f"ip link add {name} master knarr0 type veth peer name eth0 netns {pid}"
         for where, command in (
-            (machine, pair),
-            (machine, f"ip link set {name} up"),
+            (host, pair),
+            (host, f"ip link set {name} up"),
             (inside, f"ip address add {address}/24 dev eth0"),
             (inside, "ip link set eth0 up"),
             (inside, "ip route add default via 10.244.0.1"),
@@ -110,95 +143,76 @@ def _pod(machine: list[str], address: str) -> Iterator[list[str]]:
         yield inside
 
 
-def _measure(
-    path: Path, machine: list[str], client: list[str], server: list[str], rounds: int, seconds: float
-) -> dict[tuple[str, str, str], list[float]]:
-    (path / "nginx.conf").write_text(NGINX.format(dir=path).replace("127.0.0.1:8080", "8080"))
+def _measure(stack: contextlib.ExitStack, path: Path, rounds: int, seconds: float) -> Samples:
+    path.chmod(0o755)  # nginx's worker drops root
     (path / "haproxy.cfg").write_text(HAPROXY)
     (path / "services.yaml").write_text(SERVICES)
-    (path / "big").write_bytes(bytes(BIG_BYTES))
-    path.chmod(0o755)  # nginx's worker drops root
-    log = path / "log"
-    samples: dict[tuple[str, str, str], list[float]] = {}
+    hosts, clients, servers, log = {}, {}, {}, path / "log"
+    for name in ("knarr", "peers"):
+        hosts[name], clients[name], servers[name] = _start_host(stack, path / name)
+    subprocess.run([*hosts["peers"], "nft", "-f", "-"], input=DNAT, text=True, check=True)
     ours = [PYTHON, "-m", "proxy", "--services", f"{path}/services.yaml", "--listen", f"unix://{path}/proxy.sock"]
-    ours += ["--pod-cidr", "10.244.0.0/24"]
-    with (
-        process([*server, "nginx", "-c", f"{path}/nginx.conf", "-p", str(path)], log) as nginx,
-        process([*machine, "haproxy", "-db", "-f", f"{path}/haproxy.cfg"], log) as haproxy,
-        process([*machine, *ours], log) as proxy,
-    ):
-        children = {"direct": nginx, "peer": haproxy, "proxy": proxy, "ours": proxy}
-        for what, child in children.items():
-            wait_until(lambda what=what: wrk(client, TARGETS[what], ["-c1"], "/", 0.1), what, child, log)
-        order = ["ours", "peer", "proxy", "direct"]
-        for turn in range(rounds):
-            for load, _, flags, url in LOADS:
-                for who in order if turn % 2 == 0 else reversed(order):
-                    before = _processor_s(nginx.pid, haproxy.pid, proxy.pid)
-                    result = wrk(client, TARGETS[who], flags, url, seconds)
-                    result["processor"] = _processor_s(nginx.pid, haproxy.pid, proxy.pid) - before
-                    result["processor"] /= max(result["requests"] * max(seconds, 1), 1)
-                    for figure, value in result.items():
-                        samples.setdefault((load, who, figure), []).append(value)
-        for who, child in (("ours", proxy), ("peer", haproxy)):
-            samples["memory", who, "pss"] = [_pss_of_tree(child.pid)]
+    proxies = {
+        "knarr": stack.enter_context(process([*hosts["knarr"], *ours, "--pod-cidr", "10.244.0.0/24"], log)),
+        "peers": stack.enter_context(process([*hosts["peers"], "haproxy", "-db", "-f", f"{path}/haproxy.cfg"], log)),
+    }
+    for target, (host, address) in TARGETS.items():
+        wait_until(partial(wrk, clients[host], address, ["-c1"], "/", 1), target, proxies[host], log)
+    samples: Samples = {}
+    for turn in range(rounds):
+        for load, _, flags, url in LOADS:
+            for target in TARGETS if turn % 2 == 0 else reversed(TARGETS):
+                host, address = TARGETS[target]
+                pids = [*_with_children(servers[host].pid), *_with_children(proxies[host].pid)]
+                before = sum(map(cpu_s, pids)) + children_cpu_s()
+                result = wrk(clients[host], address, flags, url, seconds)
+                result["cpu"] = (sum(map(cpu_s, pids)) + children_cpu_s() - before) / max(result["count"], 1)
+                for figure, value in result.items():
+                    samples.setdefault((load, target, figure), []).append(value)
+    for host, proxy in proxies.items():
+        samples["memory", host, "pss"] = [sum(map(pss_mib, _with_children(proxy.pid)))]
     return samples
 
 
-def _processor_s(*pids: int) -> float:
-    """Return the CPU time of these processes, their children, and this process's exited children, such as wrk."""
-    ticks = 0
-    for pid in pids:
-        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-        for member in (pid, *children):
-            ticks += sum(map(int, Path(f"/proc/{member}/stat").read_text().rpartition(")")[2].split()[11:13]))
-    exited = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return ticks / os.sysconf("SC_CLK_TCK") + exited.ru_utime + exited.ru_stime
+def _with_children(pid: int) -> list[int]:
+    return [pid, *map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]
 
 
 def wrk(inside: list[str], address: str, flags: list[str], url: str, seconds: float) -> dict[str, float]:
-    """Run wrk once, and return requests/s, bytes/s and p99 in ms. Raises OSError if the server does not respond."""
-    command = [*inside, "wrk", "-t1", f"-d{seconds:g}s" if seconds >= 1 else "-d1s", "--latency", *flags]
+    """Run wrk once, and return the number of requests, requests/s, bytes/s and p99 in ms.
+
+    Raises OSError if the server does not respond.
+    """
+    command = [*inside, "wrk", "-t1", f"-d{max(round(seconds), 1)}s", "--latency", *flags]
     result = subprocess.run([*command, f"http://{address}{url}"], capture_output=True, text=True)
     if result.returncode or "Requests/sec" not in result.stdout:
         raise ConnectionRefusedError(result.stderr.strip())
     errors = re.search(r"Socket errors: connect (\d+), read (\d+), write (\d+)", result.stdout)
     if errors and any(int(count) for count in errors.groups()[:1]):
-        raise Skip(f"wrk met errors on {address}: {errors[0]}")
+        raise Skip(f"wrk reported errors on {address}: {errors[0]}")
     scale = {"us": 1e-3, "ms": 1, "s": 1e3, "m": 6e4, "B": 1, "KB": 2**10, "MB": 2**20, "GB": 2**30}
     p99 = re.search(r"99%\s+([\d.]+)(\w+)", result.stdout)
     rate = re.search(r"Transfer/sec:\s+([\d.]+)(\w+)", result.stdout)
     requests = re.search(r"Requests/sec:\s+([\d.]+)", result.stdout)
-    assert p99 and rate and requests
+    count = re.search(r"(\d+) requests in", result.stdout)
+    assert p99 and rate and requests and count
+    if not float(rate[1]) or "Non-2xx" in result.stdout:
+        raise ConnectionError(f"wrk got no responses, or errors, from {address}")
     return {
+        "count": float(count[1]),
         "requests": float(requests[1]),
         "bytes": float(rate[1]) * scale[rate[2]],
         "p99": float(p99[1]) * scale[p99[2]],
     }
 
 
-def _pss_of_tree(pid: int) -> float:
-    """PSS of a process and its children, MiB."""
-    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    return pss_mib(pid) + sum(pss_mib(int(child)) for child in children)
-
-
-def _rows(samples: dict[tuple[str, str, str], list[float]]) -> list[Row]:
-    def row(load: str, figure: str, measure: str, unit: str, scale: float = 1.0, is_better: bool = True) -> Row:
-        ours, peer, proxy, direct = (
-            median(samples[load, who, figure]) * scale for who in ("ours", "peer", "proxy", "direct")
-        )
-        note = f"by the proxy: {number(proxy)}; no service: {number(direct)}"
-        return Row(measure, unit, ours, peer, "haproxy", is_better, note)
-
-    rows = []
-    for load, measure, _, _ in LOADS:
-        if load == "bulk":
-            rows.append(row(load, "bytes", measure, "Gbit/s", 8 / 1e9))
-            continue
-        rows.append(row(load, "requests", measure, "per s"))
-        rows.append(row(load, "p99", f"{measure}, p99", "ms", is_better=False))
-        rows.append(row(load, "processor", f"{measure}, processor time of each", "µs", 1e6, is_better=False))
-    memory = [samples["memory", who, "pss"][0] for who in ("ours", "peer")]
-    rows.append(Row("memory after the load, PSS", "MiB", *memory, "haproxy", False))
-    return rows
+def _rows(samples: Samples) -> list[Row]:
+    rows, haproxy = [], f"haproxy {version('haproxy', '-v')}"
+    per_request = (("requests", "", "per s", 1), ("p99", ", p99", "ms", 1), ("cpu", ", CPU time of each", "µs", 1e6))
+    for ours, theirs, peer in (("kernel", "dnat", "nftables DNAT"), ("userspace", "haproxy", haproxy)):
+        for load, measure, _, _ in LOADS:
+            for figure, suffix, unit, scale in [("bytes", "", "Gbit/s", 8 / 1e9)] if load == "bulk" else per_request:
+                values = (median(samples[load, target, figure]) * scale for target in (ours, theirs))
+                rows.append(Row(f"{ours}: {measure}{suffix}", unit, *values, peer, higher_is_better=not suffix))
+    memory = [samples["memory", host, "pss"][0] for host in ("knarr", "peers")]
+    return [*rows, Row("memory after the load, PSS", "MiB", *memory, haproxy, False)]

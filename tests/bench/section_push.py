@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from bench.layers import write_layout
-from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, wait_until
+from bench.processes import PYTHON, folder, need, need_root, network_namespace, process, version, wait_until
 from bench.report import Row, Section, Skip, median, quantile
 
 NAME = "push"
@@ -34,16 +34,17 @@ def run(rounds: int, seconds: float) -> Section:
         facts=(
             f"Images of {LAYERS[0]} and of {LAYERS[1]} layers of {LAYER_BYTES // 1000} kB each, to a registry on "
             "loopback that has them: `ctl image push` from the node's images, `skopeo copy` from an OCI layout. The "
-            f"commands take turns, {RUNS_PER_ROUND} times in each round."
+            f"commands alternate, {RUNS_PER_ROUND} times in each round."
         ),
     )
+    name_of_peer = f"skopeo {version('skopeo', '--version')}"
     with folder() as path, network_namespace() as inside, ExitStack() as stack:
         ctl = _runtime(stack, path, inside)
         (path / "stock.yml").write_text(STOCK.format(root=path / "stock", address=THEIRS))
         ours = [PYTHON, "-m", "cri_runtime.registry", "--root", f"{path}/ours", "--listen", OURS]
         theirs = ["docker-registry", "serve", f"{path}/stock.yml"]
         registries = {
-            "our registry": _registry(stack, path, inside, ours, OURS),
+            "knarr's registry": _registry(stack, path, inside, ours, OURS),
             "docker-registry": _registry(stack, path, inside, theirs, THEIRS),
         }
         for layers in LAYERS:
@@ -57,9 +58,9 @@ def run(rounds: int, seconds: float) -> Section:
                 _once([*ctl, "pull", "-q", image])
                 took, peer = _alternate([*ctl, "push", "-q", image], skopeo, rounds * RUNS_PER_ROUND)
                 label = f"{layers} layer{'s' * (layers > 1)}, {name}"
-                section.rows.append(Row(f"{label}, p50", "ms", median(took), median(peer), "skopeo", False))
+                section.rows.append(Row(f"{label}, p50", "ms", median(took), median(peer), name_of_peer, False))
                 section.rows.append(
-                    Row(f"{label}, p90", "ms", quantile(took, 0.9), quantile(peer, 0.9), "skopeo", False)
+                    Row(f"{label}, p90", "ms", quantile(took, 0.9), quantile(peer, 0.9), name_of_peer, False)
                 )
     return section
 

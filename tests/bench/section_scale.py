@@ -7,9 +7,9 @@ from contextlib import ExitStack
 from typing import Any
 
 from bench.image import write_image
-from bench.processes import folder, naming, need, need_root, network_namespace
+from bench.processes import folder, naming, need, need_root, network_namespace, pss_mib
 from bench.report import Row, Section, median, quantile
-from bench.section_pods import Runtime, pss_or_none, start_ours
+from bench.section_pods import Runtime, start_ours
 
 from protos.cri import runtime_pb2 as pb
 
@@ -29,7 +29,7 @@ def run(rounds: int, seconds: float) -> Section:
         f"{PODS} pods",
         facts=(
             f"{PODS} running pods of one container on one runtime, then lists and one more pod at a time; times are "
-            "the client's. For comparison: the shim and the pause process of containerd take 3.2 MiB per pod."
+            "the client's."
         ),
     )
     with folder() as path, network_namespace() as inside, ExitStack() as stack:
@@ -42,15 +42,15 @@ def run(rounds: int, seconds: float) -> Section:
 
 def _measure(runtime: Runtime) -> list[Row]:
     runtime.stop(runtime.start()[0])
-    before = naming(runtime.folder).keys()
-    empty = pss_or_none(runtime.pid)
+    before = naming(runtime.directory).keys()
+    empty = pss_mib(runtime.pid)
     start = time.perf_counter()
     with ThreadPoolExecutor(PARALLEL) as pool:
         pods = list(pool.map(lambda _: runtime.start(), range(PODS)))
     rows = [_row(f"started, {PARALLEL} at once", "per s", PODS / (time.perf_counter() - start), True)]
-    added = naming(runtime.folder).keys() - before
-    rows.append(_row("memory that a pod adds, PSS", "MiB", sum(pss_or_none(pid) for pid in added) / PODS))
-    rows.append(_row("daemon, PSS", "MiB", pss_or_none(runtime.pid), note=f"{empty:.3g} without pods"))
+    added = naming(runtime.directory).keys() - before
+    rows.append(_row("memory that a pod adds, PSS", "MiB", sum(pss_mib(pid) for pid in added) / PODS))
+    rows.append(_row("daemon, PSS", "MiB", pss_mib(runtime.pid), note=f"{empty:.3g} without pods"))
     for name, request in (
         ("ListPodSandbox", pb.ListPodSandboxRequest()),
         ("ListContainers", pb.ListContainersRequest()),

@@ -3,19 +3,21 @@
 import struct
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from subprocess import Popen
 
 import grpc
 from bench.grpcload import CallFailed, fan_out, load
-from bench.processes import PYTHON, answers, folder, free_port, need, process, wait_until
+from bench.processes import PYTHON, folder, is_listening, need, process, pss_mib, version, wait_until
 from bench.report import Row, Section, Skip, median, quantile
+from claims import free_port
 
 from protos.etcd import rpc_pb2, rpc_pb2_grpc
 
 NAME = "store"
-CLIENTS = (1, 64, 256)
-WATCHERS = (1, 100, 1000)
+CLIENTS = (1, 64)
+WATCHERS = (1, 1000)
 SIZES = (1, 3)
 VALUE = b"v" * 256
 KEYS = 10_000
@@ -44,17 +46,19 @@ def run(rounds: int, seconds: float) -> Section:
         "Store",
         facts=(
             f"Without TLS on loopback, values of {len(VALUE)} bytes, {KEYS:,} keys, the data of all members on the "
-            "same disk. Every put is on the disks of a majority before it is answered. With three members, the leader "
-            "gets all requests."
+            "same disk. Every put is on the disks of a majority before it is acknowledged. With three members, the "
+            "leader gets all requests. Both have their default settings, which include no rate limit."
         ),
     )
     for size in SIZES:
-        try:
-            section.rows += _measure_size(size, rounds, seconds)
-        except Skip as err:
-            section.rows.append(Row(f"{_members(size)}", "not measured", None, None, "etcd", note=str(err)))
+        section.rows += _measure_size(size, rounds, seconds)
     section.rows += _memory_rows()
     return section
+
+
+@cache
+def _peer() -> str:
+    return f"etcd {version('etcd', '--version')}"
 
 
 def _members(size: int) -> str:
@@ -85,7 +89,7 @@ def _start(stack: ExitStack, path: Path, who: str, size: int) -> Cluster:
         members.append(stack.enter_context(process([*PROGRAMS[who], *flags], logs[-1])))
     addresses = [("127.0.0.1", port) for port in clients]
     for address, child, log in zip(addresses, members, logs, strict=True):
-        wait_until(lambda address=address: answers(address), " ".join(PROGRAMS[who]), child, log)
+        wait_until(lambda address=address: is_listening(address[1]), " ".join(PROGRAMS[who]), child, log)
     leaders: list[tuple[str, int]] = []
     wait_until(lambda: _find_leader(addresses, leaders), f"a leader of {_members(size)} of {who}", members[0], logs[0])
     return Cluster(members, leaders[0])
@@ -132,7 +136,7 @@ def _measure(samples: Samples, who: str, address: tuple[str, int], clients: int,
             result = load(address, method, request, clients, seconds)
         except CallFailed as err:
             raise Skip(f"{who}: {name}: {err}") from err
-        _note(samples, who, name, result.calls, result.seconds, result.latencies)
+        _record(samples, who, name, result.calls, result.seconds, result.latencies)
 
 
 def _measure_watches(samples: Samples, who: str, address: tuple[str, int], seconds: float) -> None:
@@ -145,12 +149,12 @@ def _measure_watches(samples: Samples, who: str, address: tuple[str, int], secon
             result = fan_out(address, request, lambda _: put, watchers, seconds)
         except CallFailed as err:
             raise Skip(f"{who}: {name}: {err}") from err
-        _note(samples, who, name, result.calls, result.seconds, result.latencies)
+        _record(samples, who, name, result.calls, result.seconds, result.latencies)
 
 
-def _note(samples: Samples, who: str, name: str, calls: int, seconds: float, latencies: list[float]) -> None:
+def _record(samples: Samples, who: str, name: str, calls: int, seconds: float, latencies: list[float]) -> None:
     if not calls:
-        raise Skip(f"{who}: {name}: nothing was answered in {seconds:g} s")
+        raise Skip(f"{who}: {name}: no response in {seconds:g} s")
     samples.setdefault((name, who, "rate"), []).append(calls / seconds)
     samples.setdefault((name, who, "p50"), []).append(quantile(latencies, 0.5) * 1e3)
     samples.setdefault((name, who, "p99"), []).append(quantile(latencies, 0.99) * 1e3)
@@ -162,7 +166,7 @@ def _rows(samples: Samples, size: int) -> list[Row]:
         title = f"{_members(size)}: {name}"
         for kind, unit, higher in (("rate", "per s", True), ("p50", "ms", False), ("p99", "ms", False)):
             ours, peer = (median(samples[name, who, kind]) for who in ("ours", "peer"))
-            rows.append(Row(title if kind == "rate" else f"{title}, {kind}", unit, ours, peer, "etcd", higher))
+            rows.append(Row(title if kind == "rate" else f"{title}, {kind}", unit, ours, peer, _peer(), higher))
     return rows
 
 
@@ -191,16 +195,9 @@ def _memory_rows() -> list[Row]:
             while written < MEMORY_KEYS:
                 first = written
                 written += load(cluster.leader, PUT, lambda number, first=first: _nth(first + number), 64, 0.5).calls
-            memory[who] = _pss_mib(cluster.members[0].pid)
-    return [Row(f"memory with {MEMORY_KEYS:,} keys, PSS", "MiB", memory["ours"], memory["peer"], "etcd", False)]
+            memory[who] = pss_mib(cluster.members[0].pid)
+    return [Row(f"memory with {MEMORY_KEYS:,} keys, PSS", "MiB", memory["ours"], memory["peer"], _peer(), False)]
 
 
 def _nth(number: int) -> bytes:
     return rpc_pb2.PutRequest(key=b"bench/%08d" % (number % MEMORY_KEYS), value=VALUE).SerializeToString()
-
-
-def _pss_mib(pid: int) -> float:
-    for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
-        if line.startswith("Pss:"):
-            return int(line.split()[1]) / 1024
-    raise Skip(f"the kernel does not tell the memory of process {pid}")

@@ -1,0 +1,128 @@
+"""The text of docs/benchmarks.md, and the README's table, which is derived from it. Pure."""
+
+import re
+import textwrap
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from bench.report import HEADINGS, Row, Section, cells
+
+INTRODUCTION = """# Benchmarks
+
+`python -m tests.bench --write` generates this page, as root; do not edit it. Each section compares knarr with the
+program that does the same job (the peer): both run alternately, with the same client.
+[tests/bench](../tests/bench/README.md) lists the programs that it needs.
+
+Hardware: {machine}
+
+Clients and servers share these cores. Figures are medians of the rounds; between two runs they differ by up to a
+third, and 99th percentiles by more. A ratio above 1 means that knarr is better, and a **bold** one that the peer is.
+[speed.md](speed.md#what-limits-knarr) has the reasons.
+"""
+COMMAND = "`python -m tests.bench "
+README_TABLE = re.compile(r"(?<=^\| \| knarr \| counterpart \|\n\| --- \| ---: \| ---: \|\n)(\|.*\n)*", re.MULTILINE)
+
+
+class Headline(NamedTuple):
+    """A row of the README: its label, and the section and the first cells of the rows that it shows."""
+
+    label: str
+    section: str
+    measures: tuple[str, ...]
+
+
+SMALL, MEDIUM, LARGE = "100 nodes, 1,000 pods", "500 nodes, 3,000 pods", "1,000 nodes, 10,000 pods"
+HEADLINES = (
+    Headline(
+        "from an empty state to an app that responds by name (counterpart: only to a ready API server)",
+        "startup",
+        ("time, s",),
+    ),
+    Headline(
+        "pods bound without rate limits, 100 nodes; 500 nodes",
+        "kubernetes",
+        (f"{SMALL}: bound, per s", f"{MEDIUM}: bound, per s"),
+    ),
+    Headline("the same with 1,000 nodes and 10,000 pods", "large", (f"{LARGE}: bound, per s",)),
+    Headline("median latency of a get under that load, 500 nodes", "kubernetes", (f"{MEDIUM}: get a pod, p50, ms",)),
+    Headline("memory of an idle control plane", "memory", ("control plane, PSS, MiB",)),
+    Headline("durable writes, 64 clients, three members", "store", ("3 members: puts, 64 clients, per s",)),
+    Headline(
+        "leader killed; leader frozen: time to the next write, with equal timeouts",
+        "failover",
+        ("leader killed, p50, s", "leader frozen, p50, s"),
+    ),
+    Headline("pod start; 16 at once", "pods", ("pod start, p50, ms", "pod start, 16 at once, p50, ms")),
+    Headline("pull and unpack 500 MB", "images", ("pull and unpack, s",)),
+    Headline("build of ten steps, cached", "images", ("build of ten steps, all cached, by command, s",)),
+    Headline(
+        "`docker run --rm`; `docker compose up`, five services",
+        "docker",
+        ("docker run --rm of true, ms", "docker compose up -d, five services, ms"),
+    ),
+    Headline("requests to a service, in the kernel", "proxy", ("kernel: keep-alive requests, 64 connections, per s",)),
+    Headline("the same in the userspace proxy", "proxy", ("userspace: keep-alive requests, 64 connections, per s",)),
+    Headline("`get pods`; `apply`: CPU time", "ctl", ("get pods, CPU, p50, ms", "apply, CPU, p50, ms")),
+)
+
+
+def with_section(page: str, section: Section, flags: str, machine: str, order: Sequence[str]) -> str:
+    """Return the page with ``section`` added or replaced. Sections that were measured on other hardware are removed."""
+    introduction = "\n\n".join(map(_wrap, INTRODUCTION.format(machine=machine).split("\n\n"))) + "\n"
+    texts = _sections(page) if machine in " ".join(page.split()) else {}
+    texts[section.name] = _format_section(section, flags)
+    return "\n".join([introduction, *(texts[name] for name in order if name in texts)])
+
+
+def with_headlines(readme: str, page: str) -> str:
+    """Return the README with the figures of the page in its table. Rows that the page lacks are omitted."""
+    sections, lines = _sections(page), []
+    for label, name, measures in HEADLINES:
+        found = [row for measure in measures if (row := _find_row(sections.get(name, ""), measure))]
+        if len(found) == len(measures):
+            ours, theirs, peers = zip(*found, strict=True)
+            lines.append(f"| {label} | {'; '.join(ours)} | {peers[0]}: {'; '.join(theirs)} |\n")
+    text, count = README_TABLE.subn(lambda _: "".join(lines), readme)
+    if count != 1:
+        raise ValueError("the README must have one table with the heading '| | knarr | counterpart |'")
+    return text
+
+
+def _sections(page: str) -> dict[str, str]:
+    """The text of each section, by the name in its command."""
+    texts = re.split(r"\n(?=## )", page)[1:]
+    return {text.partition(COMMAND)[2].partition(" ")[0]: text for text in texts}
+
+
+def _find_row(section: str, measure: str) -> tuple[str, str, str] | None:
+    """Both figures of the first row with this measure, with their unit, and the peer's name."""
+    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in section.splitlines() if line.startswith("|")]
+    row = next((row for row in rows if row[0] == measure), None)
+    if row is None or len(row) < 4 or "-" in row[1:3]:
+        return None
+    unit = f" {measure.rpartition(', ')[2]}".replace(" per s", "/s")
+    return row[1] + unit, row[2] + unit, row[3] if rows[0][2] == "peer" else rows[0][2]
+
+
+def _format_section(section: Section, flags: str) -> str:
+    body = _wrap(f"Not measured: {section.skipped}") if section.skipped else _format_table(section.rows)
+    parts = (f"## {section.title}", f"{COMMAND}{section.name} {flags}`", _wrap(section.facts), body)
+    return "\n\n".join(filter(None, parts)) + "\n"
+
+
+def _format_table(rows: Sequence[Row]) -> str:
+    """A table without empty columns. A peer that all rows share is named in the heading only."""
+    lines, headings = [list(cells(row)) for row in rows], list(HEADINGS)
+    peers = {row.peer_name for row in rows} - {""}
+    if len(peers) == 1:
+        headings[2] = next(iter(peers))
+    for line in lines:
+        line[3] = line[3] if len(peers) > 1 else ""
+        line[4] = f"**{line[4]}**" if line[4].startswith("0") else line[4]
+    used = [column for column in range(len(headings)) if any(line[column] not in ("", "-") for line in lines)]
+    rules = ["---" if heading in ("measure", "", "note") else "---:" for heading in headings]
+    return "\n".join("| " + " | ".join(line[column] for column in used) + " |" for line in (headings, rules, *lines))
+
+
+def _wrap(paragraph: str) -> str:
+    return textwrap.fill(paragraph, 120, break_long_words=False, break_on_hyphens=False)

@@ -1,0 +1,74 @@
+"""Pods created and bound per second, and the latency of other requests meanwhile: knarr against Kubernetes."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from bench import kube
+from bench.cluster import cluster
+from bench.podload import CONNECTIONS, Result, bind_pods
+from bench.processes import cpu_s_by_program, folder, naming, need, need_root, pss_mib
+from bench.report import Row, Section, median, quantile
+
+NAME = "kubernetes"
+SMALL, MEDIUM = (100, 1000), (500, 3000)
+"""(nodes, pods)"""
+
+
+def run(rounds: int, seconds: float) -> Section:
+    """Measure. Raises Skip."""
+    need_root()
+    need(*kube.PROGRAMS)
+    facts = (
+        f"One HTTP client registers nodes that have no kubelet, renews their leases, and creates pods over "
+        f"{CONNECTIONS} connections. Meanwhile another connection gets a pod, patches a namespace and lists 500 pods, "
+        "with a pause of 0.1 s after each cycle. The time ends when all pods are bound. knarr is `ctl up`, including "
+        f"its idle node. {kube.describe()} Both use mutual TLS, RBAC and a store of one member that syncs every write. "
+        f"Both have `{kube.GRACE_FLAG}`. The larger size runs half as many rounds."
+    )
+    rows = compare(*SMALL, rounds) + compare(*MEDIUM, (rounds + 1) // 2)
+    return Section(NAME, "Control plane", rows, facts=facts)
+
+
+def compare(nodes: int, pods: int, rounds: int) -> list[Row]:
+    """Run the load on a new cluster of each kind in every round."""
+    ours, theirs = results = list[Result](), list[Result]()
+    memory = list[float](), list[float]()
+    for number in range(rounds):
+        for side in (0, 1) if number % 2 == 0 else (1, 0):
+            with (_knarr, _kubernetes)[side]() as (endpoint, path):
+                load = bind_pods(endpoint, nodes, pods, lambda path=path: cpu_s_by_program(path))
+                results[side].append(asyncio.run(load))
+                memory[side].append(sum(map(pss_mib, naming(path))))
+    label, peer = f"{nodes:,} nodes, {pods:,} pods", kube.name()
+    rows = [
+        Row(f"{label}: {rate}", "per s", *(median([getattr(run, rate) for run in runs]) for runs in results), peer)
+        for rate in ("bound", "created")
+    ]
+    for request in ours[0].latencies:
+        times = [[ms for run in runs for ms in run.latencies.get(request, ())] for runs in results]
+        for name, share in (("p50", 0.5), ("p99", 0.99)):
+            figures = (quantile(values, share) if values else None for values in times)
+            rows.append(Row(f"{label}: {request}, {name}", "ms", *figures, peer, False))
+    cpu_ms = [median([run.cpu_s.total() for run in runs]) * 1e3 / pods for runs in results]
+    note = f"{_cpu_shares(ours, pods)}; {_cpu_shares(theirs, pods)}"
+    rows.append(Row(f"{label}: CPU time per pod", "ms", *cpu_ms, peer, False, note))
+    return [*rows, Row(f"{label}: memory afterwards, PSS", "MiB", *map(median, memory), peer, False)]
+
+
+def _cpu_shares(runs: list[Result], pods: int) -> str:
+    names = (name for name, _ in runs[0].cpu_s.most_common(4))
+    return ", ".join(f"{name} {median([run.cpu_s[name] for run in runs]) * 1e3 / pods:.1f}" for name in names)
+
+
+@contextmanager
+def _knarr() -> Iterator[tuple[kube.Endpoint, Path]]:
+    with cluster(kube.GRACE_FLAG) as running:
+        yield kube.Endpoint(running.url, running.state / "pki"), running.state
+
+
+@contextmanager
+def _kubernetes() -> Iterator[tuple[kube.Endpoint, Path]]:
+    with folder() as path, kube.control_plane(path) as endpoint:
+        yield endpoint, path

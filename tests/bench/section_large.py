@@ -1,0 +1,17 @@
+"""The load of ``section_kubernetes`` on a large cluster. It takes minutes, so it runs once."""
+
+from bench import kube
+from bench.processes import need, need_root
+from bench.report import Section
+from bench.section_kubernetes import compare
+
+NAME = "large"
+NODES, PODS = 1000, 10_000
+
+
+def run(rounds: int, seconds: float) -> Section:
+    """Measure. Raises Skip."""
+    need_root()
+    need(*kube.PROGRAMS)
+    facts = "The load and the settings of the section [Control plane](#control-plane), in one round."
+    return Section(NAME, "Large cluster", compare(NODES, PODS, 1), facts=facts)
