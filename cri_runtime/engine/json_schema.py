@@ -5,12 +5,15 @@ one of the classes below. Lists, maps and pointers are None when they are absent
 engine supports: :func:`conform` drops all others, and :func:`unknown_fields` reports them for a warning.
 """
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from functools import cache
+from types import UnionType
+from typing import Annotated, Any, NotRequired, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
 from cri_runtime.engine.errors import BadRequest
 
+T = TypeVar("T")
 _KINDS = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}
 
 
@@ -36,6 +39,26 @@ class NoAction:
     """A field that clients send and that requests nothing from this engine. It is dropped without a warning."""
 
 
+@cache
+def schema_of(hint: Any) -> Any:
+    """The schema for a type, such as those of ``model/docker_types.py``."""
+    origin, args = get_origin(hint), get_args(hint)
+    if is_typeddict(hint):
+        return {name: schema_of(inner) for name, inner in get_type_hints(hint, include_extras=True).items()}
+    if origin is Annotated:
+        return args[1]
+    if origin is NotRequired:
+        return schema_of(args[0])
+    if origin is list:
+        return [schema_of(args[0])]
+    if origin is dict:
+        return Map(schema_of(args[1]))
+    if origin in (Union, UnionType):  # with None
+        inner = schema_of(args[0])
+        return inner if isinstance(inner, list | Map) else Pointer(inner)
+    return hint
+
+
 def conform(value: Any, schema: Any, path: str = "the body") -> Any:
     """Return ``value`` with exactly the fields of ``schema``. Raises BadRequest, which names the field."""
     if isinstance(schema, dict):
@@ -55,6 +78,17 @@ def conform(value: Any, schema: Any, path: str = "the body") -> Any:
     if isinstance(schema, Pointer):
         return conform(value, schema.shape, path)
     return value if schema is object else _require_type(value, schema, path)
+
+
+def decode(value: object, kind: type[T], path: str = "the body") -> T:
+    """:func:`conform` with the schema of a type."""
+    decoded: T = conform(value, schema_of(cast(Hashable, kind)), path)
+    return decoded
+
+
+def zero_value(kind: type[T]) -> T:
+    """The object of a type in which no field is set."""
+    return decode(None, kind)
 
 
 def unknown_fields(value: Any, schema: Any, path: str = "") -> Iterator[str]:

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine import own_socket, stored
@@ -21,6 +21,11 @@ from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.model import legacy_format, record, settings, support, translate
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    Endpoint,
+    HostConfig,
+)
 from cri_runtime.engine.model.mounts import MountRequest, requested_mounts
 from cri_runtime.engine.model.names import check_name, random_name
 from cri_runtime.engine.model.record import Attempt, Container, Document, Mount
@@ -84,7 +89,7 @@ class Containers(Lifecycle):
         return detect().version
 
     async def create(
-        self, name: str, config: Document, host: Document, endpoints: dict[str, Document], platform: str = ""
+        self, name: str, config: Config, host: HostConfig, endpoints: dict[str, Endpoint], platform: str = ""
     ) -> tuple[Container, list[str]]:
         """Create a container, and return it with the warnings. Raises EngineError, CallFailed, OSError."""
         host = settings.with_defaults(host, self._cgroup_version)
@@ -109,8 +114,9 @@ class Containers(Lifecycle):
         if container.joined:
             container.host["NetworkMode"] = f"container:{(other := self.find(container.joined)).id}"
             config = {**config, "Hostname": other.config["Hostname"]}
-        for mode in filter(container.donor, settings.SHARED_MODES):
-            host[mode] = f"container:{self.find(container.donor(mode)).id}"
+        for mode in settings.SHARED_MODES:
+            if donor := container.donor(mode):
+                host[mode] = f"container:{self.find(donor).id}"
         if config["Domainname"] and host["UTSMode"]:
             warnings.append("Domainname does not change the host's UTS namespace, and is used only in /etc/hosts.")
         if host["NetworkMode"] == "host" or host["UTSMode"]:
@@ -183,7 +189,9 @@ class Containers(Lifecycle):
         if "Memory" in changes and container.host["MemorySwap"] >= 0:
             changes.setdefault("MemorySwap", 2 * changes["Memory"])
         async with self.locked(container):
-            host = {**container.host, **changes, **({"RestartPolicy": policy} if policy["Name"] else {})}
+            host = cast(HostConfig, {**container.host, **changes})  # the changes are fields of Resources
+            if policy["Name"]:
+                host["RestartPolicy"] = policy
             if host["AutoRemove"] and has_policy(host):
                 raise Conflict("Restart policy cannot be updated because AutoRemove is enabled for the container")
             settings.check_resources(host)

@@ -9,6 +9,9 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
 from cri_runtime.engine.model import settings
+from cri_runtime.engine.model.docker_types import (
+    Config,
+)
 from cri_runtime.engine.model.record import Container, Document
 from cri_runtime.engine.runtime import runtime_paths
 from cri_runtime.images.docker_format import familiar
@@ -17,12 +20,12 @@ from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 
-async def commit(engine: Engine, container: Container, new: pb.NewImage, config: Document, pause: bool) -> str:
+async def commit(engine: Engine, container: Container, new: pb.NewImage, config: Config, pause: bool) -> str:
     """Create an image from a container's changes, and return its id. ``config`` overrides the container's Config."""
     if container.is_removing:
         raise Conflict(f"You cannot commit container {container.id} which is being removed")
-    merged = settings.merge_image_config(config, container.config, container.id)
-    merged |= {name: config[name] or container.config[name] for name in ("Shell", "OnBuild")}
+    merged: Document = {**settings.merge_image_config(config, container.config, container.id)}
+    merged |= {name: config.get(name) or container.config.get(name) for name in ("Shell", "OnBuild")}
     if merged["Healthcheck"]:
         merged["Healthcheck"] = {name: value for name, value in merged["Healthcheck"].items() if value}
 

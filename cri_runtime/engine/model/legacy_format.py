@@ -10,8 +10,13 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from cri_runtime.engine.json_schema import conform
+from cri_runtime.engine.json_schema import decode, zero_value
 from cri_runtime.engine.model import settings
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    Endpoint,
+    HostConfig,
+)
 from cri_runtime.engine.model.record import Container, Document, Mount, Port, State
 from knarr.stored_records import from_stored
 
@@ -62,7 +67,7 @@ def convert(old: Document, image: Document, directory: Path) -> None:
     mounts = [from_stored(Mount, {**mount, "target": mount["target"].rstrip("/")}) for mount in old.get("mounts", [])]
     config = settings.merge_image_config(_config(old, ports), image, old["id"])
     host = settings.with_defaults(_host(old, ports, mounts))
-    endpoints: Document = {} if host["NetworkMode"].startswith("container:") else {host["NetworkMode"]: {}}
+    endpoints = {} if host["NetworkMode"].startswith("container:") else {host["NetworkMode"]: zero_value(Endpoint)}
     restarts, delay_ms = map(int, (_text(directory / "restarts") or "0 0").split())
     state = State(stopped_at=int(_text(directory / "stopped") or 0), restarts=restarts, delay_ms=delay_ms, ports=ports)
     identity = old["id"], old["name"], old["created_ns"], old["image_id"]
@@ -74,8 +79,8 @@ def convert(old: Document, image: Document, directory: Path) -> None:
 def annotation(container: Container) -> str:
     """The container's settings as JSON, in both formats. Pure."""
     config, host = container.config, container.host
-    old = {field: config[name] for name, field in _CONFIG.items()} | {
-        field: host[name] for name, field in _HOST.items()
+    old = {field: config.get(name) for name, field in _CONFIG.items()} | {
+        field: host.get(name) for name, field in _HOST.items()
     }
     del old["pid"]  # the first engine would read it as the container's process ID
     policy, retries = host["RestartPolicy"]["Name"], host["RestartPolicy"]["MaximumRetryCount"]
@@ -94,7 +99,7 @@ def annotation(container: Container) -> str:
     return json.dumps({field: value for field, value in old.items() if value} | new)
 
 
-def _single_ports(host: Document) -> Iterator[Port]:
+def _single_ports(host: HostConfig) -> Iterator[Port]:
     """The bindings that the old format can express: it has no ranges."""
     for key, bindings in host["PortBindings"].items():
         number, _, protocol = key.partition("/")
@@ -109,7 +114,7 @@ def _text(path: Path) -> str:
     return ""
 
 
-def _config(old: Document, ports: list[Port]) -> Document:
+def _config(old: Document, ports: list[Port]) -> Config:
     config = {name: old.get(field) for name, field in _CONFIG.items()}
     config |= dict.fromkeys(("AttachStdout", "AttachStderr"), not old.get("detached"))
     config |= {
@@ -117,10 +122,10 @@ def _config(old: Document, ports: list[Port]) -> Document:
         "ExposedPorts": {text: {} for text in (*old.get("exposed", []), *(port.inside for port in ports))},
         "StopSignal": old.get("stop_signal", "").replace("PLUS", "+").replace("MINUS", "-"),
     }
-    return conform(config, settings.CONFIG)
+    return decode(config, Config)
 
 
-def _host(old: Document, ports: list[Port], mounts: list[Mount]) -> Document:
+def _host(old: Document, ports: list[Port], mounts: list[Mount]) -> HostConfig:
     policy, _, retries = old.get("restart", "").partition(":")
     bindings: Document = {}
     for port in ports:
@@ -146,4 +151,4 @@ def _host(old: Document, ports: list[Port], mounts: list[Mount]) -> Document:
         "SecurityOpt": security,
         "LogConfig": {"Config": limits},
     }
-    return conform({name: value or None for name, value in host.items()}, settings.HOST_CONFIG)
+    return decode({name: value or None for name, value in host.items()}, HostConfig)

@@ -6,7 +6,17 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from cri_runtime.engine.errors import BadRequest, NotFound, Unsupported
-from cri_runtime.engine.model.record import Container, Document, Mount
+from cri_runtime.engine.json_schema import zero_value
+from cri_runtime.engine.model.docker_types import (
+    BindOptions,
+    Config,
+    DriverConfig,
+    HostConfig,
+    MountSpec,
+    TmpfsOptions,
+    VolumeOptions,
+)
+from cri_runtime.engine.model.record import Container, Mount
 from cri_runtime.engine.model.settings import SHM_BYTES
 
 ENGINE_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
@@ -26,7 +36,7 @@ class MountRequest:
     options: dict[str, str] = field(default_factory=dict)
 
 
-def requested_mounts(config: Document, host: Document, find: Callable[[str], Container]) -> list[MountRequest]:
+def requested_mounts(config: Config, host: HostConfig, find: Callable[[str], Container]) -> list[MountRequest]:
     """The mounts of a new container. Raises BadRequest, NotFound, Unsupported."""
     explicit = [MountRequest(parse_bind(text)) for text in host["Binds"] or ()]
     explicit += [_parse_mount(mount) for mount in host["Mounts"] or ()]
@@ -71,7 +81,7 @@ def parse_bind(text: str) -> Mount:
     return replace(mount, kind="bind", source=os.path.normpath(source), options=options, propagation=propagation)
 
 
-def _parse_mount(spec: Document) -> MountRequest:
+def _parse_mount(spec: MountSpec) -> MountRequest:
     kind, source, readonly = spec["Type"], spec["Source"], spec["ReadOnly"]
     invalid = f'invalid mount config for type "{kind}": '
     if kind in ("image", "cluster", "npipe"):
@@ -81,31 +91,34 @@ def _parse_mount(spec: Document) -> MountRequest:
     if not spec["Target"]:
         raise BadRequest(f"{invalid}field Target must not be empty")
     for other in {"bind", "volume", "tmpfs"} - {kind}:
-        if spec[name := f"{other.title()}Options"] is not None:
+        if spec.get(name := f"{other.title()}Options") is not None:
             raise BadRequest(f"{invalid}field {name} must not be specified")
-    target, options = _target(spec["Target"], invalid), spec[f"{kind.title()}Options"] or {}
+    target = _target(spec["Target"], invalid)
     if kind == "tmpfs":
-        words = ["=".join(pair or ()) for pair in options.get("Options") or ()] + ["ro"] * readonly
-        words += [f"size={options['SizeBytes']}"] if options.get("SizeBytes") else []
-        words += [f"mode={options['Mode']:o}"] if options.get("Mode") else []
+        tmpfs = spec["TmpfsOptions"] or zero_value(TmpfsOptions)
+        words = ["=".join(pair or ()) for pair in tmpfs["Options"] or ()] + ["ro"] * readonly
+        words += [f"size={tmpfs['SizeBytes']}"] if tmpfs["SizeBytes"] else []
+        words += [f"mode={tmpfs['Mode']:o}"] if tmpfs["Mode"] else []
         return MountRequest(_tmpfs(target, ",".join(words)))
     if kind == "bind":
-        if (propagation := options.get("Propagation") or "rprivate") not in PROPAGATIONS:
+        bind = spec["BindOptions"] or zero_value(BindOptions)
+        if (propagation := bind["Propagation"] or "rprivate") not in PROPAGATIONS:
             raise BadRequest(f"{invalid}invalid propagation mode: {propagation}")
-        if options.get("ReadOnlyNonRecursive") and options.get("ReadOnlyForceRecursive"):
+        if bind["ReadOnlyNonRecursive"] and bind["ReadOnlyForceRecursive"]:
             raise BadRequest(f"{invalid}ReadOnlyNonRecursive and ReadOnlyForceRecursive conflict: set only one")
         if not source.startswith("/"):
             raise BadRequest(f"{invalid}invalid mount path: '{source}' mount path must be absolute")
-        if not (options.get("CreateMountpoint") or is_engine_socket(source) or Path(source).exists()):
+        if not (bind["CreateMountpoint"] or is_engine_socket(source) or Path(source).exists()):
             raise BadRequest(f"{invalid}bind source path does not exist: {source}")
         return MountRequest(Mount(kind, target, source, readonly, propagation=propagation))
-    driver, subpath = options.get("DriverConfig") or {}, options.get("Subpath", "")
-    _check_driver(driver.get("Name", ""))
+    volume = spec["VolumeOptions"] or zero_value(VolumeOptions)
+    driver, subpath = volume["DriverConfig"] or zero_value(DriverConfig), volume["Subpath"]
+    _check_driver(driver["Name"])
     if subpath.startswith("/") or os.path.normpath(subpath).split("/")[0] == "..":
         raise BadRequest(f"{invalid}subpath must be a relative path within the volume")
-    nocopy = bool(options.get("NoCopy") or subpath)
+    nocopy = bool(volume["NoCopy"] or subpath)
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
-    return MountRequest(mount, options.get("Labels") or {}, driver.get("Options") or {})
+    return MountRequest(mount, volume["Labels"] or {}, driver["Options"] or {})
 
 
 def is_engine_socket(source: str) -> bool:

@@ -12,9 +12,15 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from cri_runtime.engine import stored
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    Endpoint,
+    Health,
+    HostConfig,
+)
 from knarr.files import replace_file
 from knarr.stored_records import from_stored
 
@@ -22,6 +28,8 @@ log = logging.getLogger(__name__)
 
 LOG_NAME, SETTINGS, STATE = "container.log", "settings.json", "state.json"
 Document = dict[str, Any]
+"""JSON without a type: a response that is being built, or a stored record that is being read."""
+NamespaceMode = Literal["NetworkMode", "PidMode", "IpcMode"]
 _SETTINGS_FIELDS = ("id", "name", "created_ns", "image_id", "config", "host", "endpoints")
 _WRITERS = [ThreadPoolExecutor(1, f"state-{number}") for number in range(4)]
 """Each container uses one of these threads, so its writes happen in order."""
@@ -88,23 +96,23 @@ class State:
     """The delay of the last restart."""
     ports: list[Port] = field(default_factory=list)
     """The ports of the last start."""
-    health: Document | None = None
+    health: Health | None = None
     cri_id: str = ""
     """The CRI container of the last start. It locates the writable layer if the runtime's record is damaged."""
 
 
 @dataclass(eq=False)
 class Container:
-    """A container. ``config`` and ``host`` are Docker's Config and HostConfig, with every field of ``settings.py``."""
+    """A container."""
 
     id: str
     name: str
     created_ns: int
     image_id: str
-    config: Document
-    host: Document
-    endpoints: dict[str, Document]
-    """Docker's EndpointSettings by the name of the network."""
+    config: Config
+    host: HostConfig
+    endpoints: dict[str, Endpoint]
+    """Its settings by the name of the network."""
     mounts: list[Mount]
     directory: Path
     state: State = field(default_factory=State)
@@ -160,9 +168,9 @@ class Container:
         """The container whose network it shares; empty if there is none."""
         return self.donor("NetworkMode")
 
-    def donor(self, field: str) -> str:
+    def donor(self, field: NamespaceMode) -> str:
         """The container whose namespace it shares by NetworkMode, PidMode or IpcMode; empty if there is none."""
-        mode: str = self.host[field]
+        mode = self.host[field]
         return mode.removeprefix("container:") if mode.startswith("container:") else ""
 
     @property

@@ -1,7 +1,11 @@
 """Docker's restart policies: whether and when an exited container is restarted. Pure."""
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.model.record import Document, State
+from cri_runtime.engine.model.docker_types import (
+    HostConfig,
+    RestartPolicy,
+)
+from cri_runtime.engine.model.record import State
 
 POLICIES = ("no", "always", "on-failure", "unless-stopped")
 DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000
@@ -12,7 +16,7 @@ NEVER = 1 << 62
 """A value of ``stopped_at`` that prevents all automatic restarts."""
 
 
-def check_policy(policy: Document) -> None:
+def check_policy(policy: RestartPolicy) -> None:
     """Raises BadRequest for an invalid RestartPolicy."""
     name, retries = policy["Name"], policy["MaximumRetryCount"]
     if name not in ("", *POLICIES):
@@ -24,12 +28,12 @@ def check_policy(policy: Document) -> None:
         raise BadRequest("invalid restart policy: maximum retry count cannot be negative")
 
 
-def has_policy(host: Document) -> bool:
+def has_policy(host: HostConfig) -> bool:
     """Whether a HostConfig requests automatic restarts."""
     return host["RestartPolicy"]["Name"] not in ("", "no")
 
 
-def next_start(policy: Document, state: State, runtime_started_at: int) -> int | None:
+def next_start(policy: RestartPolicy, state: State, runtime_started_at: int) -> int | None:
     """Return the time in nanoseconds at which to restart an exited container, or None for no automatic restart.
 
     A restart of the runtime counts as a restart of Docker's daemon: it restarts what was running, and with ``always``

@@ -1,13 +1,21 @@
-"""Docker's Config and HostConfig: their schemas, their validation, and the defaults from the image. Pure."""
+"""Docker's Config and HostConfig: their validation, and the defaults from the image. Pure."""
 
 import json
 import os
 import re
-from typing import Any
+from collections.abc import Mapping
+from typing import Final
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.json_schema import Map, NoAction, Pointer, StringOrList, conform
-from cri_runtime.engine.model.record import Document
+from cri_runtime.engine.json_schema import decode, schema_of
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    HealthConfig,
+    HostConfig,
+    Resources,
+    RestartPolicy,
+)
+from cri_runtime.engine.model.record import NamespaceMode
 from cri_runtime.engine.model.restarts import check_policy, has_policy
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import LIMITS
@@ -19,75 +27,16 @@ LOG_SIZE, LOG_FILES = "20m", "5"
 """The limits of Docker's log driver ``local``. Here they also apply to ``json-file``, which has none in Docker."""
 LOG_DRIVERS = ("json-file", "local", "none")
 TRUE, FALSE = ("1", "t", "true"), ("0", "f", "false")
-HEALTH_TIMES = ("Interval", "Timeout", "StartPeriod", "StartInterval")
-
-
-def _all(shape: Any, names: str) -> dict[str, Any]:
-    return dict.fromkeys(names.split(), shape)
-
-
-CONFIG = {
-    **_all(str, "Hostname Domainname User Image WorkingDir MacAddress StopSignal"),
-    **_all(bool, "AttachStdin AttachStdout AttachStderr Tty OpenStdin StdinOnce NetworkDisabled"),
-    **_all(StringOrList, "Cmd Entrypoint Shell"),
-    **_all([str], "Env OnBuild"),
-    **_all(Map({}), "ExposedPorts Volumes"),
-    "ArgsEscaped": NoAction,  # it is for Windows
-    "Labels": Map(str),
-    "StopTimeout": Pointer(int),
-    "Healthcheck": Pointer({"Test": [str], **dict.fromkeys((*HEALTH_TIMES, "Retries"), int)}),
-}
-RESOURCES = {
-    **_all(int, "Memory MemorySwap MemoryReservation NanoCpus CpuShares CpuPeriod CpuQuota BlkioWeight"),
-    **_all(int, "CpuRealtimePeriod CpuRealtimeRuntime"),
-    **_all(str, "CpusetCpus CpusetMems"),
-    "PidsLimit": Pointer(int),
-}
-"""The fields that an update may change, besides the restart policy."""
-RESTART_POLICY = {"Name": str, "MaximumRetryCount": int}
-_DRIVER = {"Name": str, "Options": Map(str)}
-_BIND = {"Propagation": str, **_all(bool, "NonRecursive CreateMountpoint ReadOnlyNonRecursive ReadOnlyForceRecursive")}
-_MOUNT = {
-    **_all(str, "Type Source Target Consistency"),
-    "ReadOnly": bool,
-    "BindOptions": Pointer(_BIND),
-    "VolumeOptions": Pointer({"NoCopy": bool, "Labels": Map(str), "Subpath": str, "DriverConfig": Pointer(_DRIVER)}),
-    "TmpfsOptions": Pointer({"SizeBytes": int, "Mode": int, "Options": [[str]]}),
-}
-HOST_CONFIG = {
-    **RESOURCES,
-    **_all(str, "NetworkMode IpcMode PidMode UTSMode UsernsMode CgroupnsMode Cgroup CgroupParent"),
-    **_all(str, "ContainerIDFile VolumeDriver Runtime Isolation"),
-    **_all(bool, "AutoRemove Privileged PublishAllPorts ReadonlyRootfs OomKillDisable"),
-    **_all(int, "OomScoreAdj ShmSize CpuCount CpuPercent IOMaximumIOps IOMaximumBandwidth"),
-    **_all([str], "Binds VolumesFrom Dns DnsOptions DnsSearch ExtraHosts GroupAdd Links SecurityOpt"),
-    **_all([str], "DeviceCgroupRules MaskedPaths ReadonlyPaths"),
-    **_all(StringOrList, "CapAdd CapDrop"),
-    **_all(Map(str), "Tmpfs Sysctls StorageOpt Annotations"),
-    **_all([object], "BlkioWeightDevice BlkioDeviceReadBps BlkioDeviceWriteBps"),
-    **_all([object], "BlkioDeviceReadIOps BlkioDeviceWriteIOps"),
-    "Init": Pointer(bool),
-    "MemorySwappiness": Pointer(int),
-    "ConsoleSize": [int],
-    "RestartPolicy": RESTART_POLICY,
-    "LogConfig": {"Type": str, "Config": Map(str)},
-    "PortBindings": Map([{"HostIp": str, "HostPort": str}]),
-    "Mounts": [_MOUNT],
-    "Ulimits": [{"Name": str, "Soft": int, "Hard": int}],
-    "Devices": [_all(str, "PathOnHost PathInContainer CgroupPermissions")],
-    "DeviceRequests": [
-        {"Driver": str, "Count": int, "DeviceIDs": [str], "Capabilities": [[str]], "Options": Map(str)},
-    ],
-}
-SHARED_MODES = ("PidMode", "IpcMode")
+HEALTH_TIMES: Final = ("Interval", "Timeout", "StartPeriod", "StartInterval")
+CONFIG, HOST_CONFIG = schema_of(Config), schema_of(HostConfig)
+RESOURCES, RESTART_POLICY = schema_of(Resources), schema_of(RestartPolicy)
+SHARED_MODES: tuple[NamespaceMode, ...] = ("PidMode", "IpcMode")
 """The fields besides NetworkMode that may be ``container:NAME``."""
 
 
-def merge_image_config(config: Document, image: Document, id: str) -> Document:
+def merge_image_config(config: Config, oci_config: Mapping[str, object], id: str) -> Config:
     """Fill the unset fields of a Config from the ``config`` of its OCI image. Raises BadRequest."""
-    image = conform(image, CONFIG)
-    inherited = {name: config[name] or image[name] for name in ("User", "WorkingDir", "StopSignal")}
-    inherited |= {name: {**(image[name] or {}), **(config[name] or {})} or None for name in ("ExposedPorts", "Volumes")}
+    image = decode(oci_config, Config)
     names = {entry.partition("=")[0] for entry in config["Env"] or ()}
     env = [*(config["Env"] or ()), *(entry for entry in image["Env"] or () if entry.partition("=")[0] not in names)]
     entrypoint, cmd = config["Entrypoint"], config["Cmd"]
@@ -96,29 +45,50 @@ def merge_image_config(config: Document, image: Document, id: str) -> Document:
     entrypoint = None if entrypoint == [""] else entrypoint
     if not (entrypoint or cmd):
         raise BadRequest("no command specified")
-    health = config["Healthcheck"] or image["Healthcheck"]
-    if config["Healthcheck"] and image["Healthcheck"]:
-        health = {name: value or image["Healthcheck"][name] for name, value in health.items()}
-    merged = {"Env": env or None, "Entrypoint": entrypoint, "Cmd": cmd, "Healthcheck": health}
-    labels = {**(image["Labels"] or {}), **(config["Labels"] or {})}
-    return {**config, **inherited, **merged, "Labels": labels, "Hostname": config["Hostname"] or id[:12]}
+    return {
+        **config,
+        "Hostname": config["Hostname"] or id[:12],
+        "User": config["User"] or image["User"],
+        "WorkingDir": config["WorkingDir"] or image["WorkingDir"],
+        "StopSignal": config["StopSignal"] or image["StopSignal"],
+        "Cmd": cmd,
+        "Entrypoint": entrypoint,
+        "Env": env or None,
+        "ExposedPorts": {**(image["ExposedPorts"] or {}), **(config["ExposedPorts"] or {})} or None,
+        "Volumes": {**(image["Volumes"] or {}), **(config["Volumes"] or {})} or None,
+        "Labels": {**(image["Labels"] or {}), **(config["Labels"] or {})},
+        "Healthcheck": _merge_health(config["Healthcheck"], image["Healthcheck"]),
+    }
 
 
-def with_defaults(host: Document, cgroup_version: str = "v2") -> Document:
+def _merge_health(own: HealthConfig | None, image: HealthConfig | None) -> HealthConfig | None:
+    if not (own and image):
+        return own or image
+    merged: HealthConfig = {**own, "Test": own["Test"] or image["Test"], "Retries": own["Retries"] or image["Retries"]}
+    for name in HEALTH_TIMES:
+        merged[name] = own[name] or image[name]
+    return merged
+
+
+def with_defaults(host: HostConfig, cgroup_version: str = "v2") -> HostConfig:
     """A HostConfig with Docker's defaults in the fields that are empty."""
     cgroupns = "host" if cgroup_version in ("v1", "hybrid") else "private"
-    defaults = {"IpcMode": "private", "CgroupnsMode": cgroupns, "ShmSize": SHM_BYTES, "Runtime": "knarr"}
-    defaults |= {"PortBindings": {}, "ConsoleSize": [0, 0], "MemorySwap": 2 * host["Memory"]}
     return {
         **host,
-        **{name: host[name] or value for name, value in defaults.items()},
+        "IpcMode": host["IpcMode"] or "private",
+        "CgroupnsMode": host["CgroupnsMode"] or cgroupns,
+        "ShmSize": host["ShmSize"] or SHM_BYTES,
+        "Runtime": host["Runtime"] or "knarr",
+        "PortBindings": host["PortBindings"] or {},
+        "ConsoleSize": host["ConsoleSize"] or [0, 0],
+        "MemorySwap": host["MemorySwap"] or 2 * host["Memory"],
         "NetworkMode": "bridge" if host["NetworkMode"] in ("", "default") else host["NetworkMode"],
         "RestartPolicy": {**host["RestartPolicy"], "Name": host["RestartPolicy"]["Name"] or "no"},
         "LogConfig": {"Type": host["LogConfig"]["Type"] or "json-file", "Config": host["LogConfig"]["Config"] or {}},
     }
 
 
-def check_config(config: Document) -> None:
+def check_config(config: Config) -> None:
     """Raises BadRequest for an invalid Config."""
     if (workdir := config["WorkingDir"]) and not workdir.startswith("/"):
         raise BadRequest(f"the working directory '{workdir}' is invalid, it needs to be an absolute path")
@@ -129,14 +99,15 @@ def check_config(config: Document) -> None:
         parse_port(text)
     if config["StopSignal"]:
         parse_signal(config["StopSignal"])
-    for name, value in (config["Healthcheck"] or {}).items():
-        if name in HEALTH_TIMES and value and value < 10**6:
-            raise BadRequest(f"{name} in Healthcheck cannot be less than 1ms")
-        if name == "Retries" and value < 0:
+    if health := config["Healthcheck"]:
+        for name in HEALTH_TIMES:
+            if health[name] and health[name] < 10**6:
+                raise BadRequest(f"{name} in Healthcheck cannot be less than 1ms")
+        if health["Retries"] < 0:
             raise BadRequest("Retries in Healthcheck cannot be negative")
 
 
-def check_host(host: Document) -> None:
+def check_host(host: HostConfig) -> None:
     """Raises BadRequest for an invalid HostConfig. Defaults must already be applied."""
     check_policy(host["RestartPolicy"])
     if host["AutoRemove"] and has_policy(host):
@@ -146,15 +117,15 @@ def check_host(host: Document) -> None:
         raise BadRequest(f"Invalid value {score}, range for oom score adj is [-1000, 1000]")
     if host["ShmSize"] < 0:
         raise BadRequest("SHM size can not be less than 0")
-    for name, label, modes in (
-        ("PidMode", "PID", ("", "host")),
-        ("IpcMode", "IPC", ("private", "shareable", "none", "host")),
-        ("UTSMode", "UTS", ("", "host")),
-        ("UsernsMode", "USER", ("", "host")),
-        ("CgroupnsMode", "cgroup namespace", ("private", "host")),
+    for label, mode, modes in (
+        ("PID", host["PidMode"], "|host|container:.+"),
+        ("IPC", host["IpcMode"], "private|shareable|none|host|container:.+"),
+        ("UTS", host["UTSMode"], "|host"),
+        ("USER", host["UsernsMode"], "|host"),
+        ("cgroup namespace", host["CgroupnsMode"], "private|host"),
     ):
-        if host[name] not in modes and not (name in SHARED_MODES and re.fullmatch("container:.+", host[name])):
-            raise BadRequest(f"invalid {label} mode: {host[name]}")
+        if not re.fullmatch(modes, mode):
+            raise BadRequest(f"invalid {label} mode: {mode}")
     if host["Runtime"] not in ("knarr", "runc", "io.containerd.runc.v2"):
         raise BadRequest(f"unknown or invalid runtime name: {host['Runtime']}")
     for text in host["PortBindings"]:
@@ -168,7 +139,7 @@ def check_host(host: Document) -> None:
             raise BadRequest(f'invalid --security-opt: "{name}={options[name]}": use one of {", ".join(values)}')
 
 
-def check_resources(host: Document) -> None:
+def check_resources(host: HostConfig) -> None:
     """Raises BadRequest for limits that are impossible, or contradict each other."""
     memory, swap, cpus = host["Memory"], host["MemorySwap"], os.cpu_count() or 1
     if memory and memory < MEMORY_MIN:
@@ -177,8 +148,8 @@ def check_resources(host: Document) -> None:
         raise BadRequest("Minimum memoryswap limit should be larger than memory limit, see usage")
     if swap > 0 and not memory:
         raise BadRequest("You should always set the Memory limit when using Memoryswap limit, see usage")
-    for name, label in (("CpuPeriod", "CPU Period"), ("CpuQuota", "CPU Quota")):
-        if host["NanoCpus"] and host[name]:
+    for label, value in (("CPU Period", host["CpuPeriod"]), ("CPU Quota", host["CpuQuota"])):
+        if host["NanoCpus"] and value:
             raise BadRequest(f"Conflicting options: Nano CPUs and {label} cannot both be set")
     if host["NanoCpus"] and not 10**7 <= host["NanoCpus"] < 10**15:
         raise BadRequest(f"Range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available")
@@ -186,7 +157,7 @@ def check_resources(host: Document) -> None:
         raise BadRequest(f"invalid CPU shares ({host['CpuShares']}): value must be a positive integer")
 
 
-def with_log_defaults(host: Document, size: str, files: str) -> Document:
+def with_log_defaults(host: HostConfig, size: str, files: str) -> HostConfig:
     """A HostConfig with the node's log options, which may be empty, unless the container sets its own size."""
     log = host["LogConfig"]
     if log["Type"] == "none" or "max-size" in log["Config"] or not (size or files):
@@ -195,7 +166,7 @@ def with_log_defaults(host: Document, size: str, files: str) -> Document:
     return {**host, "LogConfig": {**log, "Config": options}}
 
 
-def log_limits(host: Document) -> tuple[int, int]:
+def log_limits(host: HostConfig) -> tuple[int, int]:
     """The size at which the log is rotated (0: never), and how many files are kept. Raises BadRequest."""
     driver, options = host["LogConfig"]["Type"], host["LogConfig"]["Config"]
     if driver not in LOG_DRIVERS:
@@ -216,7 +187,7 @@ def log_limits(host: Document) -> tuple[int, int]:
     return limits
 
 
-def security_options(host: Document) -> dict[str, str]:
+def security_options(host: HostConfig) -> dict[str, str]:
     """SecurityOpt by name; ``no-new-privileges`` alone is ``true``. Raises BadRequest."""
     options = {}
     for text in host["SecurityOpt"] or ():

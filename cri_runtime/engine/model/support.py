@@ -1,9 +1,12 @@
 """Which settings of a container the engine supports, and the warnings for all others. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from cri_runtime.engine.errors import Unsupported, discard_warning
-from cri_runtime.engine.model.record import Document
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    HostConfig,
+)
 from cri_runtime.engine.model.settings import HOST_CONFIG, security_options
 
 SUPPORTED = (
@@ -30,10 +33,10 @@ _DEFAULTS = {"MemorySwappiness": (None, -1), "Isolation": (None, "", "default")}
 _LOG_DEFAULTS = {"mode": "blocking", "compress": "false"}
 
 
-def check(config: Document, host: Document) -> list[str]:
+def check(config: Config, host: HostConfig) -> list[str]:
     """The warnings for a valid Config and HostConfig. Raises Unsupported for a restriction that is not enforced."""
     for text in host["SecurityOpt"] or ():
-        if security_options({"SecurityOpt": [text]}).get("label", "disable") not in UNCONFINED_LABELS:
+        if security_options({**host, "SecurityOpt": [text]}).get("label", "disable") not in UNCONFINED_LABELS:
             raise Unsupported(f'--security-opt "{text}" cannot be enforced: SELinux labels are not supported')
     for request in host["DeviceRequests"] or ():
         alternatives = request["Capabilities"] or [[]]
@@ -42,7 +45,7 @@ def check(config: Document, host: Document) -> list[str]:
     return [*discard_warnings(host), *map(discard_warning, dict.fromkeys(_unsupported_values(config, host)))]
 
 
-def discard_warnings(host: Document) -> list[str]:
+def discard_warnings(host: Mapping[str, object]) -> list[str]:
     """A warning for each field of a HostConfig, or of a part of one, that is set and has no effect."""
     return [
         discard_warning(name)
@@ -51,7 +54,7 @@ def discard_warnings(host: Document) -> list[str]:
     ]
 
 
-def _unsupported_values(config: Document, host: Document) -> Iterator[str]:
+def _unsupported_values(config: Config, host: HostConfig) -> Iterator[str]:
     """The values without an effect in fields that are otherwise supported."""
     log = host["LogConfig"]
     for name, value in log["Config"].items():
@@ -61,6 +64,6 @@ def _unsupported_values(config: Document, host: Document) -> Iterator[str]:
         yield "IpcMode none, which omits /dev/shm,"
     if any(request["Options"] for request in host["DeviceRequests"] or ()):
         yield "DeviceRequests.Options"
-    test = (config["Healthcheck"] or {}).get("Test") or ["NONE"]
+    test = (health["Test"] if (health := config["Healthcheck"]) else None) or ["NONE"]
     if test[0] not in ("NONE", "CMD", "CMD-SHELL"):
         yield f'A Healthcheck.Test that starts with "{test[0]}"'

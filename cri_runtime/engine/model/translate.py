@@ -8,7 +8,11 @@ from typing import Any
 
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.model import legacy_format
-from cri_runtime.engine.model.record import LOG_NAME, Container, Document, Mount, Port
+from cri_runtime.engine.model.docker_types import (
+    DeviceRequest,
+    HostConfig,
+)
+from cri_runtime.engine.model.record import LOG_NAME, Container, Mount, Port
 from cri_runtime.engine.model.settings import TRUE, log_limits, parse_signal, security_options
 from cri_runtime.pod import extensions, signals
 from protos.cri import runtime_pb2 as cri
@@ -127,7 +131,7 @@ def _labels(container: Container) -> dict[str, str]:
     return {**labels, ID_LABEL: container.id, NAME_LABEL: container.name}
 
 
-def _namespaces(host: Document, wiring: SandboxConnections) -> cri.NamespaceOption:
+def _namespaces(host: HostConfig, wiring: SandboxConnections) -> cri.NamespaceOption:
     return cri.NamespaceOption(
         network=cri.NODE if wiring.network == "host" else cri.POD,
         pid=cri.NODE if host["PidMode"] == "host" else cri.CONTAINER,
@@ -135,7 +139,7 @@ def _namespaces(host: Document, wiring: SandboxConnections) -> cri.NamespaceOpti
     )
 
 
-def _annotations(host: Document, mounts: Sequence[Mount], unset: Sequence[str]) -> dict[str, str]:
+def _annotations(host: HostConfig, mounts: Sequence[Mount], unset: Sequence[str]) -> dict[str, str]:
     size, files = log_limits(host)
     annotations = {
         **(host["Annotations"] or {}),
@@ -154,19 +158,19 @@ def _annotations(host: Document, mounts: Sequence[Mount], unset: Sequence[str]) 
     return {key: value for key, value in annotations.items() if value}
 
 
-def _submounts(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
+def _submounts(host: HostConfig, mounts: Sequence[Mount]) -> dict[str, str]:
     """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
     modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
     for mount in host["Mounts"] or ():
-        options, target = mount["BindOptions"] or {}, os.path.normpath("/" + mount["Target"].lstrip("/"))
-        if options.get("NonRecursive"):
+        options, target = mount["BindOptions"], os.path.normpath("/" + mount["Target"].lstrip("/"))
+        if options and options["NonRecursive"]:
             modes[target] = "disabled"
-        elif options.get("ReadOnlyNonRecursive"):
+        elif options and options["ReadOnlyNonRecursive"]:
             modes.pop(target, None)
     return modes
 
 
-def cdi_names(request: Document) -> list[str]:
+def cdi_names(request: DeviceRequest) -> list[str]:
     """The CDI devices of a DeviceRequest. Raises BadRequest."""
     driver, ids, count = request["Driver"], request["DeviceIDs"] or [], request["Count"]
     if driver == "cdi":
@@ -176,7 +180,7 @@ def cdi_names(request: Document) -> list[str]:
     return [f"{GPU_KINDS[driver]}={name}" for name in ids or (["all"] if count < 0 else range(count))]
 
 
-def resources(host: Document) -> cri.LinuxContainerResources:
+def resources(host: HostConfig) -> cri.LinuxContainerResources:
     """CRI's limits for the resources of a HostConfig."""
     pids = host["PidsLimit"]
     return cri.LinuxContainerResources(

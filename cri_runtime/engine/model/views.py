@@ -1,12 +1,16 @@
 """Docker's representations of a container (inspect and list), and the list filters. Pure, except for the clock."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import Filters
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    HostConfig,
+)
 from cri_runtime.engine.model.record import Container, Document, Mount
 from cri_runtime.engine.model.settings import parse_port
 from knarr.units import human_duration
@@ -78,23 +82,25 @@ def to_inspect_response(
     }
 
 
-def _config(config: Document) -> Document:
+def _config(config: Config) -> Document:
     fields = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
-    return {name: _omit_empty(value) if name == "Healthcheck" else value for name, value in fields.items()}
+    if health := config["Healthcheck"]:
+        fields["Healthcheck"] = _omit_empty(health)
+    return fields
 
 
-def _host_config(host: Document) -> Document:
+def _host_config(host: HostConfig) -> Document:
     fields = {name: value for name, value in host.items() if value or name not in HOST_OMITTED}
-    if "Mounts" in fields:
-        fields["Mounts"] = [*map(_omit_empty, fields["Mounts"])]
+    if host["Mounts"]:
+        fields["Mounts"] = [*map(_omit_empty, host["Mounts"])]
     if host["Init"] is None:
         del fields["Init"]
     return fields
 
 
-def _omit_empty(struct: Document) -> Document:
+def _omit_empty(struct: Mapping[str, object]) -> Document:
     """Go's ``omitempty`` on all fields of a struct and of the structs in it. A pointer to an empty struct stays."""
-    fields = {}
+    fields: Document = {}
     for name, value in struct.items():
         if isinstance(value, dict) and name not in ("Labels", "Options"):  # these are maps
             fields[name] = _omit_empty(value)
@@ -141,7 +147,7 @@ def status_text(container: Container) -> str:
     """``Up 5 minutes (healthy)``, ``Exited (0) 2 hours ago``, ``Created``."""
     state = container.state
     if container.is_running:
-        health = "Paused" if container.is_paused else (state.health or {}).get("Status", "")
+        health = "Paused" if container.is_paused else state.health["Status"] if state.health else ""
         suffix = f" ({'health: starting' if health == 'starting' else health})" if health else ""
         return f"Up {_since(state.started_at)}{suffix}"
     if state.status == "created":

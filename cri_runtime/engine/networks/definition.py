@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address, ip_network
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from cri_runtime.engine.errors import BadRequest, Forbidden, NotFound, Unsupported
 from cri_runtime.engine.json_schema import Map, NoAction, Pointer
@@ -52,8 +52,15 @@ REQUEST = {
     "Labels": Map(str),
     "CheckDuplicate": NoAction,  # names are always unique
 }
-Pool = dict[str, Any]
-"""A subnet with the schema POOL, without its empty fields."""
+
+
+class Pool(TypedDict, total=False):
+    """A subnet with the schema POOL, without its empty fields. A stored one has at least Subnet and Gateway."""
+
+    Subnet: str
+    IPRange: str
+    Gateway: str
+    AuxiliaryAddresses: dict[str, str]
 
 
 @dataclass(eq=False)
@@ -123,7 +130,9 @@ def from_request(request: dict[str, Any], id: str, now_ns: int) -> Network:
             raise BadRequest(f'invalid value for the option {name}: "{value}"')
         if name in RESTRICTIONS and value.lower() not in RESTRICTIONS[name]:
             raise Unsupported(f"the option {name}={value} cannot be enforced: use --internal to isolate a network")
-    requested = [{name: value for name, value in pool.items() if value} for pool in request["IPAM"]["Config"] or ()]
+    requested = [
+        cast(Pool, {name: value for name, value in pool.items() if value}) for pool in request["IPAM"]["Config"] or ()
+    ]
     if errors := [error for pool in requested if pool for error in _pool_errors(pool)]:
         raise BadRequest(f"invalid network config:\n{join_errors(errors)}")
     pools, automatic = [], []

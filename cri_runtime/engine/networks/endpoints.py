@@ -7,22 +7,18 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.json_schema import Map, NoAction, Pointer, conform
+from cri_runtime.engine.json_schema import decode, schema_of, zero_value
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    Endpoint,
+    EndpointIPAMConfig,
+    HostConfig,
+)
 from cri_runtime.engine.model.record import Container, Document, Port
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
 from cri_runtime.linux.links import Address, mac_of
 
-ENDPOINT = {
-    "IPAMConfig": Pointer({"IPv4Address": str, "IPv6Address": str, "LinkLocalIPs": [str]}),
-    "Links": [str],
-    "Aliases": [str],
-    "MacAddress": str,
-    "DriverOpts": Map(str),
-    "GwPriority": int,
-    **dict.fromkeys(("NetworkID", "EndpointID", "Gateway", "IPAddress", "IPPrefixLen", "IPv6Gateway"), NoAction),
-    **dict.fromkeys(("GlobalIPv6Address", "GlobalIPv6PrefixLen", "DNSNames"), NoAction),
-}
-"""The schema of an endpoint request. Some clients also send the read-only fields that inspect returns."""
+ENDPOINT = schema_of(Endpoint)
 IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
 SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)
 HOST_GATEWAY = "host-gateway"
@@ -32,14 +28,14 @@ IS_SHARED = (
 )
 
 
-def normalize(container: Container) -> dict[str, Document]:
+def normalize(container: Container) -> dict[str, Endpoint]:
     """Normalize a container's endpoints to the schema ENDPOINT, with the network mode's first. Raises BadRequest."""
     if container.joined or container.config["NetworkDisabled"]:
         return {}
     requested = {BRIDGE if name == "default" else name: endpoint for name, endpoint in container.endpoints.items()}
     mode = container.host["NetworkMode"]
-    first: Document = {mode: {}} if mode != BRIDGE or mode in requested or not requested else {}
-    endpoints = {name: conform(endpoint, ENDPOINT, "EndpointsConfig") for name, endpoint in (first | requested).items()}
+    first = {mode: zero_value(Endpoint)} if mode != BRIDGE or mode in requested or not requested else {}
+    endpoints = {name: decode(endpoint, Endpoint, "EndpointsConfig") for name, endpoint in (first | requested).items()}
     main = next(iter(endpoints.values()))
     main["MacAddress"] = main["MacAddress"] or container.config["MacAddress"]
     return endpoints
@@ -83,7 +79,7 @@ def check_settings(container: Container) -> None:
             raise BadRequest(f"conflicting options: {text}")
 
 
-def _check_lines(config: Document, host: Document) -> None:
+def _check_lines(config: Config, host: HostConfig) -> None:
     """Raises BadRequest for text that could add a line to /etc/hostname, /etc/hosts or /etc/resolv.conf."""
     fields = {
         "hostname": [config["Hostname"]],
@@ -99,26 +95,26 @@ def _check_lines(config: Document, host: Document) -> None:
                 raise BadRequest(f"invalid {label} {json.dumps(text)}: remove line breaks and other control characters")
 
 
-def check(endpoint: Document, network: Network | None) -> None:
+def check(endpoint: Endpoint, network: Network | None) -> None:
     """Raises BadRequest if the endpoint is invalid or does not fit ``network``, which is None if it does not exist."""
     if errors := [*_endpoint_errors(endpoint), *(_network_errors(endpoint, network) if network else ())]:
         raise BadRequest(f"invalid endpoint settings:\n{join_errors(errors)}")
 
 
-def unsupported_options(endpoint: Document) -> list[str]:
+def unsupported_options(endpoint: Endpoint) -> list[str]:
     """The driver options of an endpoint that have no effect, named for a warning."""
     return [f"The endpoint option {name}" for name in endpoint["DriverOpts"] or () if name not in (IFNAME, SYSCTLS)]
 
 
-def _endpoint_errors(endpoint: Document) -> Iterator[str]:
-    ipam, options = endpoint["IPAMConfig"] or {}, endpoint["DriverOpts"] or {}
+def _endpoint_errors(endpoint: Endpoint) -> Iterator[str]:
+    ipam, options = endpoint["IPAMConfig"] or zero_value(EndpointIPAMConfig), endpoint["DriverOpts"] or {}
     for text in (*(endpoint["Aliases"] or ()), *(endpoint["Links"] or ())):
         if not text.isprintable():
             yield f"invalid alias {json.dumps(text)}: remove line breaks and other control characters"
-    for version in (4, 6):
-        if (text := ipam.get(f"IPv{version}Address")) and getattr(try_parse(ip_address, text), "version", 0) != version:
+    for version, text in ((4, ipam["IPv4Address"]), (6, ipam["IPv6Address"])):
+        if text and getattr(try_parse(ip_address, text), "version", 0) != version:
             yield f"invalid IPv{version} address: {text}"
-    for text in ipam.get("LinkLocalIPs") or ():
+    for text in ipam["LinkLocalIPs"] or ():
         if not getattr(try_parse(ip_address, text), "is_link_local", False):
             yield f"invalid link-local IP address: {text}"
     if (mac := endpoint["MacAddress"]) and not re.fullmatch(r"[\da-f][02468ace]([:-][\da-f]{2}){5}", mac.lower()):
@@ -130,7 +126,7 @@ def _endpoint_errors(endpoint: Document) -> Iterator[str]:
             yield f"unrecognised network interface sysctl '{text}': expected the form 'net.X.Y.IFNAME.Z=V'"
 
 
-def _network_errors(endpoint: Document, network: Network) -> Iterator[str]:
+def _network_errors(endpoint: Endpoint, network: Network) -> Iterator[str]:
     if endpoint["Aliases"] and not has_dns(network):
         yield "network-scoped alias is supported only for containers in user defined networks"
     if network.is_predefined and IFNAME in (endpoint["DriverOpts"] or {}):
@@ -149,13 +145,13 @@ def has_dns(network: Network) -> bool:
     return network.name == CLUSTER or not network.is_predefined
 
 
-def static_addresses(endpoint: Document) -> list[Address]:
+def static_addresses(endpoint: Endpoint) -> list[Address]:
     """The addresses from ``--ip`` and ``--ip6``."""
-    texts = ((endpoint["IPAMConfig"] or {}).get(name, "") for name in ("IPv4Address", "IPv6Address"))
+    texts = (ipam["IPv4Address"], ipam["IPv6Address"]) if (ipam := endpoint["IPAMConfig"]) else ()
     return list(filter(None, (try_parse(ip_address, text) for text in texts)))
 
 
-def sysctls(endpoint: Document) -> list[str]:
+def sysctls(endpoint: Endpoint) -> list[str]:
     """The settings of the endpoint's device, each in the form SYSCTL."""
     return [text.strip() for text in (endpoint["DriverOpts"] or {}).get(SYSCTLS, "").split(",") if text]
 
@@ -172,7 +168,7 @@ def links(texts: Sequence[str] | None) -> list[tuple[str, str]]:
     return [(name.lstrip("/"), (alias or name).rpartition("/")[2]) for name, _, alias in pairs]
 
 
-def dns_names(container: Container, endpoint: Document) -> list[str]:
+def dns_names(container: Container, endpoint: Endpoint) -> list[str]:
     """The DNS names of a container in a network with DNS."""
     names = (container.name, *(endpoint["Aliases"] or ()), container.id[:12], container.config["Hostname"])
     return list(dict.fromkeys(filter(None, names)))
@@ -184,7 +180,7 @@ def id_of(sandbox_id: str, network: Network) -> str:
 
 
 def endpoint_settings(
-    container: Container, endpoint: Document, network: Network | None, ips: Sequence[str]
+    container: Container, endpoint: Endpoint, network: Network | None, ips: Sequence[str]
 ) -> Document:
     """Return Docker's EndpointSettings. ``ips`` are the addresses of a running container."""
     pools = [(pool["Gateway"], int(pool["Subnet"].partition("/")[2])) for pool in network.pools] if network else []

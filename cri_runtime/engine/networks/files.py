@@ -3,7 +3,10 @@
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.model.docker_types import (
+    HostConfig,
+)
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.networks.ports import exposed
 from cri_runtime.pod import files
 from knarr.linux import resolver
@@ -23,7 +26,7 @@ def hosts(container: Container, base: str, ips: Iterable[str], extra: Iterable[t
     return "".join(f"{line}\n" for line in lines)
 
 
-def resolv_conf(host: Document, node: str, has_names: bool) -> str:
+def resolv_conf(host: HostConfig, node: str, has_names: bool) -> str:
     """Pure: the ``node``'s resolv.conf with the ``--dns*`` options applied. ``has_names``: the engine serves DNS."""
     if not (has_names or host["Dns"] or host["DnsSearch"] or host["DnsOptions"]):
         return node

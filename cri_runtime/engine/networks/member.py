@@ -6,7 +6,12 @@ from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_interface, ip_network
 from pathlib import Path
 
-from cri_runtime.engine.model.record import Container, Document, Port
+from cri_runtime.engine.json_schema import zero_value
+from cri_runtime.engine.model.docker_types import (
+    Endpoint,
+    EndpointIPAMConfig,
+)
+from cri_runtime.engine.model.record import Container, Port
 from cri_runtime.engine.model.translate import port_mapping
 from cri_runtime.engine.networks import endpoints
 from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
@@ -113,7 +118,7 @@ class Member:
         )
         self._pod_ips = list((await self._runtime.pods.SetNetwork(request)).ips)
 
-    async def _join(self, network: Network, endpoint: Document, netns: Path) -> None:
+    async def _join(self, network: Network, endpoint: Endpoint, netns: Path) -> None:
         bridge = await self._catalog.bridge_of(network)
         interface = (endpoint["DriverOpts"] or {}).get(endpoints.IFNAME, INTERFACE)
         with translate_network_errors():
@@ -128,10 +133,10 @@ class Member:
         self.networks.remove(network)
         return self._ips.pop(network.id, None) is not None
 
-    def _configure_device(self, network: Network, endpoint: Document, netns: Path) -> None:
+    def _configure_device(self, network: Network, endpoint: Endpoint, netns: Path) -> None:
         """Set the MAC address, link-local addresses and sysctls of an endpoint's device."""
         mac, settings = endpoint["MacAddress"], endpoints.sysctls(endpoint)
-        link_local = (endpoint["IPAMConfig"] or {}).get("LinkLocalIPs") or ()
+        link_local = (endpoint["IPAMConfig"] or zero_value(EndpointIPAMConfig))["LinkLocalIPs"] or ()
         if not (mac or link_local or settings):
             return
         with Netlink() as node:

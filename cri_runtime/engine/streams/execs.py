@@ -10,7 +10,10 @@ from typing import Any
 
 from cri_runtime.engine.containers.lifecycle import Lifecycle
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
-from cri_runtime.engine.json_schema import NoAction, StringOrList, conform
+from cri_runtime.engine.json_schema import decode, schema_of
+from cri_runtime.engine.model.docker_types import (
+    ExecConfig,
+)
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.model.start_errors import exec_error
 from cri_runtime.engine.runtime import Runtime
@@ -21,15 +24,7 @@ from knarr.streams.transport import in_background
 from knarr.tasks import race
 from protos.cri import runtime_pb2 as cri
 
-CONFIG = {
-    **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "Privileged"), bool),
-    **dict.fromkeys(("User", "WorkingDir", "DetachKeys"), str),
-    "Cmd": StringOrList,
-    "Env": [str],
-    "ConsoleSize": [int],
-    **dict.fromkeys(("Container", "Detach"), NoAction),  # the path and the start request also carry them
-}
-"""The schema of Docker's ExecConfig."""
+CONFIG = schema_of(ExecConfig)
 RETENTION_S = 300.0
 """How long an exec instance is kept after it has exited, or if it is never started."""
 RESIZE_TIMEOUT_S = 10.0
@@ -43,7 +38,7 @@ class Exec:
     """An exec instance."""
 
     container: Container
-    config: dict[str, Any]
+    config: ExecConfig
     id: str = field(default_factory=lambda: os.urandom(32).hex())
     pid: int = 0
     exit_code: int | None = None
@@ -64,7 +59,8 @@ class Exec:
     @property
     def streams(self) -> list[int]:
         """The output streams that its client requested."""
-        return [stream for stream, name in ((STDOUT, "AttachStdout"), (STDERR, "AttachStderr")) if self.config[name]]
+        attached = {STDOUT: self.config["AttachStdout"], STDERR: self.config["AttachStderr"]}
+        return [stream for stream, is_attached in attached.items() if is_attached]
 
     def document(self) -> dict[str, Any]:
         """Docker's ExecInspect."""
@@ -77,7 +73,9 @@ class Exec:
             "Running": self.is_running,
             "ExitCode": self.exit_code,
             "ProcessConfig": process | ({"user": user} if user else {}),
-            **{f"Open{name}": config[f"Attach{name}"] for name in ("Stdin", "Stderr", "Stdout")},
+            "OpenStdin": config["AttachStdin"],
+            "OpenStderr": config["AttachStderr"],
+            "OpenStdout": config["AttachStdout"],
             "CanRemove": False,
             "ContainerID": self.container.id,
             "DetachKeys": "",
@@ -116,8 +114,8 @@ class Execs:
         ]
 
     def create(self, container: Container, request: dict[str, Any]) -> Exec:
-        """Create an exec instance. ``request`` has fields of CONFIG. Raises BadRequest, Conflict, Unsupported."""
-        config = conform(request, CONFIG)
+        """Create an exec instance. ``request`` has fields of ExecConfig. Raises BadRequest, Conflict, Unsupported."""
+        config = decode(request, ExecConfig)
         if not config["Cmd"]:
             raise BadRequest("No exec command specified")
         _require_runnable(container)
@@ -258,14 +256,14 @@ def _require_runnable(container: Container) -> None:
         raise Conflict(f"Container {container.id} is paused, unpause the container before exec")
 
 
-def _overrides(config: dict[str, Any]) -> dict[str, Any]:
+def _overrides(config: ExecConfig) -> dict[str, Any]:
     """Pure: the options in which a command differs from the container's main process. CRI has no fields for them."""
     options = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
     options["env_words"] = len(_env(config))
     return {name: value for name, value in options.items() if value}
 
 
-def _env(config: dict[str, Any]) -> list[str]:
+def _env(config: ExecConfig) -> list[str]:
     return [entry for entry in config["Env"] or () if "=" in entry]
 
 

@@ -10,7 +10,14 @@ from typing import Self
 
 from cri_runtime.engine.containers.lifecycle import Lifecycle
 from cri_runtime.engine.errors import Conflict
-from cri_runtime.engine.model.record import Container, Document
+from cri_runtime.engine.json_schema import zero_value
+from cri_runtime.engine.model.docker_types import (
+    Config,
+    Health,
+    HealthConfig,
+    HealthResult,
+)
+from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.model.views import timestamp
 from cri_runtime.engine.streams.client_io import OutputBuffer
 from cri_runtime.engine.streams.execs import Execs
@@ -34,10 +41,10 @@ class HealthCheck:
     retries: int
 
     @classmethod
-    def of(cls, config: Document) -> Self | None:
+    def of(cls, config: Config) -> Self | None:
         """The check of a container's Config; None if it has none."""
-        healthcheck = config["Healthcheck"] or {}
-        kind, *args = healthcheck.get("Test") or ["NONE"]
+        healthcheck = config["Healthcheck"] or zero_value(HealthConfig)
+        kind, *args = healthcheck["Test"] or ["NONE"]
         if kind not in ("CMD", "CMD-SHELL") or not args:
             return None
         shell = (config["Shell"] or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
@@ -54,7 +61,7 @@ class HealthCheck:
         """Return the delay until the next test, at ``age`` after the container's start."""
         return self.start_interval if status == "starting" and age < self.start_period else self.interval
 
-    def apply_result(self, health: Document, result: Document, age: int) -> Document:
+    def apply_result(self, health: Health, result: HealthResult, age: int) -> Health:
         """Return State.Health after a test that began ``age`` after the container's start.
 
         Failures during the start period do not count until the first success.
@@ -90,7 +97,11 @@ class HealthMonitor:
         if check := HealthCheck.of(container.config):
             state = container.state
             if container in self._starting or not state.health:
-                state.health = {"Status": "starting", "FailingStreak": 0, "Log": (state.health or {}).get("Log", [])}
+                state.health = {
+                    "Status": "starting",
+                    "FailingStreak": 0,
+                    "Log": state.health["Log"] if state.health else [],
+                }
             self._tasks[container] = asyncio.create_task(self._watch(container, check), name="health")
         self._starting.discard(container)
 
@@ -117,7 +128,7 @@ class HealthMonitor:
                 continue
             if container.is_paused:
                 continue
-            result = {
+            result: HealthResult = {
                 "Start": timestamp(started_at),
                 "End": timestamp(time.time_ns()),
                 "ExitCode": code,
