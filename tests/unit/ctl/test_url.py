@@ -180,7 +180,7 @@ def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monke
     with pytest.raises(Unreachable, match="Address already in use"):
         url("10.98.0.3", 8080)
     with pytest.raises(Unreachable, match="not forwarded"):
-        url("10.96.0.7", 81)
+        url("203.0.113.99", 81)  # not a cluster IP, which another cluster of this host may make local
 
 
 def test_names_in_the_hosts_file() -> None:
