@@ -14,8 +14,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from knarr import ranges
 from knarr.linux.conntrack import End
-from proxy import ranges
 from proxy.conflicts import Report
 from proxy.kernelpath import Counts
 from proxy.policy.ruleset import PROTOCOLS

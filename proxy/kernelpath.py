@@ -64,10 +64,10 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import Any
 
+from knarr import ranges
 from knarr.linux import nft
 from knarr.linux.netlink import Request
 from knarr.linux.rights import RIGHTS
-from proxy import ranges
 from proxy.balancer import Backend, Policy
 from proxy.lan import owner_of
 from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS

@@ -215,7 +215,7 @@ NOT_STARTING = [
     ),
     Broken(
         "pod/homeless",
-        "directory .*/lost is not on node NODE",
+        "/lost is not a directory on node NODE",
         [pod("homeless", **mounting({"hostPath": {"path": "SCRATCH/lost", "type": "Directory"}}))],
     ),
     Broken(
@@ -240,7 +240,7 @@ NOT_STARTING = [
     ),
     Broken(
         "deployment/typo",
-        "its image has no executable pyhton3",
+        "its container has no executable pyhton3",
         [deployment("typo", command=["pyhton3"], args=["-c", "import time; time.sleep(1e6)"])],
     ),
 ]
@@ -348,7 +348,7 @@ WITHOUT_PODS = [
     ),
     Broken(
         "deployment/hooked -n guarded",
-        "webhook guard.example.test of ValidatingWebhookConfiguration guard is not responding",
+        "webhook guard.example.test of ValidatingWebhookConfiguration guard cannot be called",
         [
             namespace("guarded", guarded="yes"),
             manifest(
@@ -406,4 +406,50 @@ UNREACHABLE = [
     Broken("ingress/other", "class nginx does not exist", [ingress("other", "web", 80, ingressClassName="nginx")]),
 ]
 
-THINGS = [*WITHOUT_NODE, *NOT_STARTING, *ENDING, *WITHOUT_PODS, *UNREACHABLE]
+
+def python(code: str) -> Manifest:
+    return {"command": ["python3", "-Suc", f"import os, socket, time; {code}; time.sleep(1e6)"]}
+
+
+MISCONFIGURED = [
+    Broken(
+        "deployment/linked",
+        "the URL that Kubernetes puts in CACHE_PORT for Service cache",
+        [service("cache", "web", 8080), deployment("linked", **python("int(os.environ.get('CACHE_PORT', 1))"))],
+    ),
+    Broken(
+        "deployment/sealed",
+        "cannot write /data, because it sets readOnlyRootFilesystem",
+        [deployment("sealed", **python("os.mkdir('/data')"), securityContext={"readOnlyRootFilesystem": True})],
+        shows="readOnlyRootFilesystem: true",
+    ),
+    Broken(
+        "deployment/misdirected",
+        "cannot connect to web:8080: Service web has no port 8080, only 80",
+        [deployment("misdirected", "echo dial tcp web:8080: connection refused; exit 1")],
+        shows="web:8080",
+    ),
+    Broken(
+        "deployment/covered",
+        "volume data, mounted on /etc, hides /etc/passwd of the image",
+        [
+            deployment(
+                "covered",
+                **python("open('/etc/passwd')"),
+                volumeMounts=[{"name": "data", "mountPath": "/etc"}],
+                spec={"volumes": [{"name": "data", "emptyDir": {}}]},
+            )
+        ],
+        shows="mountPath: /etc",
+    ),
+    Broken(
+        "ingress/secure",
+        "as HTTPS to port 8080 of pod web-.*, which speaks plain HTTP",
+        [
+            ingress("secure", "web", 80)
+            | {"metadata": {"name": "secure", "annotations": {"nginx.ingress.kubernetes.io/backend-protocol": "HTTPS"}}}
+        ],
+    ),
+]
+
+THINGS = [*WITHOUT_NODE, *NOT_STARTING, *ENDING, *MISCONFIGURED, *WITHOUT_PODS, *UNREACHABLE]

@@ -54,8 +54,8 @@ def _explain_quota(quota: str, requested: str, used: str, limited: str, flag: st
 
 
 def _explain_webhook(owner: Any, name: str, refusal: str, world: ClusterView) -> Finding:
-    """``refusal`` is the webhook's own message, or "" if it did not respond."""
-    problem = f"rejects its pods: {refusal}" if refusal else "is not responding"
+    """``refusal`` is the webhook's own message, or "" if the call failed."""
+    problem = f"rejects its pods: {refusal}" if refusal else "cannot be called"
     for kind in WEBHOOKS:
         for configuration in world.list(f"{kind.lower()}s"):
             if hook := next((webhook for webhook in configuration.Webhooks if webhook.name == name), None):
@@ -68,6 +68,6 @@ def _explain_webhook(owner: Any, name: str, refusal: str, world: ClusterView) ->
                     steps.insert(0, (f"ctl delete {ref}", "only if the webhook was uninstalled: disables its checks"))
                 elif service.name:
                     command = f"ctl why service/{quote(service.name)} -n {quote(service.namespace)}"
-                    steps.insert(0, (command, "find out why it is not responding"))
+                    steps.insert(0, (command, "check its Service"))
                 return f"webhook {name} of {kind} {configuration.metadata.name} {problem}", steps
     return f"webhook {name} {problem}", [remedies.manifest(owner, world, "show this to an administrator")]

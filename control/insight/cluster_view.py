@@ -1,7 +1,7 @@
 """A read-only view of the cluster for explanations: the objects that the caller may read, now or in the past. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from control.api import meta
 from control.api.gateway import names as gateway_api
@@ -17,19 +17,41 @@ Allows = Callable[[str, str, str, str, str], bool]
 """Whether a user is authorized, given user, verb, API group, resource and namespace. False if it is not known."""
 
 
+T = TypeVar("T")
+
+TOPICS = {
+    "log": ("get", "pods/log"),
+    "previous log": ("get", "pods/log"),
+    "sockets": ("get", "pods/log"),
+    "container": ("get", "pods/log"),
+    "callers": ("get", "pods/log"),
+    "probe": ("create", "pods/portforward"),
+    "listener": ("get", "services/proxy"),
+}
+"""The topics of queries to the nodes, each with the permission that it requires."""
+
+
 class NodeQuery(NamedTuple):
-    """A query to the nodes: ``log``, ``previous log`` or ``sockets`` of a container, or ``callers`` of a service."""
+    """A query to the nodes. It is about a Service for ``callers`` and ``listener``, and otherwise about a pod.
+
+    ``port`` to ``path`` are those of ``ProbeRequest`` in node.proto. ``node`` is the node that connects to a listener.
+    """
 
     topic: str
     namespace: str
     name: str
-    container: str
+    container: str = ""
+    port: int = 0
+    protocol: str = ""
+    host: str = ""
+    path: str = ""
+    node: str = ""
 
 
 def log_request(question: NodeQuery) -> LogRequest:
     """The request that fetches the log for a query."""
     target = ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
-    return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=20, limit_bytes=64 << 10)
+    return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=50, limit_bytes=64 << 10)
 
 
 def log_lines(data: bytes) -> list[str]:
@@ -44,7 +66,7 @@ ABSENT = "absent"
 class ClusterView:
     """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970.
 
-    Logs and sockets are available only from the nodes. An explanation that needs them gets nothing at first, and its
+    Logs, sockets and probes come from the nodes. An explanation that needs them gets nothing at first, and its
     query is added to ``questions``. The caller may query the nodes, store the results in ``answers``, and run the
     explanation again.
     """
@@ -53,6 +75,9 @@ class ClusterView:
         self._read, self.now, self._kinds, self.allows = read, now, kinds, allows
         self.questions: dict[NodeQuery, None] = {}
         self.answers: dict[NodeQuery, Any] = {}
+        self.denied: set[str] = set()
+        """The topics of queries that the caller is not permitted to make."""
+        self._computed: dict[Any, Any] = {}
         self._groups: dict[tuple[str, str], dict[str, Any]] = {}
         self._known: dict[tuple[str, str], dict[str, Any] | None] = {}
         self.hidden: set[str] = set()
@@ -120,12 +145,43 @@ class ClusterView:
         callers: Sequence[Any] | None = self._query("callers", service, "")
         return callers
 
+    def probe(self, pod: Any, port: int, protocol: str = "", host: str = "", path: str = "") -> Any | None:
+        """The result of a connection to a pod from its node (``ProbeResponse`` of node.proto); None if not known."""
+        if pod.spec.hostNetwork:  # its ports are those of the node
+            return None
+        return self._query("probe", pod, "", port=port, protocol=protocol, host=host, path=path)
+
+    def probe_listener(self, service: Any, port: int, node: str = "") -> Any | None:
+        """Like ``probe``, for a connection to a Service's cluster IP from a node, by default from any."""
+        return self._query("listener", service, "", port=port, node=node)
+
+    def container(self, pod: Any, name: str) -> Any | None:
+        """What a container was created from (``InspectResponse`` of node.proto); None if not known."""
+        return self._query("container", pod, name)
+
+    def why_unknown(self, topic: str) -> str:
+        """Why a query has no result."""
+        return (
+            f"requires permission to {' '.join(TOPICS[topic])}" if topic in self.denied else "no result from the node"
+        )
+
+    def cached(self, compute: "Callable[[ClusterView, str], T]", namespace: str) -> T:
+        """``compute(self, namespace)``, computed once for all objects that are explained with this view."""
+        if (compute, namespace) not in self._computed:
+            self._computed[compute, namespace] = compute(self, namespace)
+        result: T = self._computed[compute, namespace]
+        return result
+
+    def nearby(self, plural: str, namespace: str) -> Collection[Any]:
+        """The objects of a kind in all namespaces if the caller may list them, and otherwise those of one."""
+        return self.visible(plural) or self.visible(plural, namespace) or ()
+
     def _sockets(self, pod: Any) -> Any:
         running = (status.name for status in pod.status.containerStatuses if status.state.HasField("running"))
         return self._query("sockets", pod, name) if (name := next(running, "")) else None
 
-    def _query(self, topic: str, obj: Any, container: str) -> Any:
-        question = NodeQuery(topic, obj.metadata.namespace, obj.metadata.name, container)
+    def _query(self, topic: str, obj: Any, container: str, **details: Any) -> Any:
+        question = NodeQuery(topic, obj.metadata.namespace, obj.metadata.name, container, **details)
         if question not in self.answers:
             self.questions[question] = None
         return self.answers.get(question)

@@ -42,8 +42,12 @@ def object_arg(obj: Any) -> str:
 
 def namespace_flag(obj: Any) -> str:
     """The flag that a command needs for the object's namespace."""
-    namespace = obj.metadata.namespace
-    return f" -n {namespace}" if namespace not in ("", "default") else ""
+    return flag_for(obj.metadata.namespace)
+
+
+def flag_for(namespace: str) -> str:
+    """The flag that a command needs for a namespace."""
+    return f" -n {quote(namespace)}" if namespace not in ("", "default") else ""
 
 
 def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: Any | None = None) -> pb.Reason:

@@ -1,22 +1,22 @@
-"""Explain GatewayClasses and Gateways from their status conditions. Pure."""
+"""Explain GatewayClasses and Gateways: their status conditions, listeners and certificates. Pure."""
 
 import json
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from shlex import quote
-from typing import Any, NamedTuple
+from typing import Any
 
 from control.api import meta
 from control.api.gateway import names
 from control.api.gateway.references import Reference
 from control.api.networking.ingress import certificate_problem
-from control.insight import services
+from control.insight import certificates, remedies
+from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import (
     Step,
     ago,
     because,
-    build_response,
     count,
     join_names,
     kind_name,
@@ -34,28 +34,8 @@ from control.insight.gatewayapi import (
     service_key,
     spec_of,
 )
+from control.insight.listeners import check_connection, listen_failures
 from protos.knarr import insight_pb2 as pb
-
-
-class Issue(NamedTuple):
-    """A problem of an object. ``text`` follows the object's name; ``cause`` is the object that explains it further."""
-
-    text: str
-    steps: Sequence[Step] = ()
-    cause: Any | None = None
-
-
-def report(
-    obj: Any, issues: Sequence[Issue], reasons: Sequence[pb.Reason], healthy: str, steps: Sequence[Step] = ()
-) -> pb.WhyResponse:
-    """Summarize the first issue and list the others. Without issues, ``healthy`` and ``steps`` apply."""
-    name = f"{kind_name(obj)} {obj.metadata.name}"
-    if not issues:
-        return build_response(obj, f"{name} {healthy}.", reasons, steps, is_problem=False)
-    first, *others = {issue.text: issue for issue in issues}.values()
-    other_reasons = [because(f"It also {issue.text}.", about=issue.cause) for issue in others]
-    steps = [step for issue in issues for step in issue.steps]
-    return build_response(obj, f"{name} {first.text}.", [*other_reasons, *reasons], steps, cause=first.cause)
 
 
 def check_freshness(status: Status, controller: str, scope: str = "") -> Issue | None:
@@ -101,7 +81,7 @@ def why_class(gateway_class: Any, world: ClusterView) -> pb.WhyResponse:
     reasons = [because(f"Gateway {meta.key(gateway)} uses it.", about=gateway) for gateway in gateways[:10]]
     steps = [(f"ctl tree {object_arg(gateway_class)}", "show its Gateways and their routes")] if gateways else []
     healthy = f"is accepted by the controller {spec_of(gateway_class).get('controllerName')}"
-    return report(gateway_class, class_issues(gateway_class), reasons, healthy, steps)
+    return Checklist(class_issues(gateway_class), reasons=reasons).report(gateway_class, healthy, steps)
 
 
 def class_issues(gateway_class: Any) -> list[Issue]:
@@ -153,7 +133,25 @@ def why_gateway(gateway: Any, world: ClusterView) -> pb.WhyResponse:
             text = f"Service {service.metadata.name}, {ago(event.lastTimestamp, world.now)}: {sentence(event.message)}"
             reasons.append(because(text, about=service))
     steps = [(f"ctl url {object_arg(gateway)}{namespace_flag(gateway)}", "print its URL")]
-    return report(gateway, issues, reasons, f"is programmed at {join_names(addresses_of(gateway))}", steps)
+    checks = Checklist(issues, reasons=reasons, checked=["status conditions"])
+    for listener in listeners if not issues else ():
+        check_listener(checks, gateway, listener, [listener.hostname] * ("*" not in listener.hostname), world)
+    return checks.report(gateway, f"is programmed at {join_names(addresses_of(gateway))}", steps)
+
+
+def check_listener(
+    checks: Checklist, gateway: Any, listener: Listener, hosts: Sequence[str], world: ClusterView
+) -> None:
+    """Connect to a listener, and check that its certificates are valid for ``hosts``."""
+    if (service := service_of(gateway, world)) is not None:
+        check_connection(checks, service, listener.port, world)
+    else:
+        checks.skip("listener", "the Gateway has no Service of knarr that you may list")
+    secrets = [world.peek("secrets", ref.key) for ref in listener.certificates]
+    if any(secret is None for secret in secrets):
+        checks.skip("certificate", "you may not list its Secret")
+    else:
+        certificates.check(checks, [secret for secret in secrets if secret is not None], hosts, world)
 
 
 def service_of(gateway: Any, world: ClusterView) -> Any | None:
@@ -188,7 +186,7 @@ def _check_class(gateway: Any, status: Status, world: ClusterView) -> Issue | No
     existing = sorted(obj.metadata.name for obj in classes)
     choices = get_close_matches(name, existing, 1) or [other for other in existing if other == names.CLASS]
     steps = [
-        services.set_field(gateway, "/spec/gatewayClassName", other, f"use the class {other}") for other in choices
+        remedies.set_field(gateway, "/spec/gatewayClassName", other, f"use the class {other}") for other in choices
     ]
     text = f"is not served: its class {name} does not exist" if name else "is not served: it has no gatewayClassName"
     return Issue(text, [*steps, ("ctl get gatewayclasses", "list the classes")])
@@ -209,7 +207,7 @@ def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener],
     elif is_programmed and not addresses_of(gateway):
         yield Issue("has no address", steps)
     if service is not None:
-        for text, steps in services.listen_failures(service, world, [listener.port for listener in listeners]):
+        for text, steps in listen_failures(service, world, [listener.port for listener in listeners]):
             yield Issue(f"has a port that is not open: {text}", steps)
 
 
@@ -221,5 +219,5 @@ def _certificate_steps(gateway: Any, listener: Listener, world: ClusterView) -> 
         elif reason == "InvalidCertificateRef" and ref.full_kind == "Secret":
             secret = world.peek("secrets", ref.key)
             if secret is None or certificate_problem(secret):
-                command, _ = services.store_certificate(ref.namespace, ref.name, replace=secret is not None)
+                command, _ = certificates.store_certificate(ref.namespace, ref.name, replace=secret is not None)
                 yield command, f"store a certificate and its key in {name_from(gateway, ref)}"

@@ -32,8 +32,11 @@ def overview(world: ClusterView, namespace: str, plural: str = "") -> pb.WhyResp
     text = f"{count(len(problems), 'object')} {where} {'needs' if len(problems) == 1 else 'need'} attention."
     response = pb.WhyResponse(summary=text if problems else f"No problems found {where}.", is_problem=bool(problems))
     for _, problem in problems:
-        del problem.reasons[:], problem.nodes[:]
+        del problem.reasons[:], problem.nodes[:], problem.log_lines[:]
         response.problems.append(problem)
+    response.reasons.extend(
+        because(result.summary, about=obj) for obj, result in results if result.observations and not result.is_problem
+    )
     if len(objects) > EXPLAINED_MAX:
         response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
     if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in world.hidden]:

@@ -1,6 +1,6 @@
 """Explains why a pod is pending, restarting, not ready, evicted or stuck terminating. Pure.
 
-The kubelet records its decisions in the pod's status and events, so this module only reads and interprets them.
+The kubelet records its decisions in the pod's status and events, and this module interprets them.
 """
 
 import re
@@ -9,8 +9,10 @@ from control.api import meta
 from control.api.formats import times
 from control.api.pods import resources
 from control.api.pods.restarts import should_restart
-from control.insight import container_failures, remedies
+from control.insight import configuration, container_failures, logs, remedies
+from control.insight.checklist import Checklist, Issue, attach_log
 from control.insight.cluster_view import ClusterView
+from control.insight.endpoints import traffic
 from control.insight.formatting import (
     Step,
     ago,
@@ -23,7 +25,6 @@ from control.insight.formatting import (
     sentence,
 )
 from control.insight.scheduling import Placement
-from control.insight.services import traffic
 from control.insight.start_failures import why_stuck
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
@@ -32,6 +33,8 @@ NORMAL_WAITING_REASONS = ("", "ContainerCreating", "PodInitializing", "CrashLoop
 """The reasons of a waiting container that do not indicate a failure to start."""
 STABLE_S = 10
 """A container that has run this long after a restart no longer counts as crashing, in seconds."""
+FAILING_RUN_S = 600
+"""Failures after longer runs do not count as a crash loop, in seconds. The kubelet then resets its back-off, too."""
 
 
 def why_pod(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
@@ -78,7 +81,7 @@ def _explain_unscheduled(pod: core.Pod, world: ClusterView, placement: Placement
         return build_response(pod, f"{_name(pod)} is pending: the cluster has no nodes.", steps=steps)
     if decision.node is not None:
         text = f"{_name(pod)} is pending, but node {decision.node} has room for it now."
-        notes = ["The scheduler retries within seconds. If the pod stays pending, the scheduler is not running."]
+        notes = ["A running scheduler retries within seconds."]
         response = build_response(pod, text, notes, [("ctl status", "check that the scheduler is running")])
     else:
         obstacle, steps, cause = placement.obstacle()
@@ -122,14 +125,16 @@ def _explain_missing_container(pod: core.Pod) -> pb.WhyResponse:
 
 
 def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
-    """Whether a container is waiting to be restarted, or has just started after several short runs."""
+    """Whether a container is waiting to be restarted, or has failed repeatedly and not yet outlived its last run."""
     state, last = status.state, status.lastState.terminated
     if state.HasField("terminated"):
         spec = remedies.container_named(pod, status.name)
         restarts_on_success = should_restart(spec, pod.spec, 0) and not remedies.is_init(pod, status.name)
         return restarts_on_success or state.terminated.exitCode != 0
-    was_short = last.finishedAt.seconds - last.startedAt.seconds < STABLE_S
-    is_fresh = status.restartCount > 1 and was_short and now - state.running.startedAt.seconds < STABLE_S
+    lasted_s, uptime_s = last.finishedAt.seconds - last.startedAt.seconds, now - state.running.startedAt.seconds
+    has_failed = last.reason == "OOMKilled" or 0 < last.exitCode < 128  # signals also come from a shutdown of the node
+    is_repeated = status.restartCount > 1 and lasted_s < (FAILING_RUN_S if has_failed else STABLE_S)
+    is_fresh = is_repeated and uptime_s < lasted_s * has_failed + STABLE_S
     return is_fresh or state.waiting.reason == "CrashLoopBackOff"
 
 
@@ -145,8 +150,15 @@ def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
         (status.name for status in pod.status.initContainerStatuses if status.state.HasField("running")), ""
     ):
         text = f"{_name(pod)} is starting: its init container {name} is running, and the others are waiting for it."
-        explanation = build_response(pod, text, steps=[remedies.logs(pod, name, "show its logs")], is_problem=False)
-        explanation.last_line = container_failures.last_line(pod, name, world)
+        checks, steps = Checklist(), [remedies.logs(pod, name, "show its logs")]
+        logs.check_log(checks, pod, name, world)
+        for issue in checks.issues[:1]:
+            text, steps = (
+                f"{_name(pod)} is waiting for its init container {name}, and {issue.text}.",
+                [*issue.steps, *steps],
+            )
+        explanation = build_response(pod, text, steps=steps, is_problem=bool(checks.issues))
+        attach_log(explanation, logs.last_lines(pod, name, world))
         return explanation
     events = world.events(pod)
     if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
@@ -159,54 +171,75 @@ def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
 
 
 def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
-    problem, steps, container = _find_problem(pod, world)
-    reasons: list[pb.Reason] = []
+    checks, steps, lines = Checklist(checked=["readiness", "restarts"]), list[Step](), list[str]()
     for status in pod.status.containerStatuses:
+        if status.state.HasField("running"):
+            known, log = len(checks.issues), logs.last_lines(pod, status.name, world)
+            _check_container(checks, pod, status, world)
+            if len(checks.issues) > known:
+                steps.append(remedies.logs(pod, status.name, "show the container's logs"))
+            if not lines and (len(checks.issues) > known or checks.warnings or logs.has_errors(log)):
+                lines = log
         if status.restartCount and status.lastState.HasField("terminated"):
             last = status.lastState.terminated
             text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
             text += f", most recently {ago(last.finishedAt, world.now)}."
-            reasons.append(because(text, [container_failures.describe_exit(last)]))
+            checks.reasons.append(because(text, [container_failures.describe_exit(last)]))
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
-    reasons += traffic(pod, world)
+    exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
+    if exited and not checks.issues:
+        running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
+        text = f"container {join_names(exited)} has exited, and the pod completes only when {join_names(running)} does"
+        purpose = "if that is a sidecar, move it to initContainers and give it restartPolicy: Always"
+        checks.issues += [Issue(text, [remedies.manifest(pod, world, purpose)])] if running else []
+    if not meta.pod_is_ready(pod) and not checks.issues:
+        gates = [gate.conditionType for gate in pod.spec.readinessGates]
+        unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
+        cause = f": another controller must set its readiness gate {join_names(unmet)}" if unmet else ""
+        checks.issues.append(Issue(f"is not ready{cause}", [remedies.describe(pod, "show its conditions")]))
+    reasons = [
+        *(because(sentence(f"Also, {_as_clause(issue.text)}")) for issue in checks.issues[1:]),
+        *checks.reasons,
+        *traffic(pod, world),
+    ]
     if placement is not None:
         node = pod.spec.nodeName
         reasons.append(because(f"It is on node {node}.", placement.choice(node)))
-    text = sentence(f"{_name(pod)} is running, but {problem}") if problem else f"{_name(pod)} is running and ready."
-    explanation = build_response(pod, text, reasons, steps, is_problem=bool(problem))
-    explanation.last_line = container_failures.last_line(pod, container, world) if container else ""
+    if lines and not (checks.issues or checks.warnings):
+        checks.warnings.append(Issue("the log mentions errors"))
+    reasons += [because(sentence(f"Note that {item.text}")) for item in checks.warnings[0 if checks.issues else 1 :]]
+    if checks.issues:
+        text = f"is running, but {checks.issues[0].text}"
+    else:
+        text = "is running and ready" + (f", but {checks.warnings[0].text}" if checks.warnings else "")
+    steps = [*(step for item in (*checks.issues, *checks.warnings) for step in item.steps), *steps]
+    explanation = build_response(pod, sentence(f"{_name(pod)} {text}"), reasons, steps, is_problem=bool(checks.issues))
+    explanation.observations.extend(f"in pod {pod.metadata.name}, {item.text}" for item in checks.warnings)
+    attach_log(checks.record(explanation), lines)
     if placement is not None:
         explanation.nodes.extend(placement.verdicts(pod.spec.nodeName))
     return explanation
 
 
-def _find_problem(pod: core.Pod, world: ClusterView) -> tuple[str, list[Step], str]:
-    """The problem of a running pod as the end of a sentence, the next steps, and the affected container."""
-    for status in pod.status.containerStatuses:
-        name, spec = status.name, remedies.container_named(pod, status.name)
-        if not status.state.HasField("running"):
-            continue
-        inspect_steps = [
-            remedies.logs(pod, name, "show the container's logs"),
-            remedies.describe(pod, "show its probes"),
-        ]
-        if denial := container_failures.missing_role(pod, name, world):
-            return denial[0], [*denial[1], inspect_steps[0]], name
-        if not status.ready:
-            kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
-            cause, steps = container_failures.failing_probe(pod, name, kind, world)
-            return f"is not ready: {cause}", [*steps, *inspect_steps], name
-        event = container_failures.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None
-        if event is not None and world.now - event.lastTimestamp.seconds < container_failures.RECENT_S:
-            cause, steps = container_failures.failing_probe(pod, name, "liveness", world)
-            if steps:  # otherwise the program may only have been slow once
-                return f"will be restarted: {cause}", [*steps, *inspect_steps], name
-    if meta.pod_is_ready(pod):
-        return "", [], ""
-    gates = [gate.conditionType for gate in pod.spec.readinessGates]
-    unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
-    cause = f": another controller must set its readiness gate {join_names(unmet)}" if unmet else ""
-    return f"is not ready{cause}", [remedies.describe(pod, "show its conditions")], ""
+def _as_clause(text: str) -> str:
+    return f"it {text}" if text.startswith("is ") else text
+
+
+def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> None:
+    """Check a running container. The text of each issue follows "is running, but"."""
+    name, spec = status.name, remedies.container_named(pod, status.name)
+    configuration.check_current(checks, pod, name, world)
+    logs.check_log(checks, pod, name, world)
+    logs.check_mounts(checks, pod, name, world)
+    event = container_failures.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None
+    if not status.ready:
+        kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
+        cause, steps = container_failures.failing_probe(pod, name, kind, world)
+        checks.issues.append(Issue(f"is not ready: {cause}", [*steps, remedies.describe(pod, "show its probes")]))
+    elif event is not None and world.now - event.lastTimestamp.seconds < container_failures.RECENT_S:
+        cause, steps = container_failures.failing_probe(pod, name, "liveness", world)
+        if steps:  # otherwise the program may only have been slow once
+            checks.issues.append(Issue(cause, [*steps, remedies.describe(pod, "show its probes")]))
 
 
 # -- terminated -------------------------------------------------------------------------------------------------------
@@ -238,6 +271,12 @@ def _explain_eviction(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     if re.search("exceeds the (total )?limit|exceeded its local", message):
         step = remedies.manifest(pod, world, "check its storage limits, and raise them")
         return build_response(pod, f"{start} it exceeded its ephemeral storage limit.", [sentence(message)], [step])
+    if not re.search("low on resource|had condition", message):
+        return build_response(
+            pod,
+            sentence(f"{start} {message or 'its node gave no reason'}"),
+            steps=[remedies.describe(pod, "show its events")],
+        )
     node = pod.spec.nodeName
     steps = [(f"ctl why node/{node}", "check the node"), ("ctl top pods -A", "find the pods with the highest usage")]
     notes = [sentence(message), "Pods that use more than they requested are evicted first."]
@@ -263,7 +302,9 @@ def _explain_terminating(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     if remaining_s > 0:
         reasons.append(f"Its containers have {times.human_duration(remaining_s)} left to shut down gracefully.")
     elif not reasons:
-        reasons.append("Its grace period has expired, and the kubelet is killing its containers.")
+        reasons.append(
+            "Its grace period has expired, and the kubelet has not yet confirmed that its containers have stopped."
+        )
     steps.append(
         (f"ctl delete {object_arg(pod)}{namespace_flag(pod)} --grace-period=0 --force", "delete it immediately")
     )

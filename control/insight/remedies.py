@@ -61,6 +61,22 @@ def patch_container(pod: core.Pod, world: ClusterView, name: str, fields: dict[s
     return patch(pod, world, {group: [{"name": name, **fields}]}, purpose)
 
 
+def set_field(obj: Any, path: str, value: Any, purpose: str) -> Step:
+    """The step that sets the field at a JSON pointer."""
+    patch = as_patch([{"op": "add", "path": path, "value": value}])
+    return f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=json {patch}", purpose
+
+
+def restart(pod: core.Pod, world: ClusterView, purpose: str) -> Step:
+    """The step that replaces a pod with a new one."""
+    top, flag = top_owner(pod, world), namespace_flag(pod)
+    if kind_name(top) in ("Deployment", "StatefulSet", "DaemonSet"):
+        return f"ctl rollout restart {object_arg(top)}{flag}", purpose
+    if meta.controller_of(pod) is not None:
+        return f"ctl delete {object_arg(pod)}{flag}", f"{purpose}; its owner replaces the pod"
+    return f"ctl get {object_arg(pod)}{flag} -o yaml | ctl replace --force -f -", purpose
+
+
 def as_patch(data: Any) -> str:
     """The flag of ``ctl patch`` that carries ``data``."""
     return f"-p {quote(json.dumps(data, separators=(',', ':')))}"

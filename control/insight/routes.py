@@ -2,33 +2,43 @@
 
 from collections.abc import Iterator
 from difflib import get_close_matches
+from functools import partial
 from typing import Any
 
 from control.api.gateway import names
+from control.api.gateway.precedence import backend_protocol
+from control.api.networking.precedence import find_port
+from control.insight import protocols, shadowing
 from control.insight import services as service_insight
+from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Step, because, join_names, namespace_flag, object_arg
 from control.insight.gatewayapi import (
     Backend,
     Parent,
+    Rule,
     addresses_of,
     candidate_listeners,
     describe_requests,
+    gateway_kind,
+    hostnames_on,
     is_parent,
     listeners_of,
     name_from,
     parents_of,
     rules_of,
+    spec_of,
 )
 from control.insight.gateways import (
-    Issue,
     check_freshness,
+    check_listener,
     controller_of,
     edit_step,
     gateway_issues,
     grant_step,
-    report,
 )
+from control.insight.remedies import set_field
+from protos.k8s.core_v1_pb2 import ServicePort
 from protos.knarr import insight_pb2 as pb
 
 ROUTES_MAX = 10
@@ -40,18 +50,29 @@ Check = Issue | pb.Reason
 
 def why_route(route: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain whether a route is served, and where it sends requests."""
-    parents = parents_of(route)
-    checks = [check for parent in parents for check in _check_parent(route, parent, world)]
+    parents, checks = parents_of(route), Checklist(checked=["status conditions"])
+    _add(checks, (check for parent in parents for check in _check_parent(route, parent, world)))
     if not parents:
         steps = [(f"ctl get {names.GATEWAYS} -A", "list the Gateways"), edit_step(route, "name one in spec.parentRefs")]
-        checks.append(Issue("is not attached to a Gateway: it has no parentRefs", steps))
-    checks += _check_rules(route, parents, world)
-    issues = [check for check in checks if isinstance(check, Issue)]
-    reasons = [check for check in checks if isinstance(check, pb.Reason)]
+        checks.issues.append(Issue("is not attached to a Gateway: it has no parentRefs", steps))
+    if not checks.issues:
+        for parent in parents:
+            gateway = gateway_of(parent, world)
+            for listener in candidate_listeners(route, parent, gateway) if gateway is not None else ():
+                hosts = [host for host in hostnames_on(route, listener) if "*" not in host]
+                check_listener(checks, gateway, listener, hosts, world)
+        shadowing.check_route(checks, route, names.ROUTES[gateway_kind(route)], world)
+    _add(checks, _check_rules(checks, route, parents, world))
     healthy = f"is accepted by {join_names([*dict.fromkeys(name_from(route, parent.target) for parent in parents)])}"
-    return report(
-        route, issues, reasons, healthy, [(f"ctl url {object_arg(route)}{namespace_flag(route)}", "print its URL")]
-    )
+    return checks.report(route, healthy, [(f"ctl url {object_arg(route)}{namespace_flag(route)}", "print its URL")])
+
+
+def _add(checks: Checklist, results: Iterator[Check]) -> None:
+    for result in results:
+        if isinstance(result, Issue):
+            checks.issues.append(result)
+        else:
+            checks.reasons.append(result)
 
 
 def gateway_of(parent: Parent, world: ClusterView) -> Any | None:
@@ -130,12 +151,10 @@ def _suggest_gateways(route: Any, parent: Parent, world: ClusterView) -> list[St
         if gateway.metadata.name == target.name:
             namespace = gateway.metadata.namespace
             purpose = f"use the Gateway of this name in namespace {namespace}"
-            steps.append(service_insight.set_field(route, f"{parent.pointer}/namespace", namespace, purpose))
+            steps.append(set_field(route, f"{parent.pointer}/namespace", namespace, purpose))
     existing = sorted(gateway.metadata.name for gateway in world.visible(names.GATEWAYS, target.namespace) or ())
     for name in get_close_matches(target.name, existing, 1):
-        steps.append(
-            service_insight.set_field(route, f"{parent.pointer}/name", name, "use the Gateway with a similar name")
-        )
+        steps.append(set_field(route, f"{parent.pointer}/name", name, "use the Gateway with a similar name"))
     return [*steps[:2], (f"ctl get {names.GATEWAYS} -A", "list the Gateways")]
 
 
@@ -150,16 +169,14 @@ def _suggest_acceptance(route: Any, parent: Parent, gateway: Any | None) -> list
     existing = [listener.name for listener in listeners_of(gateway)]
     if parent.section is not None and parent.section not in existing:
         for name in get_close_matches(parent.section, existing, 1, cutoff=0):
-            steps.insert(
-                0, service_insight.set_field(route, f"{parent.pointer}/sectionName", name, f"use the listener {name}")
-            )
+            steps.insert(0, set_field(route, f"{parent.pointer}/sectionName", name, f"use the listener {name}"))
     return steps
 
 
 # -- backends --------------------------------------------------------------------------------------------------------
 
 
-def _check_rules(route: Any, parents: list[Parent], world: ClusterView) -> Iterator[Check]:
+def _check_rules(checks: Checklist, route: Any, parents: list[Parent], world: ClusterView) -> Iterator[Check]:
     rules = list(rules_of(route))
     for status in (parent.status for parent in parents if not parent.status.outdated):
         if failure := status.failure("ResolvedRefs"):
@@ -178,14 +195,14 @@ def _check_rules(route: Any, parents: list[Parent], world: ClusterView) -> Itera
             text = f"has no backend{' with a weight above 0' if rule.backends else ''} for {requests}"
             yield Issue(text, [edit_step(route, "correct the backendRefs of this rule")])
         for backend in rule.backends:
-            yield from _check_backend(route, backend, describe_requests(route, rule, backend), is_resolved, world)
+            yield from _check_backend(checks, route, rule, backend, is_resolved, world)
 
 
 def _check_backend(
-    route: Any, backend: Backend, requests: str, is_resolved: bool, world: ClusterView
+    checks: Checklist, route: Any, rule: Rule, backend: Backend, is_resolved: bool, world: ClusterView
 ) -> Iterator[Check]:
     """``is_resolved``: no condition reports an invalid reference."""
-    target, name = backend.target, name_from(route, backend.target)
+    target, name, requests = backend.target, name_from(route, backend.target), describe_requests(route, rule, backend)
     if target.full_kind != "Service":
         yield because(f"{requests}: {name} was not checked, because it is not a Service.")
     elif world.visible("services", target.namespace) is None:
@@ -200,10 +217,30 @@ def _check_backend(
     elif world.visible("pods", target.namespace) is None:
         yield because(f"{requests}: {name} exists. You may not list its pods.", about=service)
     else:
-        result = service_insight.why_service(service, world)
-        yield because(f"{requests}: {result.summary}", about=service)
-        if result.is_problem and backend.share:
+        port = find_port(service, backend.port) or ServicePort()
+        request = _request(route, rule, requests, service, port)
+        send = bool(backend.share and port.port) and _is_ours(route)
+        if (
+            not service_insight.check_backend(checks, service, port if port.port else None, request, world, send)
+            and backend.share
+        ):
             yield Issue(f"sends {requests} to {name}, which needs attention", cause=service)
+
+
+def _is_ours(route: Any) -> bool:
+    return any(parent.status.entry.get("controllerName") == names.CONTROLLER for parent in parents_of(route))
+
+
+def _request(route: Any, rule: Rule, label: str, service: Any, port: ServicePort) -> protocols.Request:
+    """The request for the first match of a rule. Filters and other conditions make its path or its effect unknown."""
+    match, host = rule.matches[0], next(iter(spec_of(route).get("hostnames", ())), "")
+    is_known = (
+        not rule.has_filters and set(match) <= {"path"} and match.get("path", {}).get("type") != "RegularExpression"
+    )
+    path = match.get("path", {}).get("value", "/") if is_known else ""
+    strip = edit_step(route, "add a URLRewrite filter, if the application does not expect the prefix")
+    protocol = backend_protocol(gateway_kind(route), port.appProtocol)
+    return protocols.Request(label, protocol, host, path, partial(protocols.set_app_protocol, service, port), strip)
 
 
 def _suggest_backend(route: Any, backend: Backend, reason: str, world: ClusterView) -> list[Step]:
@@ -218,4 +255,4 @@ def _suggest_backend(route: Any, backend: Backend, reason: str, world: ClusterVi
         return service_insight.suggest_services(route, f"{backend.pointer}/name", target.key, by_name)
     port = service_insight.intended_port(by_name[target.name], backend.port)
     purpose = "use a port of the Service, not of its pods"
-    return [] if port is None else [service_insight.set_field(route, f"{backend.pointer}/port", port, purpose)]
+    return [] if port is None else [set_field(route, f"{backend.pointer}/port", port, purpose)]

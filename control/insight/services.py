@@ -1,38 +1,42 @@
-"""Explains which pods a Service or Ingress reaches, using the functions of the endpoint controllers. Pure."""
+"""Explains whether connections to a Service reach its pods. Pure."""
 
-import json
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from difflib import get_close_matches
 from shlex import quote
 from typing import Any
 
 from control.api import meta
-from control.api.cluster.events import LISTEN_FAILED, LISTENING, PORT_IN_USE, REFUSED
-from control.api.formats.selectors import from_labels, from_message
+from control.api.cluster.events import REFUSED
+from control.api.formats.selectors import from_labels
 from control.api.gateway.names import is_gateway_service
-from control.api.networking.ingress import CLASS, NAME, NAMESPACE, certificate_errors, is_served
-from control.controllers.network.target_ports import ports_of, serves, target_port
-from control.insight import container_failures, remedies
+from control.controllers.network.target_ports import serves, target_port
+from control.insight import listeners, network_policies, protocols, remedies
+from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
+from control.insight.dependencies import missing_service
+from control.insight.endpoints import describe_near_match, exclusion_reason, ready_pods, selected_pods
 from control.insight.formatting import (
-    Finding,
     Step,
     ago,
     because,
     build_response,
     count,
+    flag_for,
     join_names,
     namespace_flag,
     object_arg,
+    sentence,
 )
+from control.insight.pods import why_pod
+from control.insight.remedies import set_field
+from control.insight.sockets import open_ports, port_problem
 from protos.k8s import core_v1_pb2 as core
-from protos.k8s.networking_v1_pb2 import Ingress
 from protos.knarr import insight_pb2 as pb
 
 EXAMINED_MAX = 3
-"""The maximum number of pods of a service whose sockets and network policies are checked."""
+"""The maximum number of pods of a service that are checked."""
 BUILT_IN = {
     "default/kubernetes": "the API server",
     **dict.fromkeys(("kube-system/kube-dns", "kube-system/ingress"), "the proxy of each node"),
@@ -40,101 +44,169 @@ BUILT_IN = {
 CLIENTS_MAX = 10
 REFUSALS_S = 600
 """How long a refused connection is reported, in seconds."""
-LISTEN_FAILURES_S = 75
-"""A proxy repeats its PortInUse or ListenFailed event every 30 seconds, so an older one no longer applies."""
 SIMILARITY = 0.85
 """How similar, from 0 to 1, the labels of other pods must be to be suggested as a correction of a selector."""
 
 
-def selected_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
-    """The pods that a service selects."""
-    if not service.spec.selector:
-        return []
-    selector = from_labels(service.spec.selector)
-    return [pod for pod in world.list("pods", service.metadata.namespace) if selector.matches(pod.metadata.labels)]
+def why_service(service: core.Service, world: ClusterView, port: core.ServicePort | None = None) -> pb.WhyResponse:
+    """Follow the path of a connection to a Service: listener, endpoints, the pods' sockets, and network policies.
 
-
-def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
-    """Why a service does not send requests to a pod that it selects; "" if it does."""
-    if meta.is_deleting(pod):
-        return "it is being deleted"
-    if not serves(pod):
-        return "it has no IP address yet" if not pod.status.podIP else "it has terminated"
-    if not meta.pod_is_ready(pod) and not service.spec.publishNotReadyAddresses:
-        return "it is not ready"
-    if len(ports_of(service, pod)) < len(service.spec.ports):
-        names = [port.targetPort.strVal for port in service.spec.ports if port.targetPort.type == 1]
-        return f"it has no port named {join_names(names)}"
-    return ""
-
-
-def traffic(pod: core.Pod, world: ClusterView) -> Iterator[pb.Reason]:
-    """Which services send requests to a pod."""
-    namespace = pod.metadata.namespace
-    services = [s for s in world.list("services", namespace) if s.spec.selector and pod in _filter_selected(s, [pod])]
-    if not services:
-        if "services" not in world.hidden:
-            near = [text for s in world.list("services", namespace) if (text := _describe_near_match(s, pod))]
-            yield because("No service sends it requests, because none selects its labels.", near)
-        return
-    for service in services:
-        reason = exclusion_reason(service, pod)
-        yield because(
-            f"Service {service.metadata.name} sends it {f'no requests: {reason}' if reason else 'requests'}.",
-            about=service,
-        )
-
-
-def _filter_selected(service: core.Service, pods: Iterable[core.Pod]) -> list[core.Pod]:
-    selector = from_labels(service.spec.selector)
-    return [pod for pod in pods if selector.matches(pod.metadata.labels)]
-
-
-def _describe_near_match(service: core.Service, pod: core.Pod) -> str:
-    """The labels that the pod lacks, for a service that selects some of its labels."""
-    selector, labels = service.spec.selector, pod.metadata.labels
-    differing = [key for key in selector if labels.get(key) != selector[key]]
-    if not selector or (len(differing) == len(selector) and not any(key in labels for key in selector)):
-        return ""
-    lacks = [f"{key}={selector[key]}" + (f" (it has {labels[key]})" if key in labels else "") for key in differing]
-    return f"Service {service.metadata.name} requires {join_names(lacks)}."
-
-
-def why_service(service: core.Service, world: ClusterView) -> pb.WhyResponse:
-    """Explain why a service has no endpoints, or which it has."""
-    name = f"Service {service.metadata.name}"
+    With ``port``, follow only the path that the HTTP proxy takes to that port. It connects to the pods directly.
+    """
+    checks = Checklist(checked=["endpoints"])
     if service.spec.type == "ExternalName":
-        text = f"{name} is a DNS alias for {service.spec.externalName}, so it needs no pods."
-        return build_response(service, text, is_problem=False)
+        return _explain_alias(service, world)
     if not service.spec.selector:
         return _explain_no_selector(service, world)
-    pods = selected_pods(service, world)
-    ready = [pod for pod in pods if not exclusion_reason(service, pod)]
-    reasons = [
+    pods, ready = selected_pods(service, world), ready_pods(service, world)
+    if not pods:
+        return _explain_no_pods(service, world)
+    checks.reasons += [
         because(f"Pod {pod.metadata.name} receives no requests: {reason}.", about=pod)
         for pod in pods
         if (reason := exclusion_reason(service, pod))
-    ]
-    if not pods:
-        return _explain_no_pods(service, world)
-    examined = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)][:EXAMINED_MAX]
-    if problems := [problem for pod in examined if (problem := _check_target_ports(service, pod, world))]:
-        return problems[0]
+    ][:10]
+    if port is None:
+        listeners.check_ports(checks, service, world)
+    examined = examined_pods(service, world)
+    for service_port in service.spec.ports if port is None else [port]:
+        reachable = _check_target_port(checks, service, service_port, examined, world)
+        if reachable is not None and port is None:
+            if service.spec.clusterIP != "None" and not checks.issues:
+                listeners.check_connection(checks, service, service_port.port, world, reachable.spec.nodeName)
+            protocols.check_declared(checks, service, service_port, reachable, world)
     if not ready:
-        return build_response(service, f"{name} has no endpoints.", reasons[:10], cause=pods[0])
-    policies = [_denying_policies(pod, world) for pod in ready[:EXAMINED_MAX]]
-    if all(policies):
-        return _explain_denied(service, policies[0][0])
-    text = f"{name} sends requests to {count(len(ready), 'pod')}."
-    if service.spec.type == "LoadBalancer" and not service.status.loadBalancer.ingress:
-        text = f"{name} works inside the cluster, but has no external address yet."
-        if other := service.spec.loadBalancerClass:
-            return build_response(service, text, [because(f"The controller for the class {other} must assign one.")])
-        reason = "The load balancer address range is exhausted, or the controllers are not running."
-        return build_response(
-            service, text, [because(reason), *reasons[:10]], [("ctl status", "check the controllers")]
+        checks.issues.append(Issue("has no endpoints", cause=pods[0]))
+    _check_workloads(checks, service, ready, world)
+    for pod in examined if not checks.issues else ():
+        result = why_pod(pod, world, None)
+        checks.include(result)
+        if result.is_problem:
+            checks.issues.append(Issue(f"sends requests to {count(len(ready), 'pod')}", cause=pod))
+            break
+    if port is None and ready:
+        network_policies.check(checks, service, examined, world)
+        _check_load_balancer(checks, service, world)
+    return checks.report(service, f"sends requests to {count(len(ready), 'pod')}")
+
+
+def check_backend(
+    checks: Checklist,
+    service: core.Service,
+    port: core.ServicePort | None,
+    request: protocols.Request,
+    world: ClusterView,
+    send: bool,
+) -> bool:
+    """Follow a request of the HTTP proxy to a port of a Service. Returns False if the Service itself has a problem.
+
+    With ``send``, the request is also sent to one of the pods.
+    """
+    result = why_service(service, world, port)
+    checks.include(result)
+    checks.reasons.append(because(f"{request.label}: {result.summary}", about=service))
+    if send and port is not None and not result.is_problem and (pods := examined_pods(service, world)):
+        protocols.check_request(checks, request, port, pods[0], world)
+    return not result.is_problem
+
+
+def examined_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
+    """The ready pods that represent all that a Service selects: first one of each owner."""
+    pods = [pod for pod in selected_pods(service, world) if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
+    by_owner = {getattr(meta.controller_of(pod), "uid", pod.metadata.uid): pod for pod in pods}
+    return [*{pod.metadata.name: pod for pod in (*by_owner.values(), *pods)}.values()][:EXAMINED_MAX]
+
+
+def _check_target_port(
+    checks: Checklist, service: core.Service, port: core.ServicePort, pods: Sequence[core.Pod], world: ClusterView
+) -> core.Pod | None:
+    """Check that the pods listen on the target of a port. Returns a pod that has accepted a connection."""
+    protocol, reachable, failures = port.protocol or "TCP", None, list[tuple[core.Pod, str]]()
+    for pod in pods:
+        number, name = target_port(port, pod), pod.metadata.name
+        if number is None:
+            failures.append((pod, f"pod {name} has no port named {port.targetPort.strVal}"))
+        elif protocol == "SCTP" or pod.spec.hostNetwork:
+            checks.skip("target port", "it uses SCTP or the host's network")
+        elif problem := port_problem(pod, number, protocol, world):
+            failures.append((pod, f"it forwards them to port {number}, but in pod {name} {problem}"))
+        elif protocol != "TCP" and world.sockets(pod) is None:
+            checks.skip("target port", world.why_unknown("sockets"))
+        elif protocol != "TCP":
+            checks.checked.append("target port")
+        elif (result := world.probe(pod, number)) is None:
+            checks.checked += ["target port"] * (world.sockets(pod) is not None)
+            checks.skip("connection to the pod", world.why_unknown("probe"))
+        elif result.error:
+            failures.append((pod, f"a connection from the node to port {number} of pod {name} fails ({result.error})"))
+        else:
+            checks.checked += ["target port", "connection to the pod"]
+            reachable = pod
+    if failures:
+        checks.checked.append("target port")
+        (pod, cause), is_total = failures[0], len(failures) == len(pods)
+        text = (
+            f"refuses connections to its port {port.port}"
+            if is_total
+            else f"has a pod that refuses connections to its port {port.port}"
         )
-    return build_response(service, text, reasons[:10], is_problem=False)
+        checks.issues.append(Issue(f"{text}: {cause}", _target_port_steps(service, port, pod, is_total, world)))
+    return reachable
+
+
+def _target_port_steps(
+    service: core.Service, port: core.ServicePort, pod: core.Pod, is_total: bool, world: ClusterView
+) -> list[Step]:
+    used, pointer = (
+        [target_port(item, pod) for item in service.spec.ports],
+        f"/spec/ports/{[*service.spec.ports].index(port)}",
+    )
+    others = [other for other in open_ports(pod, port.protocol or "TCP", world) if other not in used][:2]
+    steps = [
+        set_field(service, f"{pointer}/targetPort", other, "target the port that the pod listens on")
+        for other in others
+    ]
+    if not is_total:
+        steps = [
+            (f"ctl get pods{namespace_flag(service)} --show-labels", "check whether the selector matches too many")
+        ]
+    steps.append(remedies.manifest(pod, world, "check how the program is started: it must listen on 0.0.0.0"))
+    return [*steps, remedies.logs(pod, "", "show the container's logs")]
+
+
+def _check_workloads(checks: Checklist, service: core.Service, pods: Sequence[core.Pod], world: ClusterView) -> None:
+    """Warn if the selector matches different applications. Versions of one image are a common way to run a canary."""
+    by_image = {re.sub(r"(:[\w.-]+)?(@.*)?$", "", pod.spec.containers[0].image, count=1): pod for pod in pods}
+    if len(by_image) > 1:
+        owners = [f"{object_arg(remedies.top_owner(pod, world))} ({image})" for image, pod in by_image.items()]
+        step = f"ctl get pods{namespace_flag(service)} --show-labels", "check whether the selector matches too many"
+        checks.warnings.append(
+            Issue(f"Service {service.metadata.name} selects pods with different images: {join_names(owners)}", [step])
+        )
+
+
+def _check_load_balancer(checks: Checklist, service: core.Service, world: ClusterView) -> None:
+    if service.spec.type != "LoadBalancer" or service.status.loadBalancer.ingress:
+        return
+    text = "has no external address yet"
+    if other := service.spec.loadBalancerClass:
+        checks.issues.append(Issue(f"{text}: the controller for the class {other} must assign one"))
+        return
+    warnings = [event for event in world.events(service) if event.type == "Warning"]
+    checks.reasons += [
+        because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings[-2:]
+    ]
+    checks.issues.append(Issue(text, [("ctl status", "check that the controllers are running")]))
+
+
+def _explain_alias(service: core.Service, world: ClusterView) -> pb.WhyResponse:
+    checks, target = Checklist(), service.spec.externalName
+    text = f"is a DNS alias for {target}"
+    if ".svc." in target and (finding := missing_service(service, target.rstrip("."), world)):
+        checks.issues.append(Issue(f"{text}: {finding[0]}", finding[1]))
+    else:
+        checks.skip(target, "the targets of aliases are not looked up")
+    return checks.report(service, f"{text}, so it needs no pods")
 
 
 def recent_connections(service: core.Service, world: ClusterView) -> Iterator[pb.Reason]:
@@ -150,6 +222,11 @@ def recent_connections(service: core.Service, world: ClusterView) -> Iterator[pb
     def client(address: str, text: str) -> pb.Reason:
         pod = pods.get(address)
         source = f"Pod {pod.metadata.name} in {pod.metadata.namespace}" if pod is not None else address
+        if address in (
+            *service.spec.clusterIPs,
+            *(entry.ip for entry in service.status.loadBalancer.ingress),
+        ):  # the source of a connection to a local address
+            source = "A node itself, as with curl, ctl url or ctl why"
         return because(f"{source}: {text}.", about=pod)
 
     counts = Counter[str]()
@@ -186,66 +263,26 @@ def _explain_no_pods(service: core.Service, world: ClusterView) -> pb.WhyRespons
             0, (f"ctl set selector {object_arg(service)}{flag} {similar}", "select the pods with similar labels")
         )
     text = f"{name} has no endpoints: no pod has the label{'s' * (len(selector) > 1)} {_format_labels(selector)}."
-    near = dict.fromkeys(hint for pod in pods if (hint := _describe_near_match(service, pod)))
-    return build_response(service, text, list(near)[:5], steps)
+    everywhere = world.nearby("pods", service.metadata.namespace)
+    if others := sorted(
+        {pod.metadata.namespace for pod in everywhere if from_labels(selector).matches(pod.metadata.labels)}
+    ):
+        text = f"{name} has no endpoints: it is in namespace {service.metadata.namespace}, and the pods that it "
+        text += f"would select are in {join_names(others)}."
+        steps.append((f"ctl get {object_arg(service)}{flag} -o yaml", "a Service must be in the namespace of its pods"))
+    near = dict.fromkeys(hint for pod in pods if (hint := describe_near_match(service, pod)))
+    labels = [f"The pods of its namespace have {join_names(sorted(existing - {''}))}."] if existing - {""} else []
+    return build_response(service, text, list(near)[:5] or labels, steps)
 
 
 def _format_labels(labels: dict[str, str]) -> str:
     return ",".join(f"{key}={value}" for key, value in sorted(labels.items()))
 
 
-def _check_target_ports(service: core.Service, pod: core.Pod, world: ClusterView) -> pb.WhyResponse | None:
-    """The explanation if a ready pod does not listen on a target port of the service; None otherwise."""
-    for index, port in enumerate(service.spec.ports):
-        number, protocol = target_port(port, pod), port.protocol or "TCP"
-        if number is None:
-            cause = f"pod {pod.metadata.name} has no port named {port.targetPort.strVal}"
-        elif protocol != "SCTP" and (problem := container_failures.port_problem(pod, number, protocol, world)):
-            cause = f"it forwards them to port {number}, but in pod {pod.metadata.name} {problem}"
-        else:
-            continue
-        used = [target_port(service_port, pod) for service_port in service.spec.ports]
-        steps = [
-            set_field(service, f"/spec/ports/{index}/targetPort", other, "target the port that the pod listens on")
-            for other in container_failures.open_ports(pod, protocol, world)
-            if other not in used
-        ][:2]
-        steps.append(remedies.manifest(pod, world, "check how the program is started: it must listen on 0.0.0.0"))
-        steps.append(remedies.logs(pod, "", "show the container's logs"))
-        text = f"Service {service.metadata.name} refuses connections to its port {port.port}: {cause}."
-        return build_response(service, text, steps=steps)
-    return None
-
-
-def set_field(obj: Any, path: str, value: Any, purpose: str) -> Step:
-    """The step that sets the field at a JSON pointer."""
-    patch = remedies.as_patch([{"op": "add", "path": path, "value": value}])
-    return f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=json {patch}", purpose
-
-
-def _denying_policies(pod: core.Pod, world: ClusterView) -> list[Any]:
-    """The network policies that isolate a pod, if none of them allows any ingress traffic."""
-    policies = [
-        policy
-        for policy in world.list("networkpolicies", pod.metadata.namespace)
-        if "Ingress" in policy.spec.policyTypes and from_message(policy.spec.podSelector).matches(pod.metadata.labels)
-    ]
-    return [] if any(policy.spec.ingress for policy in policies) else policies
-
-
-def _explain_denied(service: core.Service, policy: Any) -> pb.WhyResponse:
-    name = service.metadata.name
-    text = f"No pod can reach service {name}: network policy {policy.metadata.name} denies all ingress to its pods."
-    spec = {"podSelector": {"matchLabels": dict(service.spec.selector)}, "ingress": [{"from": [{"podSelector": {}}]}]}
-    manifest = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": f"to-{name}"}}
-    command = f"echo {quote(json.dumps(manifest | {'spec': spec}))} | ctl create{namespace_flag(service)} -f -"
-    return build_response(service, text, steps=[(command, "allow traffic from this namespace, if that is intended")])
-
-
 def _explain_no_selector(service: core.Service, world: ClusterView) -> pb.WhyResponse:
     name = f"Service {service.metadata.name}"
     endpoints = world.get("endpoints", meta.key(service))
-    for text, steps in listen_failures(service, world):
+    for text, steps in listeners.listen_failures(service, world):
         return build_response(service, f"{name} has a port that is not open: {text}.", steps=steps)
     if is_gateway_service(service) and (owner := meta.controller_of(service)) is not None:
         text = f"{name} has the addresses of Gateway {owner.name}. It needs no pods: the proxy of each node serves it."
@@ -263,123 +300,12 @@ def _explain_no_selector(service: core.Service, world: ClusterView) -> pb.WhyRes
             addresses += [address for endpoint in endpoint_slice.endpoints for address in endpoint.addresses]
     if addresses:
         text = f"{name} sends requests to {join_names(addresses)}, according to its manually created Endpoints."
-        return build_response(service, text, is_problem=False)
+        checks = Checklist(checked=["endpoints"])
+        checks.skip("connection to the endpoints", "they are not pods")
+        return checks.record(build_response(service, text, is_problem=False))
     notes = ["Without a selector, its Endpoints must be created manually."]
     steps = [(f"ctl edit {'service/' + service.metadata.name}{namespace_flag(service)}", "add a selector")]
     return build_response(service, f"{name} has no endpoints: it has no selector.", notes, steps)
-
-
-def listen_failures(
-    service: core.Service, world: ClusterView, ports: Collection[int] | None = None
-) -> Iterator[Finding]:
-    """The addresses of a Gateway's or the Ingresses' Service that a proxy cannot open. ``ports`` limits the check."""
-    if not world.visible("events", service.metadata.namespace):
-        return
-    checked = [port for port in service.spec.ports if ports is None or port.port in ports]
-    numbers = {number for port in checked for number in (port.port, port.nodePort)}
-    events = world.events(service)
-    opened = {
-        (event.source.host, event.message.rpartition(" ")[2]): event.lastTimestamp.seconds
-        for event in events
-        if event.reason == LISTENING
-    }
-    for event in reversed(events):
-        is_recent = world.now - event.lastTimestamp.seconds < LISTEN_FAILURES_S
-        is_current = is_recent and event.reason in (PORT_IN_USE, LISTEN_FAILED)
-        match = re.search(r"(\S+:(\d+)): (.*)", event.message) if is_current else None
-        if (
-            match
-            and int(match[2]) in numbers
-            and opened.get((event.source.host, match[1]), 0) < event.lastTimestamp.seconds
-        ):
-            host = f"node {event.source.host}" if event.source.host else "a node"
-            text = f"{ago(event.lastTimestamp, world.now)}, {host} could not listen on {match[1]} ({match[3]})"
-            purpose = f"on {host}, find the process that uses the port; the proxy binds it as soon as it is free"
-            yield text, [(f"ss -ltnp 'sport = {match[2]}'", purpose)]
-
-
-def store_certificate(namespace: str, name: str, replace: bool) -> Step:
-    """The step that creates or replaces a TLS Secret."""
-    command = f"ctl create secret tls {quote(name)}{_namespace_flag(namespace)} --cert=tls.crt --key=tls.key"
-    suffix = " --dry-run=client -o yaml | ctl replace --force -f -" if replace else ""
-    return command + suffix, "store the certificate and its key"
-
-
-def _namespace_flag(namespace: str) -> str:
-    return "" if namespace == "default" else f" -n {quote(namespace)}"
-
-
-def _routes(ingress: Ingress) -> Iterator[tuple[str, str, Any]]:
-    """Host and path of each route, the JSON pointer of its backend's service, and that service's name and port."""
-    if ingress.spec.HasField("defaultBackend"):
-        yield "everything else", "/spec/defaultBackend/service", ingress.spec.defaultBackend.service
-    for index, rule in enumerate(ingress.spec.rules):
-        for number, path in enumerate(rule.ingressRuleValue.http.paths):
-            pointer = f"/spec/rules/{index}/http/paths/{number}/backend/service"
-            yield f"{rule.host or '*'}{path.path or '/'}", pointer, path.backend.service
-
-
-def targets(ingress: Ingress, world: ClusterView) -> Iterator[tuple[str, str, core.Service | None]]:
-    """Host and path of each route, the name of its service, and the service if it exists."""
-    for route, _, backend in _routes(ingress):
-        yield route, backend.name, world.get("services", f"{ingress.metadata.namespace}/{backend.name}")
-
-
-def why_ingress(ingress: Ingress, world: ClusterView) -> pb.WhyResponse:
-    """Explain where an ingress sends requests."""
-    classes = {ingress_class.metadata.name: ingress_class for ingress_class in world.list("ingressclasses")}
-    name, class_name = f"Ingress {ingress.metadata.name}", ingress.spec.ingressClassName
-    if class_name not in classes and "ingressclasses" not in world.hidden:
-        text = f"{name} is not served: " + (
-            f"its class {class_name} does not exist." if class_name else "it has no class."
-        )
-        steps = [("ctl get ingressclasses", "list the classes")]
-        if CLASS in classes:
-            steps.insert(0, set_field(ingress, "/spec/ingressClassName", CLASS, "use the built-in class"))
-        return build_response(ingress, text, steps=steps)
-    reasons: list[pb.Reason] = []
-    if class_name in classes and not is_served(ingress, classes):
-        reasons.append(because(f"The controller {classes[class_name].spec.controller} is responsible for it."))
-    shared = world.peek("services", f"{NAMESPACE}/{NAME}") if is_served(ingress, classes) else None
-    for text, steps in listen_failures(shared, world) if shared is not None else ():
-        return build_response(ingress, f"{name} has a port that is not open: {text}.", steps=steps)
-    services = {item.metadata.name: item for item in world.list("services", ingress.metadata.namespace)}
-    if "services" in world.hidden:
-        return build_response(ingress, f"{name} routes to services, which you may not list.", reasons, is_problem=False)
-    cause = None
-    for route, pointer, backend in _routes(ingress):
-        if problem := _check_backend(ingress, pointer, backend, services):
-            return build_response(ingress, f"{name} sends {route} to {problem[0]}.", reasons, problem[1])
-        result = why_service(service := services[backend.name], world)
-        reasons.append(because(f"{route}: {result.summary}", about=service))
-        cause = cause or (service if result.is_problem else None)
-    for secret, error in certificate_errors(ingress, lambda key: world.get("secrets", key)):
-        if "secrets" not in world.hidden:
-            text = f"{name} has no certificate: its secret {secret} {error}."
-            is_absent = world.lacks("secrets", f"{ingress.metadata.namespace}/{secret}")
-            return build_response(
-                ingress, text, reasons, [store_certificate(ingress.metadata.namespace, secret, not is_absent)]
-            )
-    text = f"{name} does not reach all its pods." if cause else f"{name} sends requests to its services."
-    return build_response(ingress, text, reasons, is_problem=cause is not None, cause=cause)
-
-
-def _check_backend(ingress: Ingress, pointer: str, backend: Any, services: dict[str, core.Service]) -> Finding | None:
-    service = services.get(backend.name)
-    if service is None:
-        steps = suggest_services(ingress, f"{pointer}/name", f"{ingress.metadata.namespace}/{backend.name}", services)
-        return f"service {backend.name}, which does not exist", steps
-    ports, port = service.spec.ports, backend.port.name or backend.port.number
-    if (number := intended_port(service, port)) is None:
-        return None
-    available = join_names(
-        [
-            f"{service_port.port} ({service_port.name})" if service_port.name else str(service_port.port)
-            for service_port in ports
-        ]
-    )
-    step = set_field(ingress, f"{pointer}/port", {"number": number}, "use the service's port, not the pod's")
-    return f"port {port} of service {backend.name}, which has only {available}", [step]
 
 
 def suggest_services(obj: Any, pointer: str, missing: str, existing: Iterable[str]) -> list[Step]:
@@ -387,7 +313,7 @@ def suggest_services(obj: Any, pointer: str, missing: str, existing: Iterable[st
     namespace, name = meta.split_key(missing)
     similar = get_close_matches(name, sorted(existing), 1)
     steps = [set_field(obj, pointer, other, "use the service with a similar name") for other in similar]
-    return [*steps, (f"ctl get services{_namespace_flag(namespace)}", "list the services")]
+    return [*steps, (f"ctl get services{flag_for(namespace)}", "list the services")]
 
 
 def intended_port(service: core.Service, requested: int | str) -> int | None:

@@ -6,10 +6,12 @@ The kubelet's message identifies the cause. The patterns below also match the me
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from difflib import get_close_matches
 from shlex import quote
+from typing import Any
 
 from control.api.storage import claims
-from control.insight import remedies
+from control.insight import logs, remedies
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import NAME, Finding, Step, build_response, join_names, namespace_flag, sentence
 from knarr.image_names import has_host
@@ -91,12 +93,15 @@ def _denied_pull(stuck: StuckContainer) -> Finding:
             (create, "create it"),
             (f"ctl get secrets{namespace_flag(pod)}", "check whether it has a different name"),
         ]
-        return f"its pull secret {missing[0]} does not exist, and {image} requires authentication", steps
+        return f"its pull secret {missing[0]} does not exist, and the registry denies access to {image}", steps
     if names:
         renew = f"{create} --dry-run=client -o yaml | ctl apply -f -", "replace the credentials"
         return f"the registry denies access to {image} with the pull secret {join_names(names)}", [renew]
     use = remedies.patch(pod, stuck.world, {"imagePullSecrets": [{"name": "login"}]}, "add the secret to the pod")
-    return f"{image} requires authentication, and the pod has no pull secret", [(create, "store your credentials"), use]
+    return f"the registry denies access to {image}, and the pod has no pull secret", [
+        (create, "store your credentials"),
+        use,
+    ]
 
 
 def _unknown_image(stuck: StuckContainer) -> Finding:
@@ -127,17 +132,78 @@ def _wrong_architecture(stuck: StuckContainer) -> Finding:
     return text + (f" ({architecture})" if architecture else ""), [build, stuck.set_image("or use another image")]
 
 
+def _program(stuck: StuckContainer) -> Any | None:
+    """The file that the container executes (``Program`` of node.proto); None if not known."""
+    facts = stuck.world.container(stuck.pod, stuck.container.name)
+    return facts.program if facts is not None and facts.has_files else None
+
+
 def _exec_format_error(stuck: StuckContainer) -> Finding:
-    text, steps = _wrong_architecture(stuck)
-    return f"{text}, or its command is a script without a '#!' line", steps
+    program, (text, steps) = _program(stuck), _wrong_architecture(stuck)
+    if program is None or not program.path or program.format == "script":
+        return "the kernel does not recognize its program as a script or as an executable for this node", steps
+    if program.format == "elf":
+        return text, steps
+    return f"{program.path} is neither a binary nor a script with a '#!' line", [
+        stuck.build("add a first line such as #!/bin/sh")
+    ]
 
 
 def _missing_executable(stuck: StuckContainer) -> Finding:
-    command = list(stuck.container.command)
-    if not command:
-        return f"the ENTRYPOINT or CMD of {stuck.container.image} is not in that image", [stuck.build("correct it")]
-    step = stuck.patch({"command": ["PROGRAM", *command[1:]]}, "use an executable that exists in the image")
-    return f"its image has no executable {command[0]}", [step]
+    """The kernel reports the same error for a missing program and for a missing interpreter."""
+    program, command = _program(stuck), list(stuck.container.command)
+    name = program.name if program is not None else command[0] if command else "its ENTRYPOINT or CMD"
+    if program is not None and program.is_outside_path:
+        step = (
+            stuck.patch({"command": [program.path, *command[1:]]}, "use the full path")
+            if command
+            else stuck.build("use the full path")
+        )
+        return f"{name} is not in the container's $PATH, but {program.path} exists", [step]
+    if program is not None and (interpreter := program.missing_interpreter):
+        if interpreter.endswith("\r"):
+            text = f"the script {program.path} has Windows line endings (CRLF), so its '#!' line names no program"
+            return text, [stuck.build("convert the script to LF line endings, for example with dos2unix")]
+        role = "interpreter" if program.format == "script" else "dynamic loader"
+        text = f"{program.path} exists, but its {role} {interpreter!r} does not"
+        return text, [stuck.build(f"use a base image that has this {role}")]
+    errors = [f"'{name}'", name]
+    if hidden := logs.hidden_file(stuck.pod, stuck.container.name, errors, stuck.world):
+        return hidden
+    step = (
+        stuck.patch({"command": ["PROGRAM", *command[1:]]}, "use an executable that exists in the image")
+        if command
+        else stuck.build("correct it")
+    )
+    if program is None or program.path:
+        return f"{name}, or an interpreter that it needs, was not found", [step]
+    if len(command) == 1 and " " in name:
+        step = stuck.patch(
+            {"command": ["sh", "-c", name]}, "run it with a shell, or make each word an item of the list"
+        )
+        return f"its command is the single word '{name}', and the container has no executable of that name", [step]
+    return f"its container has no executable {name}{'' if '/' in name else ' in $PATH'}", [step]
+
+
+def _denied_executable(stuck: StuckContainer) -> Finding:
+    program = _program(stuck)
+    if program is None or not program.path or program.is_executable:
+        return "it is not permitted to execute its program", [
+            remedies.describe(stuck.pod, "show its command and its user")
+        ]
+    mounts = [
+        mount
+        for mount in stuck.container.volumeMounts
+        if f"{program.path}/".startswith(f"{mount.mountPath.rstrip('/')}/")
+    ]
+    step = (
+        remedies.manifest(
+            stuck.pod, stuck.world, f"make it executable in volume {mounts[0].name}, for example with defaultMode: 0755"
+        )
+        if mounts
+        else stuck.build("make it executable, for example with COPY --chmod=755")
+    )
+    return f"{program.path} is not an executable file", [step]
 
 
 def _runs_as_root(stuck: StuckContainer) -> Finding:
@@ -151,6 +217,8 @@ def _runs_as_root(stuck: StuckContainer) -> Finding:
 def _missing_config(stuck: StuckContainer, word: str, name: str) -> Finding:
     kind, create = KINDS[word.lower()]
     spec, flag = stuck.pod.spec, namespace_flag(stuck.pod)
+    if stuck.world.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}") is not None:
+        return f"{kind} {name} did not exist at the kubelet's last attempt, but exists now", [_check_again(stuck)]
     sources = [
         variable.valueFrom for container in (*spec.initContainers, *spec.containers) for variable in container.env
     ]
@@ -161,25 +229,43 @@ def _missing_config(stuck: StuckContainer, word: str, name: str) -> Finding:
             keys += [item.key for item in (*source.configMap.items, *source.secret.items)]
     values = "".join(f" --from-literal={quote(key)}=VALUE" for key in dict.fromkeys(keys or ["KEY"]))
     step = f"ctl create {create} {name}{flag}{values}", "create it; the pod then starts automatically"
-    return f"{kind} {name} does not exist", [
+    return f"{kind} {name} does not exist{_similar_config(stuck, kind, name)}", [
         step,
         (f"ctl get {word.lower()}s{flag}", "check whether it has a different name"),
     ]
 
 
+def _check_again(stuck: StuckContainer) -> Step:
+    return f"ctl why pod/{stuck.pod.metadata.name}{namespace_flag(stuck.pod)}", "check again after the next attempt"
+
+
+def _similar_config(stuck: StuckContainer, kind: str, name: str) -> str:
+    """A hint at the object that the pod may mean, in parentheses."""
+    namespace = stuck.pod.metadata.namespace
+    others = [obj.metadata for obj in stuck.world.nearby(f"{kind.lower()}s", namespace)]
+    for other in get_close_matches(name, [item.name for item in others if item.namespace == namespace], 1, 0.8):
+        return f" ({other} does)"
+    return next(
+        (f" in namespace {namespace} (it does in {item.namespace})" for item in others if item.name == name), ""
+    )
+
+
 def _missing_key(stuck: StuckContainer, key: str, word: str, name: str) -> Finding:
-    kind = KINDS[word.lower()][0]
+    kind, obj = KINDS[word.lower()][0], stuck.world.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}")
+    if obj is not None and key in obj.data:
+        return f"{kind} {name} had no key {key} at the kubelet's last attempt, but has it now", [_check_again(stuck)]
+    existing = f" (it has {join_names(sorted(obj.data))})" if obj is not None and obj.data else ""
     data = remedies.as_patch({"data" if kind == "ConfigMap" else "stringData": {key: "VALUE"}})
     step = (
         f"ctl patch {word.lower()}/{name}{namespace_flag(stuck.pod)} {data}",
         "add it; the pod then starts automatically",
     )
-    return f"{kind} {name} has no key {key}", [step]
+    return f"{kind} {name} has no key {key}{existing}", [step]
 
 
 def _missing_directory(stuck: StuckContainer, path: str) -> Finding:
     node = stuck.pod.spec.nodeName
-    return f"its directory {path} is not on node {node}", [(f"mkdir -p {quote(path)}", f"create it on {node}")]
+    return f"{path} is not a directory on node {node}", [(f"mkdir -p {quote(path)}", f"create it on {node}")]
 
 
 def _missing_volume_data(stuck: StuckContainer, path: str) -> Finding:
@@ -195,10 +281,11 @@ CAUSES: tuple[tuple[str, Callable[..., Finding]], ...] = (
     (r"ErrImageNeverPull", _absent_image),
     (r"no variant for|no match for platform", _wrong_architecture),
     (r"ImagePull.*(?:pull secret|unauthorized|access denied|authorization failed)", _denied_pull),
-    (r"ImagePull.*not found", _unknown_image),
+    (r"ImagePull.*(?<!host )not found", _unknown_image),
     (r"ImagePull", _failed_pull),
     (r"exec format error", _exec_format_error),
     (r"no such program|executable file not found|cannot exec: no such file", _missing_executable),
+    (r"exec\b.*permission denied", _denied_executable),
     (r"runAsNonRoot and image will run as root", _runs_as_root),
     (rf'(configmap|secret) "({NAME})" not found', _missing_config),
     (rf"couldn't find key (\S+) in (configmap|secret) {NAME}/({NAME})", _missing_key),

@@ -10,9 +10,10 @@ from control.api.gateway.references import Reference
 from control.api.printers.pods import status_of
 from control.insight import gatewayapi, gateways, routes
 from control.insight.cluster_view import ClusterView
+from control.insight.endpoints import exclusion_reason, selected_pods
 from control.insight.formatting import builtin_kind, reference
 from control.insight.gatewayapi import gateway_kind
-from control.insight.services import exclusion_reason, selected_pods, targets
+from control.insight.ingresses import targets
 from control.insight.workloads import count_ready, desired_pods, pods_of
 from protos.knarr import insight_pb2 as pb
 

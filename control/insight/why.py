@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from control.api import meta
-from control.insight import gateways, generic, routes, services, workloads
+from control.insight import gateways, generic, ingresses, routes, services, workloads
+from control.insight.checklist import describe_checks
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import because, builtin_kind
 from control.insight.gatewayapi import gateway_kind
@@ -20,7 +21,7 @@ EXPLAINERS: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
     "CronJob": workloads.why_cronjob,
     "HorizontalPodAutoscaler": workloads.why_autoscaler,
     "Service": services.why_service,
-    "Ingress": services.why_ingress,
+    "Ingress": ingresses.why_ingress,
     "PersistentVolumeClaim": generic.why_claim,
     "Node": generic.why_node,
 }
@@ -47,6 +48,7 @@ def why(
         response.reasons.extend(services.recent_connections(obj, world))
     elif gateway_kind(obj) == "Gateway":
         routes.add_routes(response, obj, world)
+    response.reasons.extend(describe_checks(response))
     return response
 
 
@@ -60,15 +62,19 @@ def explain_with_causes(
     if len(chain) == 1:
         return chain[0]
     first, *between, last = chain
+    reasons = [*first.reasons, *(because(link.summary) for link in between), *last.reasons]
     return pb.WhyResponse(
         object=first.object,
         summary=f"{first.summary} {last.summary}",
-        reasons=[*first.reasons, *(because(link.summary) for link in between), *last.reasons],
+        reasons={reason.text: reason for reason in reasons}.values(),
         next={step.command: step for link in reversed(chain) for step in link.next}.values(),
         nodes=first.nodes,
         is_problem=last.is_problem or builtin_kind(obj) != "Job",  # a job whose pod is merely starting is healthy
         cause=last.object,
         last_line=last.last_line,
+        log_lines=last.log_lines,
+        checked=dict.fromkeys(check for link in chain for check in link.checked),
+        not_checked=dict.fromkeys(check for link in chain for check in link.not_checked),
     )
 
 

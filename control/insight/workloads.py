@@ -11,6 +11,7 @@ from control.api.printers.pods import status_of
 from control.controllers.workloads.deployment_plan import newest
 from control.insight import remedies
 from control.insight.admission import why_rejected
+from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import (
     Step,
@@ -84,10 +85,30 @@ def why_workload(owner: Any, world: ClusterView) -> pb.WhyResponse:
         steps.append((f"ctl describe {object_arg(owner)}{namespace_flag(owner)}", "show its events"))
         return build_response(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
     alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
-    sample = max(alive, key=_restarts, default=None)  # its log and sockets are taken as representative of all pods
-    if sample is not None and why_pod(sample, world, None).is_problem:
-        return build_response(owner, text, reasons, steps, cause=sample)
-    return build_response(owner, f"{name} is ready ({ready_count}/{desired} pods).", reasons, steps, is_problem=False)
+    checks = Checklist(reasons=reasons, checked=["replicas"])
+    oldest = min(alive, key=lambda pod: pod.metadata.creationTimestamp.seconds, default=None)
+    for sample in [max(alive, key=_restarts), oldest] if oldest is not None else ():  # these represent all pods
+        result = why_pod(sample, world, None)
+        if result.is_problem:
+            return checks.record(build_response(owner, text, reasons, steps, cause=sample))
+        checks.include(result)
+    if kind == "Deployment" and owner.spec.paused and alive and newest(owner, world.of(owner, "replicasets")) is None:
+        checks.issues.append(Issue("runs an older template: its rollout is paused", steps))
+    if kind == "StatefulSet":
+        _check_service_name(checks, owner, world)
+    return checks.report(owner, f"is ready ({ready_count}/{desired} pods)", steps)
+
+
+def _check_service_name(checks: Checklist, owner: apps.StatefulSet, world: ClusterView) -> None:
+    """The pods of a StatefulSet have DNS names only if its serviceName is an existing Service."""
+    name, namespace = owner.spec.serviceName, owner.metadata.namespace
+    if not name or world.visible("services", namespace) is None:
+        return
+    checks.checked.append("serviceName")
+    if world.peek("services", f"{namespace}/{name}") is None:
+        step = f"ctl get services{namespace_flag(owner)}", "find or create the headless Service for its pods"
+        text = f"its pods have no DNS names, because Service {name}, its serviceName, does not exist"
+        checks.warnings.append(Issue(text, [step]))
 
 
 def _restarts(pod: Any) -> int:
@@ -206,6 +227,8 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: Clust
     ref = f"{target.kind.lower()}/{target.name}"
     if failed:
         steps = [("ctl top pods" + flag, "check that metrics are available")]
+        if failed[0].reason == "FailedGetScale":
+            steps = [(f"ctl edit hpa/{autoscaler.metadata.name}{flag}", "correct its scaleTargetRef")]
         if "missing request" in failed[0].message:
             steps = [(f"ctl set resources {ref}{flag} --requests=cpu=100m", "add the missing resource request")]
         return build_response(autoscaler, f"{name} cannot scale {ref}: {sentence(failed[0].message)}", steps=steps)

@@ -14,6 +14,7 @@ import grpc
 from cri_runtime.pod import metrics
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.creation import create_container
+from cri_runtime.pod.diagnosis import diagnose
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs, ExecSession
@@ -248,11 +249,13 @@ class RuntimeService(RuntimeServiceServicer):
         record = self._runtime.container(request.container_id).record
         response = cri.ContainerStatusResponse(status=views.container_status(record))
         if request.verbose:
+            spec = read_spec(self._runtime.container_home(record.id))
             info = {
                 "pid": record.status.pid,
                 "sandboxID": record.sandbox_id,
                 "cgroup": record.cgroup,
-                "spec": read_spec(self._runtime.container_home(record.id)),
+                "spec": spec,
+                "diagnosis": await asyncio.to_thread(diagnose, spec) if spec else {},
             }
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
         return response

@@ -12,7 +12,8 @@ from control.api.gateway.gateways import Gateway, Listener, resolve_gateways
 from control.api.gateway.precedence import backend_protocol, host_pattern, ordered_matches
 from control.api.gateway.references import Cluster, covers
 from control.api.gateway.routes import Backend, Route, Rule, attach_routes, parse_duration
-from proxy.ingress.plan import Plan, Planner, find_port, is_http_service, pem_of
+from control.api.networking.precedence import find_port
+from proxy.ingress.plan import Plan, Planner, is_http_service, pem_of
 
 
 def add_gateways(planner: Planner, cluster: Cluster) -> None:

@@ -8,9 +8,10 @@
 
     route = {"hostname": pattern, "match", "backends": [{"target", "weight", "filters"}], "access", "timeout_s"}
 
-A router serves one port of a Service, at all of its addresses. ``hostnames.py`` defines the patterns. ``match`` has the
-form of the Gateway API's ``HTTPRouteMatch``, with the further path type ``RegularExpressionPrefix``. ``filters.py``
-describes the filters, and ``access.py`` the access rules. Only ``backends`` is required in a route.
+A router serves one port of a Service, at all of its addresses. ``control.api.networking.hostnames`` defines the
+patterns. ``match`` has the form of the Gateway API's ``HTTPRouteMatch``, with the further path type
+``RegularExpressionPrefix``. ``filters.py`` describes the filters, and ``access.py`` the access rules. Only ``backends``
+is required in a route.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -19,14 +20,13 @@ from typing import Any, Protocol
 from control.api import meta
 from control.api.gateway.names import is_gateway_service
 from control.api.networking.ingress import NAME, NAMESPACE
+from control.api.networking.precedence import H2C, find_port
 from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
 from proxy.sockets import is_host_local
 
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
-H2C = "kubernetes.io/h2c"
-"""``appProtocol`` of a service port whose pods speak HTTP/2 without TLS."""
 
 Plan = dict[str, Any]
 
@@ -123,9 +123,3 @@ class Planner:
             "affinity_s": affinity_of(service),
             "protocol": protocol or ("h2c" if port.appProtocol == H2C else ""),
         }
-
-
-def find_port(service: Service, requested: int | str) -> ServicePort | None:
-    """The TCP port of a Service with this number or name."""
-    ports = (port for port in service.spec.ports if port.protocol in ("", "TCP"))
-    return next((port for port in ports if requested in (port.port, port.name)), None)

@@ -7,11 +7,11 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
+from control.api.networking.isolation import Isolation
+from knarr import ranges
 from knarr.linux import conntrack, nft
 from knarr.linux.conntrack import Connection
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
-from proxy import ranges
-from proxy.policy.isolation import Isolation
 from proxy.policy.ruleset import ANY, PROTOCOLS, Closed, cut_mark, replace_table
 
 log = logging.getLogger(__name__)

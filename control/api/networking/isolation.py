@@ -63,6 +63,14 @@ class Isolation:
             self._denied_cache[key] = self._denied_clients(*key)
         return self._denied_cache[key]
 
+    def allows_egress(self, source: int, target: int, protocol: str, port: int) -> bool:
+        """Whether the egress policies of the pod at ``source`` allow a connection."""
+        return source not in self.egress or self._allows_egress(self.egress[source], target, protocol, port)
+
+    def ingress_openings(self, target: int) -> Openings:
+        """The connections that the pod at ``target`` may accept."""
+        return self.openings[self.ingress[target]] if target in self.ingress else (Opening(EVERYWHERE),)
+
     def _denied_clients(self, place: int | None, protocol: str, port: int, senders: tuple[int, ...]) -> Ranges:
         denied = [span for at in senders for span in self._senders[at]]
         if place is not None:

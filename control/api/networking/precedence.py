@@ -1,4 +1,4 @@
-"""The order in which the paths of all Ingresses are tried. Shared by the proxies and ``ctl why``. Pure.
+"""The order in which the paths of Ingresses are tried, and their backends. Shared by the proxies and ``why``. Pure.
 
 Among the paths that match, the one with the most specific host wins, then the longest path, then an exact one, then the
 one of the oldest Ingress.
@@ -11,6 +11,7 @@ from typing import NamedTuple
 from control.api import meta
 from control.api.networking.ingress import is_served
 from control.api.networking.ingress_annotations import NGINX
+from protos.k8s.core_v1_pb2 import Service, ServicePort
 from protos.k8s.networking_v1_pb2 import HTTPIngressPath, Ingress, IngressBackend, IngressClass
 
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
@@ -61,6 +62,12 @@ def path_match(ingress: Ingress, path: HTTPIngressPath) -> dict[str, str]:
     if has_expressions and EXPRESSION.search(path.path):
         return {"type": "RegularExpressionPrefix", "value": path.path}
     return {"type": "Exact" if path.pathType == "Exact" else "PathPrefix", "value": path.path or "/"}
+
+
+def find_port(service: Service, requested: int | str) -> ServicePort | None:
+    """The TCP port of a Service with this number or name."""
+    ports = (port for port in service.spec.ports if port.protocol in ("", "TCP"))
+    return next((port for port in ports if requested in (port.port, port.name)), None)
 
 
 def backend_protocol(ingress: Ingress) -> str:

@@ -1,7 +1,8 @@
-"""Queries kubelets for the runtime data that explanations need: logs, listening sockets and the callers of a service.
+"""Queries kubelets for the runtime data that explanations need: logs, sockets, probes, containers and callers.
 
-Each query requires permission to read the pod's log, or for callers the logs in the service's namespace. If a node is
-not ready, times out or does not run knarr's kubelet, the explanation is built without its data.
+Each query requires the permission in ``TOPICS``, with which the user could get the same result in another way. Probes
+connect only to the address of a pod's sandbox or to a cluster IP, neither of which a user can choose freely. If a node
+is not ready, times out or does not run knarr's kubelet, the explanation is built without its data.
 """
 
 import asyncio
@@ -11,13 +12,13 @@ from typing import Any, TypeVar
 
 from control.api import errors, meta
 from control.api.cluster.nodes import host_address
+from control.api.kinds import by_name
 from control.apiserver.auth.authorization import Attributes, is_allowed
 from control.apiserver.diagnostics.snapshots import current_snapshot
 from control.apiserver.nodes.kubelets import GrpcKubelet, Kubelet
-from control.apiserver.objects.pods import PODS
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import User
-from control.insight.cluster_view import ABSENT, ClusterView, NodeQuery, log_lines, log_request
+from control.insight.cluster_view import ABSENT, TOPICS, ClusterView, NodeQuery, log_lines, log_request
 from knarr.offload import compute
 from protos.knarr import node_pb2, stream_pb2
 
@@ -25,29 +26,31 @@ T = TypeVar("T")
 
 QUERY_TIMEOUT_S = 3.0
 """Timeout for one round of queries, in seconds."""
-ROUNDS = 2
+PROBE_TIMEOUT_S = 7.0
+"""The same for probes, which wait for the application."""
+ROUNDS = 4
 """A result may lead to another query."""
-QUERIES_MAX = 400
+QUERIES_MAX = 800
 HOSTS_MAX = 50
 
 
 async def explain_with_node_data(registry: Registry, user: User, explain: Callable[[ClusterView], T]) -> T:
     """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes."""
-    results, cluster = dict[NodeQuery, Any](), current_snapshot(registry, None)
+    results, denied, cluster = dict[NodeQuery, Any](), set[str](), current_snapshot(registry, None)
 
     def run_explanation() -> tuple[T, list[NodeQuery]]:
-        world = current_snapshot(
-            registry, user
-        )  # a new snapshot: an interrupted explanation leaves the old one half read
+        world = current_snapshot(registry, user)  # a new one: an interrupted explanation leaves the old one half read
+        world.denied.update(denied)
         world.answers.update(results)
         return explain(world), list(world.questions)
 
     async def fetch(question: NodeQuery) -> None:
-        name = "" if question.topic == "callers" else question.name
-        if is_allowed(user, Attributes.of("get", PODS, question.namespace, name, "log"), registry.feed):
-            with suppress(errors.ApiError, TimeoutError):
-                async with asyncio.timeout(QUERY_TIMEOUT_S):
-                    results[question] = await _run_query(registry, cluster, question)
+        if not _is_permitted(registry, user, question, *TOPICS[question.topic]):
+            denied.add(question.topic)
+            return
+        with suppress(errors.ApiError, TimeoutError):
+            async with asyncio.timeout(PROBE_TIMEOUT_S if question.port else QUERY_TIMEOUT_S):
+                results[question] = await _run_query(registry, user, cluster, question)
 
     for _ in range(ROUNDS):
         result, questions = await compute(run_explanation)
@@ -59,21 +62,49 @@ async def explain_with_node_data(registry: Registry, user: User, explain: Callab
     return (await compute(run_explanation))[0]
 
 
-async def _run_query(registry: Registry, cluster: ClusterView, question: NodeQuery) -> Any:
+def _is_permitted(registry: Registry, user: User, question: NodeQuery, verb: str, resource: str) -> bool:
+    plural, _, subresource = resource.partition("/")
+    name = "" if question.topic == "callers" else question.name
+    return is_allowed(user, Attributes.of(verb, by_name(plural), question.namespace, name, subresource), registry.feed)
+
+
+async def _run_query(registry: Registry, user: User, cluster: ClusterView, question: NodeQuery) -> Any:
     key = f"{question.namespace}/{question.name}"
     if question.topic == "callers":
         return await _callers(registry, cluster, cluster.get("services", key))
+    if question.topic == "listener":
+        return await _probe_listener(registry, cluster, cluster.get("services", key), question)
     pod = cluster.get("pods", key)
     kubelet = _kubelet(registry, cluster.get("nodes", pod.spec.nodeName) if pod is not None else None)
-    if question.topic != "sockets":
+    if question.topic.endswith("log"):
         return log_lines(b"".join([chunk.data async for chunk in kubelet.log(log_request(question))]))
     if not isinstance(kubelet, GrpcKubelet):
         return None
+    if question.topic == "probe":
+        request = node_pb2.ProbeRequest(namespace=question.namespace, pod=question.name, port=question.port)
+        request.protocol, request.host, request.path = question.protocol, question.host, question.path
+        return await kubelet.call("Probe", request)
+    target = stream_pb2.ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
+    if question.topic == "container":
+        with_files = _is_permitted(registry, user, question, "create", "pods/exec")
+        return await kubelet.call("Inspect", node_pb2.InspectRequest(target=target, with_files=with_files))
     try:
-        target = stream_pb2.ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
         return (await kubelet.call("Sockets", target)).sockets
     except (errors.NotFound, errors.BadRequest):
         return ABSENT
+
+
+async def _probe_listener(registry: Registry, cluster: ClusterView, service: Any, question: NodeQuery) -> Any:
+    if service is None or service.spec.clusterIP in ("", "None"):
+        return None
+    for node in cluster.list("nodes"):
+        with suppress(errors.Unavailable):
+            if question.node in ("", node.metadata.name) and isinstance(
+                kubelet := _kubelet(registry, node), GrpcKubelet
+            ):
+                request = node_pb2.ProbeRequest(cluster_ip=service.spec.clusterIP, port=question.port)
+                return await kubelet.call("Probe", request)
+    return None
 
 
 async def _callers(registry: Registry, cluster: ClusterView, service: Any) -> list[node_pb2.Caller]:

@@ -13,7 +13,7 @@ from control.apiserver.diagnostics.history import history
 from control.apiserver.objects.pods import PODS
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import User
-from control.insight.services import selected_pods
+from control.insight.endpoints import selected_pods
 from control.insight.timeline import seconds, text, timeline
 from control.insight.workloads import pods_of
 from protos.k8s.core_v1_pb2 import Endpoints

@@ -27,6 +27,7 @@ from control.relay import StreamFailed, deliver, remote_command
 from control.spdystreams import forward_to_runtime
 from knarr.rpc.http2.call import keeps_requests
 from protos.cri import runtime_pb2 as cri
+from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import node_pb2, node_pb2_grpc
 from protos.knarr import stream_pb2 as pb
 
@@ -149,6 +150,33 @@ class NodeService(node_pb2_grpc.NodeServicer):
         except OSError as err:  # the runtime reports no pid, or one from another namespace
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
             raise
+        except MAPPED_ERRORS as err:
+            await _abort(context, err)
+            raise
+
+    async def Probe(self, request: node_pb2.ProbeRequest, context: grpc.aio.ServicerContext) -> node_pb2.ProbeResponse:
+        """Connect to a pod or a Service."""
+        from control.kubelet.api import connectivity
+
+        await self._authorize(context)
+        try:
+            address = request.cluster_ip or targets.address(worker_of(self.kubelet, request.namespace, request.pod))
+            return await connectivity.probe(address, request)
+        except MAPPED_ERRORS as err:
+            await _abort(context, err)
+            raise
+
+    async def Inspect(
+        self, request: node_pb2.InspectRequest, context: grpc.aio.ServicerContext
+    ) -> node_pb2.InspectResponse:
+        """What the newest instance of a container was created from."""
+        from control.kubelet.api import inspection
+
+        await self._authorize(context)
+        try:
+            worker = worker_of(self.kubelet, request.target.namespace, request.target.pod)
+            container = targets.instance(worker, request.target.container, previous=False)
+            return await inspection.inspect(self.runtime, worker.subject.pod or Pod(), container, request.with_files)
         except MAPPED_ERRORS as err:
             await _abort(context, err)
             raise

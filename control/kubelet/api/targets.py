@@ -58,6 +58,14 @@ def sandbox(worker: PodWorker) -> str:
     return current.id
 
 
+def address(worker: PodWorker) -> str:
+    """The IP address of the pod's own network. Raises TargetNotReady."""
+    current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
+    if current is None or not current.ips:
+        raise TargetNotReady(f"pod {worker.subject.key} has no address of its own")
+    return current.ips[0]
+
+
 async def read(
     worker: PodWorker, request: pb.LogRequest, position: Position | None = None
 ) -> AsyncGenerator[bytes, None]:

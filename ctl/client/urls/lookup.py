@@ -83,7 +83,7 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
     return Result(urls, ", and ".join(list(dict.fromkeys(problems))[:2]))
 
 
-def _report_dir(state_dir: Path) -> Path | None:
+def forwarder_report_dir(state_dir: Path) -> Path | None:
     """The directory of the port forwarder's report, if this shell is outside of the cluster's network namespace."""
     from ctl.local.state.layout import Layout
 
@@ -102,7 +102,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
     namespace, server = context.current_namespace(), context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
     state_dir = local_state_dir(context)
-    report_dir, is_remote = _report_dir(state_dir) if state_dir else None, not state_dir and not is_local(host)
+    report_dir, is_remote = forwarder_report_dir(state_dir) if state_dir else None, not state_dir and not is_local(host)
     async with context.client(blocking=True) as client:
         await discover_gateway_api(client)
         with KindDiscovery(context):
@@ -146,6 +146,9 @@ async def container_urls(context: Context, name: str, every: bool, timeout_s: fl
     from ctl.client.docker.engine import connect
     from ctl.client.urls.container import Container
 
-    subject, report_dir = Container(connect(context, is_listing=True), name), _report_dir(context.layout.state_dir)
+    subject, report_dir = (
+        Container(connect(context, is_listing=True), name),
+        forwarder_report_dir(context.layout.state_dir),
+    )
     advice = f"For details, run: ctl container logs {name}"
     return await wait_for_urls(subject, lambda: Shell(report_dir), f"container {name}", advice, every, timeout_s)

@@ -82,6 +82,11 @@ class Url:
             notes.append(f"note: requests must also match the regular expression {target.pattern}")
         return notes
 
+    def with_command(self) -> str:
+        """The URL on one line, with the command that sends the right hostname and headers if it needs one."""
+        command = self._grpcurl() if self.target.is_grpc else self._curl()
+        return f"{self} (use: {shlex.join(command)})" if self._needs_options else str(self)
+
     @property
     def _needs_hostname(self) -> bool:
         return bool(self.target.hostname) and not self.is_named

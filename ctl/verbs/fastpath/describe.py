@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
 """The options that the fast path implements."""
+WITH_URL = ("svc", "service", "ing", "ingress", "gtw", "gateway", "httproute", "grpcroute", "all")
+"""The types whose description has a URL. Only the full path can check it, from this host."""
 
 
 @cli.command()
@@ -35,6 +37,9 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     targets = split(values["resources"])
     has_selectors = values["selector"] or values["field_selector"]
     if not targets or not uses_only(FAST_OPTIONS, describe, values):
+        return False
+    types = {type_.lower().partition(".")[0] for type_, _ in targets}
+    if any(f"{name}{suffix}" in types for name in WITH_URL for suffix in ("", "s", "es")):
         return False
     if any(names for _, names in targets) and (has_selectors or values["all_namespaces"]):
         return False

@@ -136,6 +136,20 @@ def merge_lab_events(versions: Iterable[pb.Version], events: "Iterable[core.Even
     return merged[:limit]
 
 
+async def url_line(context: Context, client: Client, ref: pb.ObjectRef) -> list[str]:
+    """The line with the URL of an object, if it has one."""
+    if not ref.name or ref.kind not in ("Service", "Ingress", "Gateway", "HTTPRoute", "GRPCRoute"):
+        return []
+    from control.api.kinds import by_kind
+    from ctl.client.objects.discovery import discover_gateway_api
+    from ctl.client.urls.summary import url_text
+
+    if ref.kind not in ("Service", "Ingress"):
+        await discover_gateway_api(client)
+    text = await url_text(context, client, by_kind(ref.api_version, ref.kind), ref.namespace, ref.name)
+    return [f"URL: {text}"] if text else []
+
+
 def reference(context: Context, words: Sequence[str]) -> pb.ObjectRef:
     """The object that the words name. Raises CtlError."""
     kind, name = one_object(words)

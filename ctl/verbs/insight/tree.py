@@ -7,7 +7,7 @@ from control.commands.output import json_text
 from ctl.client.command import cluster_command
 from ctl.client.context import Context
 from ctl.lib.parsing import cli
-from ctl.verbs.insight.history import reference
+from ctl.verbs.insight.history import reference, url_line
 from protos.knarr import insight_pb2 as pb
 
 
@@ -27,7 +27,7 @@ async def tree(context: Context, client: Client, words: Sequence[str], output_fo
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
-    for line in render(response.root):
+    for line in (*render(response.root), *await url_line(context, client, ref)):
         cli.echo(line)
 
 

@@ -16,7 +16,7 @@ from ctl.client.objects.resources import full_name, parse_requests
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.common.pods import WORKLOADS, resolve_object
-from ctl.verbs.insight.history import reference
+from ctl.verbs.insight.history import reference, url_line
 from protos.knarr import insight_pb2 as pb
 
 LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
@@ -64,7 +64,8 @@ async def why(
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
-    for line in render(response, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces):
+    summary, *details = render(response, min(get_terminal_size((WIDTH_MAX, 0)).columns, WIDTH_MAX), all_namespaces)
+    for line in (summary, *([] if verb else await url_line(context, client, ref)), *details):
         cli.echo(line)
 
 
@@ -113,10 +114,12 @@ def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) 
         text = problem.summary.removeprefix(f"{problem.object.kind} {problem.object.name} ")
         log = f" Last log line: {problem.last_line}" if problem.last_line not in text else ""
         yield f"{name:{max(map(len, names))}}   {text}{log}"
-    if response.last_line not in response.summary:
+    if response.last_line not in response.summary and not response.log_lines:  # from an older API server
         yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)
     for reason in response.reasons:
         yield from _lines(reason, 0, width)
+    if response.log_lines:
+        yield from ("", "The end of the log:", *(f"  {line}" for line in response.log_lines))
     if names:
         yield from ("", f"For reasons and next steps: ctl why {names[0]}")
     if response.next:

@@ -10,6 +10,7 @@ from control.commands.listing import list_all
 from ctl.client.context import Context
 from ctl.client.objects.manifests import requests_of
 from ctl.client.objects.resources import Request
+from ctl.client.urls.summary import url_text
 from ctl.lib.errors import CtlError, Failure, explain
 from ctl.lib.parsing import cli
 from ctl.lib.printing import tabwriter
@@ -38,7 +39,9 @@ async def describe(
             cli.echo(explain(err) or str(err), err=True)
     with_events = len(targets) == 1 if show_events is None else show_events
     for number, (kind, obj) in enumerate(targets):
-        text = tabwriter.layout(await describe_object(client, kind, obj, with_events))
+        name, *lines = await describe_object(client, kind, obj, with_events)
+        url = await url_text(context, client, kind, obj.metadata.namespace, obj.metadata.name)
+        text = tabwriter.layout([name, *([f"URL:\t{url}"] if url else []), *lines])
         cli.echo(("\n\n" if number else "") + text, nl=False)
     if failed:
         raise Failure(1)

@@ -174,6 +174,9 @@ def test_a_pod_is_explained_traced_and_restored(cluster: Any) -> None:
         "wait", "--for=create", "event", f"story.{cluster.get('pod', 'story')['metadata']['uid']}", "--timeout=20s"
     )
     assert cluster.ctl("trace", "pod/story").splitlines()[-1].endswith("proxy         makes the first connection to it")
+    for verb in ("describe", "tree", "why"):
+        assert re.search(rf"^URL: +http://{address}:8000$", cluster.ctl(verb, "service/story"), re.MULTILINE), verb
+    until(lambda: "connection to the pod, listener" in cluster.ctl("why", "service/story"), "the probes")
     cluster.ctl("delete", "service", "story")
     cluster.ctl("delete", "pod", "story", "--now")
     assert "It was deleted by kubernetes-admin." in cluster.ctl("why", "pod/story")

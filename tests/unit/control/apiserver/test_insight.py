@@ -10,7 +10,7 @@ from control.api import errors, meta
 from control.api.codec import from_yaml_documents
 from control.apiserver.background import trace_export
 from control.client import Client
-from protos.k8s.core_v1_pb2 import Pod
+from protos.k8s.core_v1_pb2 import Pod, Service
 from protos.knarr import insight_pb2 as pb
 
 pytestmark = pytest.mark.parametrize("store_kind", ["raftstore"])
@@ -42,6 +42,22 @@ spec:
   versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
 """
 WEB = pb.ObjectRef(kind="pod", namespace="default", name="web")
+
+
+async def test_a_pod_is_probed_only_for_a_user_who_may_connect_to_it(server: Any, client: Client) -> None:
+    _, pod, binding, _ = from_yaml_documents(OBJECTS)
+    pod.metadata.labels["app"], pod.spec.nodeName = "web", "n1"
+    pod, _ = await client.create(pod), await client.create(binding)
+    pod.status.phase, pod.status.podIP = "Running", "10.0.0.1"
+    pod.status.conditions.add(type="Ready", status="True")
+    await client.update_status(pod)
+    spec = {"selector": {"app": "web"}, "ports": [{"port": 80}]}
+    await client.create(Service(metadata={"name": "web", "namespace": "default"}, spec=spec))
+    request = pb.WhyRequest(object={"kind": "service", "namespace": "default", "name": "web"})
+    assert "connection to the pod (no result from the node)" in (await client.why(request)).not_checked
+    async with Client(server.address, act_as=("ann", ())) as ann:
+        skipped = (await ann.why(request)).not_checked
+    assert "connection to the pod (requires permission to create pods/portforward)" in skipped
 
 
 async def test_responses_show_only_what_the_caller_may_read(server: Any, client: Client) -> None:
@@ -116,6 +132,8 @@ async def test_a_collector_gets_the_trace_of_a_pod_that_is_ready(
             meta.set_condition(pod.status.conditions, "Ready", status)
             pod = await client.update_status(pod)
         path, body = await received.get()
+        while "traced" not in str(body):  # the store's history has the pods of other tests
+            path, body = await received.get()
     assert path == "/v1/traces"
     names = [span["name"] for resource in body["resourceSpans"] for span in resource["scopeSpans"][0]["spans"]]
     assert "create pod traced" in names

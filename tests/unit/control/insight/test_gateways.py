@@ -91,7 +91,8 @@ class Cluster(Objects):
 
 
 def texts(response: Any) -> Iterator[str]:
-    return (reason.text for reason in response.reasons)
+    """The reasons, without the lists of checks."""
+    return (reason.text for reason in response.reasons if not reason.text.startswith(("No problems", "Not checked")))
 
 
 def weighted(**weights: int) -> Any:
@@ -110,6 +111,16 @@ def test_a_healthy_route_lists_its_gateway_and_weights() -> None:
     assert response.next[0].command == "ctl url httproute/shop"
     assert not overview(cluster.world(), "").is_problem
     assert "has the addresses of Gateway main" in cluster.why("services", "default/main-knarr").summary
+
+
+def test_a_route_that_gets_no_requests_names_what_takes_them() -> None:
+    assert "HTTPRoute old matches them" in Cluster(gateway(), route("old"), route("shop")).why().summary
+    assert not Cluster(gateway(), route("shop"), route("new")).why().is_problem
+    both = gateway(listener(), listener("other", 81))
+    assert not Cluster(both, route("old", parent={"sectionName": "http"}), route("shop")).why().is_problem
+    both = gateway(listener(), listener("exact", hostname="shop.test"))
+    shop = route("shop", parent={"sectionName": "http"}, hostnames=["shop.test"])
+    assert "they go to the more specific listener exact" in Cluster(both, shop).why().summary
 
 
 HTTPS = listener("https", 443, secret="cert")
@@ -224,6 +235,7 @@ def test_a_recent_listen_failure_is_a_problem(port: int, age_s: int, is_problem:
         manifest("Ingress", "shop", "networking.k8s.io/v1", ingressClassName="knarr", defaultBackend=backend_),
         manifest("Service", "kube-system/ingress", "v1", ports=[{"port": 80}]),
     )
+    cluster.get("ingresss", "default/shop").status.loadBalancer.ingress.add(ip="10.98.0.1")
     ingress_class = IngressClass(metadata={"name": "knarr"}, spec={"controller": "knarr.dev/ingress"})
     cluster.by_resource["classes"] = {"knarr": ingress_class}
     for key, resource in (("default/main-knarr", ROUTES), ("kube-system/ingress", "ingresss")):

@@ -38,7 +38,12 @@ async def test_a_client_without_the_api_servers_certificate_is_denied() -> None:
     await server.start()
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         stub = node_pb2_grpc.NodeStub(channel)
-        for rpc, request in ((stub.Sockets, stream_pb2.ContainerRef()), (stub.Callers, node_pb2.CallersRequest())):
+        for rpc, request in (
+            (stub.Sockets, stream_pb2.ContainerRef()),
+            (stub.Callers, node_pb2.CallersRequest()),
+            (stub.Probe, node_pb2.ProbeRequest()),
+            (stub.Inspect, node_pb2.InspectRequest()),
+        ):
             with pytest.raises(grpc.aio.AioRpcError) as refusal:
                 await rpc(request)
             assert refusal.value.code() is grpc.StatusCode.PERMISSION_DENIED

@@ -1,0 +1,88 @@
+"""Finds network addresses in log lines and in a container's configuration. Pure.
+
+Both are untrusted, so a host has only characters that are safe in a command.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from control.insight.cluster_view import ClusterView
+from control.insight.configuration import variables
+from protos.k8s import core_v1_pb2 as core
+
+HOST = r"(?P<host>[a-z0-9][-a-z0-9_.]{0,252})"
+PORT = r"(?P<port>\d{1,5})\b"
+LOOKUP_FAILED = re.compile(
+    r"bad address|ENOTFOUND|EAI_AGAIN|no such host|unknown ?(mysql )?(server )?host|host not found|NXDOMAIN"
+    r"|name or service not known|(n.t|not|failed to|unable to) (resolve|translate)"
+    r"|name resolution|no address associated",
+    re.IGNORECASE,
+)
+CONNECTION_FAILED = re.compile(
+    r"refused|timed ?out|(i/o|connect|connection) ?timeout|unreachable|no route to host"
+    r"|(n.t|not|failed to|unable to) connect|reset by peer",
+    re.IGNORECASE,
+)
+UNRESOLVED = tuple(
+    re.compile(pattern, re.IGNORECASE)
+    for pattern in (
+        rf"(?:bad address|host name|host|upstream|resolve)[ =]['\"]{HOST}",
+        rf"(?:ENOTFOUND|EAI_AGAIN|resolve host:|UnknownHostException:|n.t find) {HOST}",
+        rf"lookup {HOST}(?: on |: )",
+        rf"connect(?:ing)? to (?:host )?{HOST}:\d",
+        rf"\b{HOST}: (?:name or service not known|unknown host|temporary failure in name)",
+    )
+)
+"""How common programs and libraries name the host in a failed lookup."""
+SOCKETS = tuple(
+    re.compile(pattern, re.IGNORECASE)
+    for pattern in (
+        rf"(?<![-\w.]){HOST}:{PORT}",
+        rf"['\"]{HOST}['\"](?: \([^)]*\))?, (?:port[ =])?{PORT}",
+        rf"(?<![-\w.]){HOST} port {PORT}",
+        r"\((?P<host>\d+\.\d+\.\d+\.\d+)(?P<port>)\)",
+    )
+)
+URL = re.compile(rf"\b(?P<scheme>[a-z]{{2,12}})://(?:[^/@\s]*@)?{HOST}(?::{PORT})?(?![^/\s]*@)", re.IGNORECASE)
+ADDRESS_VARIABLE = re.compile(r"(?<!^)(HOST|HOSTNAME|ADDR|ADDRESS|SERVER|ENDPOINT)$")
+SCHEME_PORTS = {"http": 80, "https": 443, "postgres": 5432, "postgresql": 5432, "redis": 6379, "mysql": 3306}
+VALUE_MAX = 2000
+
+
+class Address(NamedTuple):
+    """A host, and its port or 0."""
+
+    host: str
+    port: int = 0
+
+
+def _address(match: re.Match[str]) -> Address:
+    groups = match.groupdict()
+    return Address(
+        match["host"].lower().rstrip("."), int(groups.get("port") or SCHEME_PORTS.get(groups.get("scheme", ""), 0))
+    )
+
+
+def unresolved_in(line: str) -> list[Address]:
+    """The host that a message about a failed lookup names."""
+    return [_address(match) for pattern in UNRESOLVED if (match := pattern.search(line))][:1]
+
+
+def sockets_in(line: str) -> list[Address]:
+    """Everything in a line that looks like an address. That includes ``main.go:42``."""
+    return [_address(match) for pattern in SOCKETS for match in pattern.finditer(line)]
+
+
+def configured(pod: core.Pod, spec: core.Container, world: ClusterView) -> Iterator[Address]:
+    """The addresses in the variables and the arguments of a container."""
+    values = {
+        name: setting.value[:VALUE_MAX].decode(errors="replace")
+        for name, setting in variables(pod, spec, world).items()
+    }
+    for text in (*values.values(), *spec.command, *spec.args):
+        yield from map(_address, URL.finditer(text[:VALUE_MAX]))
+    for name, value in values.items():
+        if ADDRESS_VARIABLE.search(name) and (match := re.fullmatch(rf"{HOST}(?::{PORT})?", value, re.IGNORECASE)):
+            address, port = _address(match), values.get(ADDRESS_VARIABLE.sub("PORT", name), "")
+            yield address._replace(port=int(port)) if not address.port and re.fullmatch(r"\d{1,5}", port) else address

@@ -1,0 +1,51 @@
+"""Checks that clients would accept a TLS certificate for a hostname. Its issuer is not checked. Pure."""
+
+from collections.abc import Sequence
+from shlex import quote
+
+from control.api.networking.hostnames import patterns_of
+from control.api.networking.ingress import certificate_problem
+from control.insight.checklist import Checklist, Issue
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Step, flag_for, join_names
+from protos.k8s.core_v1_pb2 import Secret
+
+
+def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], world: ClusterView) -> None:
+    """Check that each host has a certificate in one of ``secrets``, and that all are valid now."""
+    from cryptography import x509
+
+    usable, names = [secret for secret in secrets if not certificate_problem(secret)], list[str]()
+    if not usable:
+        return
+    checks.checked.append("certificate")
+    for secret in usable:
+        certificate, name = x509.load_pem_x509_certificate(secret.data["tls.crt"]), secret.metadata.name
+        steps = [store_certificate(secret.metadata.namespace, name, replace=True)]
+        start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+        if end.timestamp() < world.now:
+            checks.issues.append(
+                Issue(f"has a certificate that expired on {end:%F at %H:%M} UTC, in Secret {name}", steps)
+            )
+        elif start.timestamp() > world.now:
+            checks.issues.append(
+                Issue(f"has a certificate that is not valid until {start:%F %H:%M} UTC, in Secret {name}", steps)
+            )
+        try:
+            extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            names += [host.lower() for host in extension.get_values_for_type(x509.DNSName)]
+        except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+            continue
+    if uncovered := [
+        host for host in hosts if host and not any(pattern in names for pattern in patterns_of(host.lower()))
+    ]:
+        actual = f"is for {join_names(names)}" if names else "has no DNS name in subjectAltName, which browsers require"
+        text = f"has no certificate for {join_names(uncovered)}: the one in Secret {name} {actual}"
+        checks.issues.append(Issue(text, steps))
+
+
+def store_certificate(namespace: str, name: str, replace: bool) -> Step:
+    """The step that creates or replaces a TLS Secret."""
+    command = f"ctl create secret tls {quote(name)}{flag_for(namespace)} --cert=tls.crt --key=tls.key"
+    suffix = " --dry-run=client -o yaml | ctl replace --force -f -" if replace else ""
+    return command + suffix, "store the certificate and its key"

@@ -1,0 +1,165 @@
+"""Checks the hosts that a container's log complains about against the cluster's Services. Pure.
+
+No name is looked up in DNS. If a complaint names no host, the hosts in the container's configuration are checked.
+"""
+
+from collections.abc import Sequence
+from difflib import get_close_matches
+from typing import Any
+
+from control.api.networking.precedence import find_port
+from control.controllers.network.target_ports import target_port
+from control.insight import addresses, network_policies, remedies
+from control.insight.checklist import Checklist, Issue
+from control.insight.cluster_view import ClusterView
+from control.insight.endpoints import ready_pods
+from control.insight.formatting import Finding, join_names, namespace_flag, object_arg
+from control.insight.sockets import port_problem
+from protos.k8s import core_v1_pb2 as core
+
+LOOPBACK = ("localhost", "127.0.0.1")
+HOSTS_MAX = 5
+
+
+def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], world: ClusterView) -> None:
+    """Add an issue for each failed lookup or connection in a log that would fail again now."""
+    lookups = [line for line in reversed(log) if addresses.LOOKUP_FAILED.search(line)]
+    connections = [line for line in reversed(log) if addresses.CONNECTION_FAILED.search(line) and line not in lookups]
+    if not (lookups or connections):
+        return
+    if world.visible("services", pod.metadata.namespace) is None:
+        checks.skip("the hosts in its log", "you may not list Services")
+        return
+    checks.checked.append("the hosts in its log")
+    configured = list(addresses.configured(pod, remedies.container_named(pod, container), world))
+    named = [address for line in lookups for address in addresses.unresolved_in(line)]
+    for host in [*dict.fromkeys(address.host for address in named or (configured if lookups else ()))][:HOSTS_MAX]:
+        start = (
+            f"it cannot resolve {host}"
+            if named
+            else f"its log reports a failed lookup, and it is configured to use {host}"
+        )
+        if finding := _check_name(checks, pod, host, world):
+            checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
+    found = [address for line in connections for address in addresses.sockets_in(line)]
+    named = [address for address in found if address.host in LOOPBACK or _service_at(pod, address.host, world)]
+    for address in [*dict.fromkeys(named or (configured if connections else ()))][:HOSTS_MAX]:
+        service = _service_at(pod, address.host, world)
+        ports = [
+            item.port for item in configured if service is not None and _service_at(pod, item.host, world) is service
+        ]
+        port = address.port or (ports[0] if len(set(ports)) == 1 else 0)
+        target = f"{address.host}:{port}" if port else address.host
+        start = (
+            f"it cannot connect to {target}"
+            if named
+            else f"its log reports a failed connection, and it is configured to use {target}"
+        )
+        if address.host in LOOPBACK:
+            is_refused = any("refused" in line.lower() for line in connections)
+            finding = _check_loopback(pod, port, world) if is_refused else None
+        else:
+            finding = _check_service(pod, service, port, world) if service is not None else None
+        if finding:
+            checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
+
+
+def service_key(host: str, namespace: str) -> tuple[str, str] | None:
+    """The namespace and the name of the Service that a host would refer to; None if it has no such form."""
+    labels = host.split(".")
+    if "svc" in labels[2:4]:
+        at = labels.index("svc", 2)
+        return labels[at - 1], labels[at - 2]
+    return {1: (namespace, labels[0]), 2: (labels[-1], labels[0])}.get(len(labels))
+
+
+def _service_at(pod: core.Pod, host: str, world: ClusterView) -> core.Service | None:
+    """The Service with this DNS name or cluster IP."""
+    if key := service_key(host, pod.metadata.namespace):
+        return world.peek("services", "/".join(key))
+    return next(
+        (item for item in world.nearby("services", pod.metadata.namespace) if host in item.spec.clusterIPs), None
+    )
+
+
+def _check_name(checks: Checklist, pod: core.Pod, host: str, world: ClusterView) -> Finding | None:
+    """Why a name does not resolve; None if no cause is known."""
+    aliases = {name for alias in pod.spec.hostAliases for name in alias.hostnames}
+    if host in (*LOOPBACK, *aliases, pod.spec.hostname, pod.metadata.name) or host.replace(".", "").isdecimal():
+        return None
+    if (service := _service_at(pod, host, world)) is not None:
+        if pod.spec.dnsPolicy == "Default" or (pod.spec.hostNetwork and pod.spec.dnsPolicy == "ClusterFirst"):
+            step = remedies.patch(pod, world, {"dnsPolicy": "ClusterFirstWithHostNet"}, "use the cluster's DNS")
+            return "the Service exists, but the pod uses the node's DNS servers (dnsPolicy, hostNetwork)", [step]
+        return _check_service(pod, service, 0, world) if service.spec.clusterIP == "None" else None
+    finding = missing_service(pod, host, world)
+    if finding is None and host.count("."):
+        checks.skip(host, "it is not the name of a Service that you may list, and other names are not looked up")
+    return finding
+
+
+def missing_service(obj: Any, host: str, world: ClusterView) -> Finding | None:
+    """The name to use instead of ``host``, if it is the name of a Service that does not exist. ``obj`` uses it."""
+    own, key = obj.metadata.namespace, service_key(host, obj.metadata.namespace)
+    if key is None or world.visible("services", key[0]) is None or world.peek("services", "/".join(key)) is not None:
+        return None
+    (namespace, name), services = key, world.nearby("services", own)
+    namesakes = [service.metadata.namespace for service in services if service.metadata.name == name]
+    if host.count(".") == 1 and not world.peek("namespaces", namespace) and not get_close_matches(namespace, namesakes):
+        return None  # such as example.com
+    neighbors = sorted(service.metadata.name for service in services if service.metadata.namespace == namespace)
+    similar = [*get_close_matches(name, neighbors, 1), *(other for other in neighbors if name in other.split("-"))]
+    text, steps = f"namespace {namespace} has no Service {name}", [("ctl get services -A", "list the Services")]
+    if namesakes or similar:
+        other, where = (name, namesakes[0]) if namesakes else (similar[0], namespace)
+        text += f", but namespace {where} has one" if namesakes else f", but it has {other}"
+        correct = other if where == own else f"{other}.{where}"
+        steps.insert(0, remedies.manifest(obj, world, f"replace {host} with {correct} in its configuration"))
+        text += f" (use {correct})"
+    elif world.peek("deployments", f"{namespace}/{name}") is not None:
+        text += f", only a Deployment {name}"
+        steps.insert(0, (f"ctl expose deployment/{name} -n {namespace} --port=PORT", "create a Service for it"))
+    return text, steps
+
+
+def _check_loopback(pod: core.Pod, port: int, world: ClusterView) -> Finding | None:
+    """Whether nothing in the pod listens on a port of localhost, and which Service may be meant."""
+    sockets = world.sockets(pod)
+    is_alone = sockets is None and len(pod.spec.containers) == 1 and not pod.spec.hostNetwork
+    if not port or (not is_alone and (sockets is None or any(socket.port == port for socket in sockets))):
+        return None
+    text = "in a pod, localhost is the pod itself"
+    for service in world.visible("services", pod.metadata.namespace) or ():
+        is_own = service.spec.selector and service.spec.selector.items() <= dict(pod.metadata.labels).items()
+        if find_port(service, port) is not None and not is_own:
+            name = service.metadata.name
+            step = remedies.manifest(pod, world, f"replace localhost with {name} in its configuration")
+            return f"{text}, and it is Service {name} that has port {port}", [step]
+    if sockets is None:
+        return None
+    step = f"ctl get services{namespace_flag(pod)}", "find the Service whose name should replace localhost"
+    return f"{text}, and nothing in it listens on port {port}", [step]
+
+
+def _check_service(pod: core.Pod, service: core.Service, number: int, world: ClusterView) -> Finding | None:
+    """Why a pod cannot connect to a port of a Service, or to any port if ``number`` is 0."""
+    name, is_headless = f"Service {service.metadata.name}", service.spec.clusterIP == "None"
+    steps = [(f"ctl why {object_arg(service)}{namespace_flag(service)}", "check the Service")]
+    port = find_port(service, number) if number else service.spec.ports[0] if len(service.spec.ports) == 1 else None
+    if number and service.spec.ports and not is_headless and all(item.port != number for item in service.spec.ports):
+        available = join_names([str(item.port) for item in service.spec.ports])
+        step = remedies.manifest(pod, world, f"use port {service.spec.ports[0].port} in its configuration")
+        return f"{name} has no port {number}, only {available}", [step, *steps]
+    if not service.spec.selector or world.visible("pods", service.metadata.namespace) is None:
+        return None
+    backends = ready_pods(service, world)
+    if not backends:
+        return f"{name} has no ready pods", steps
+    backend = backends[0]
+    target = number if is_headless else target_port(port, backend) if port is not None else None
+    protocol = port.protocol or "TCP" if port is not None else "TCP"
+    if target and (problem := port_problem(backend, target, protocol, world)):
+        return f"{name} leads to port {target}, but in pod {backend.metadata.name} {problem}", steps
+    if target and (denial := network_policies.denial(pod, backend, protocol, target, world)):
+        return denial
+    return None

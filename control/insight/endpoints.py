@@ -1,0 +1,72 @@
+"""Which pods a Service sends requests to, using the functions of the endpoint controllers. Pure."""
+
+from collections.abc import Iterable, Iterator
+from difflib import get_close_matches
+
+from control.api import meta
+from control.api.formats.selectors import from_labels
+from control.controllers.network.target_ports import ports_of, serves
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import because, join_names
+from protos.k8s import core_v1_pb2 as core
+from protos.knarr import insight_pb2 as pb
+
+
+def selected_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
+    """The pods that a service selects."""
+    if not service.spec.selector:
+        return []
+    selector = from_labels(service.spec.selector)
+    return [pod for pod in world.list("pods", service.metadata.namespace) if selector.matches(pod.metadata.labels)]
+
+
+def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
+    """Why a service does not send requests to a pod that it selects; "" if it does."""
+    if meta.is_deleting(pod):
+        return "it is being deleted"
+    if not serves(pod):
+        return "it has no IP address yet" if not pod.status.podIP else "it has terminated"
+    if not meta.pod_is_ready(pod) and not service.spec.publishNotReadyAddresses:
+        return "it is not ready"
+    if len(ports_of(service, pod)) < len(service.spec.ports):
+        names = [port.targetPort.strVal for port in service.spec.ports if port.targetPort.type == 1]
+        return f"it has no port named {join_names(names)}"
+    return ""
+
+
+def traffic(pod: core.Pod, world: ClusterView) -> Iterator[pb.Reason]:
+    """Which services send requests to a pod."""
+    namespace = pod.metadata.namespace
+    services = [s for s in world.list("services", namespace) if s.spec.selector and pod in _filter_selected(s, [pod])]
+    if not services:
+        if "services" not in world.hidden:
+            near = [text for s in world.list("services", namespace) if (text := describe_near_match(s, pod))]
+            yield because("No service sends it requests, because none selects its labels.", near)
+        return
+    for service in services:
+        reason = exclusion_reason(service, pod)
+        yield because(
+            f"Service {service.metadata.name} sends it {f'no requests: {reason}' if reason else 'requests'}.",
+            about=service,
+        )
+
+
+def _filter_selected(service: core.Service, pods: Iterable[core.Pod]) -> list[core.Pod]:
+    selector = from_labels(service.spec.selector)
+    return [pod for pod in pods if selector.matches(pod.metadata.labels)]
+
+
+def describe_near_match(service: core.Service, pod: core.Pod) -> str:
+    """The labels that the pod lacks, for a service that selects some of its labels or similar ones."""
+    selector, labels = service.spec.selector, pod.metadata.labels
+    differing = [key for key in selector if labels.get(key) != selector[key]]
+    is_similar = any(get_close_matches(selector[key], [labels[key]], 1, 0.6) for key in differing if key in labels)
+    if not selector or (len(differing) == len(selector) and not is_similar):
+        return ""
+    lacks = [f"{key}={selector[key]}" + (f" (it has {labels[key]})" if key in labels else "") for key in differing]
+    return f"Service {service.metadata.name} requires {join_names(lacks)}."
+
+
+def ready_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
+    """The pods that a service sends requests to."""
+    return [pod for pod in selected_pods(service, world) if not exclusion_reason(service, pod)]

@@ -1,0 +1,193 @@
+"""Explains an Ingress by following a request: class, listener, precedence, certificate, Service and pod. Pure."""
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from control.api import meta
+from control.api.networking.hostnames import patterns_of
+from control.api.networking.ingress import CLASS, NAME, NAMESPACE, certificate_errors, certificate_problem, is_served
+from control.api.networking.ingress_annotations import NGINX, AccessError, access_of, ignored_annotations, restrictions
+from control.api.networking.precedence import PROTOCOLS, REWRITE, backend_protocol, find_port, path_match
+from control.insight import certificates, listeners, services, shadowing
+from control.insight.checklist import Checklist, Issue
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Finding, Step, build_response, join_names, namespace_flag, object_arg
+from control.insight.protocols import Request
+from control.insight.remedies import set_field
+from protos.k8s import core_v1_pb2 as core
+from protos.k8s.networking_v1_pb2 import Ingress
+from protos.knarr import insight_pb2 as pb
+
+PATHS_MAX = 20
+"""The maximum number of paths for which a request is sent."""
+
+
+def why_ingress(ingress: Ingress, world: ClusterView) -> pb.WhyResponse:
+    """Explain whether requests reach the pods behind an Ingress."""
+    classes = {ingress_class.metadata.name: ingress_class for ingress_class in world.list("ingressclasses")}
+    checks, class_name = Checklist(), ingress.spec.ingressClassName
+    if "ingressclasses" in world.hidden:
+        checks.skip("class, listener and route precedence", "you may not list IngressClasses")
+    elif class_name not in classes:
+        cause = f"its class {class_name} does not exist" if class_name else "it has no class"
+        steps = [("ctl get ingressclasses", "list the classes")]
+        if CLASS in classes:
+            steps.insert(0, set_field(ingress, "/spec/ingressClassName", CLASS, "use the built-in class"))
+        return build_response(ingress, f"Ingress {ingress.metadata.name} is not served: {cause}.", steps=steps)
+    elif is_served(ingress, classes):
+        checks.checked.append("class")
+        _check_listener(checks, ingress, world)
+        _check_annotations(checks, ingress, world)
+        shadowing.check_ingress(checks, ingress, world)
+    else:
+        checks.skip("listener and route precedence", f"the controller {classes[class_name].spec.controller} serves it")
+    _check_tls(checks, ingress, world)
+    _check_backends(checks, ingress, is_served(ingress, classes), world)
+    if not ingress.status.loadBalancer.ingress:
+        checks.issues.append(Issue("has no address yet", [("ctl status", "check that the controllers are running")]))
+    return checks.report(ingress, "sends requests to its services")
+
+
+def _check_listener(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+    if world.visible("services", NAMESPACE) is None:
+        checks.skip("listener", f"you may not list the Services of {NAMESPACE}")
+    elif (shared := world.peek("services", f"{NAMESPACE}/{NAME}")) is not None:
+        ports = [port.port for port in shared.spec.ports if ingress.spec.tls or port.name != "https"]
+        listeners.check_ports(checks, shared, world, ports)
+        for port in ports if not checks.issues else ():
+            listeners.check_connection(checks, shared, port, world)
+
+
+def _check_annotations(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+    steps = [(f"ctl edit {object_arg(ingress)}{namespace_flag(ingress)}", "correct its annotations")]
+    try:
+        if "realm" in restrictions(ingress) and world.visible("secrets", ingress.metadata.namespace) is not None:
+            access_of(ingress, partial(world.peek, "secrets"))
+    except AccessError as err:
+        checks.issues.append(Issue(f"responds to all requests with status 503: {err}", steps))
+    checks.warnings += [Issue(text, steps) for text in ignored_annotations(ingress)]
+
+
+def _check_tls(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+    namespace = ingress.metadata.namespace
+    if not ingress.spec.tls:
+        return
+    if world.visible("secrets", namespace) is None:
+        checks.skip("certificate", "you may not list Secrets")
+        return
+    for name, error in certificate_errors(ingress, partial(world.peek, "secrets")):
+        step = certificates.store_certificate(namespace, name, world.peek("secrets", f"{namespace}/{name}") is not None)
+        checks.issues.append(Issue(f"has no certificate: its secret {name} {error}", [step]))
+    hosts = [*dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules if rule.host)]
+    listed = {host.lower() for entry in ingress.spec.tls for host in entry.hosts or [""]}
+    if unlisted := [host for host in hosts if listed.isdisjoint(patterns_of(host))]:
+        steps = [(f"ctl edit {object_arg(ingress)}{namespace_flag(ingress)}", "add the host to spec.tls")]
+        if unlisted == hosts:
+            checks.issues.append(
+                Issue(
+                    f"has no certificate for {join_names(hosts)}: spec.tls lists only {join_names(sorted(listed))}",
+                    steps,
+                )
+            )
+        else:
+            checks.warnings.append(Issue(f"its spec.tls has no certificate for {join_names(unlisted)}", steps))
+    for host in [host for host in hosts if host not in unlisted] if hosts else sorted(listed):
+        if (secret := _served_secret(ingress, host, world)) is not None:
+            certificates.check(checks, [secret], [host], world)
+
+
+def _served_secret(ingress: Ingress, host: str, world: ClusterView) -> core.Secret | None:
+    """The Secret that a client gets for a host: the first usable one for the most specific pattern, of any Ingress."""
+    served = world.cached(shadowing.visible_ingresses, ingress.metadata.namespace)
+    owners = served if any(meta.key(other) == meta.key(ingress) for other in served) else [ingress]
+    secrets = (
+        world.peek("secrets", f"{owner.metadata.namespace}/{entry.secretName}")
+        for pattern in patterns_of(host)
+        for owner in owners
+        for entry in owner.spec.tls
+        if pattern in [name.lower() for name in entry.hosts or [""]]
+    )
+    return next((secret for secret in secrets if not certificate_problem(secret)), None)
+
+
+def _routes(ingress: Ingress) -> Iterator[tuple[Request, str, Any]]:
+    """The request of each route, the JSON pointer of its backend's service, and that service's name and port."""
+    annotations = ingress.metadata.annotations
+    strip = _annotate(ingress, REWRITE, "/", "remove the prefix from requests, if the application does not expect it")
+    base = Request("everything else", backend_protocol(ingress), "", "/", partial(_use_protocol, ingress), strip)
+    if ingress.spec.HasField("defaultBackend"):
+        yield base, "/spec/defaultBackend/service", ingress.spec.defaultBackend.service
+    for index, rule in enumerate(ingress.spec.rules):
+        for number, path in enumerate(rule.ingressRuleValue.http.paths):
+            match = path_match(ingress, path)
+            sent = (
+                f"/{annotations[REWRITE].lstrip('/')}"
+                if annotations.get(REWRITE)
+                else annotations.get(f"{NGINX}rewrite-target") or match["value"]
+            )
+            is_known = not match["type"].startswith("RegularExpression") and "$" not in sent
+            request = base._replace(
+                label=f"{rule.host or '*'}{match['value']}", host=rule.host, path=sent if is_known else ""
+            )
+            yield request, f"/spec/rules/{index}/http/paths/{number}/backend/service", path.backend.service
+
+
+def _annotate(ingress: Ingress, key: str, value: str, purpose: str) -> Step:
+    return f"ctl annotate {object_arg(ingress)}{namespace_flag(ingress)} --overwrite {key}={value}", purpose
+
+
+def _use_protocol(ingress: Ingress, protocol: str) -> Step:
+    value = next((name for name, other in PROTOCOLS.items() if other == protocol), "HTTP")
+    return _annotate(ingress, f"{NGINX}backend-protocol", value, "use the protocol that the pod speaks")
+
+
+def targets(ingress: Ingress, world: ClusterView) -> Iterator[tuple[str, str, core.Service | None]]:
+    """Host and path of each route, the name of its service, and the service if it exists."""
+    for request, _, backend in _routes(ingress):
+        yield request.label, backend.name, world.get("services", f"{ingress.metadata.namespace}/{backend.name}")
+
+
+def _check_backends(checks: Checklist, ingress: Ingress, is_ours: bool, world: ClusterView) -> None:
+    """``is_ours``: knarr serves the Ingress, so it is known which request the pods get."""
+    by_name = {item.metadata.name: item for item in world.list("services", ingress.metadata.namespace)}
+    if "services" in world.hidden:
+        checks.skip("backends", "you may not list Services")
+        return
+    routes = list(_routes(ingress))
+    if not routes:
+        checks.issues.append(Issue("has no paths and no default backend"))
+    if len(routes) > PATHS_MAX:
+        checks.skip("some requests", f"only {PATHS_MAX} paths are tried")
+    for index, (request, pointer, backend) in enumerate(routes):
+        if not backend.name:
+            checks.skip(request.label, "its backend is not a Service")
+        elif problem := _check_reference(ingress, pointer, backend, by_name):
+            checks.issues.append(Issue(f"sends {request.label} to {problem[0]}", problem[1]))
+        else:
+            service = by_name[backend.name]
+            port = find_port(service, backend.port.name or backend.port.number)
+            if not services.check_backend(checks, service, port, request, world, is_ours and index < PATHS_MAX):
+                checks.issues.append(
+                    Issue(f"sends {request.label} to service {backend.name}, which needs attention", cause=service)
+                )
+
+
+def _check_reference(ingress: Ingress, pointer: str, backend: Any, by_name: dict[str, core.Service]) -> Finding | None:
+    service = by_name.get(backend.name)
+    if service is None:
+        steps = services.suggest_services(
+            ingress, f"{pointer}/name", f"{ingress.metadata.namespace}/{backend.name}", by_name
+        )
+        return f"service {backend.name}, which does not exist", steps
+    ports, port = service.spec.ports, backend.port.name or backend.port.number
+    if (number := services.intended_port(service, port)) is None:
+        return None
+    available = join_names(
+        [
+            f"{service_port.port} ({service_port.name})" if service_port.name else str(service_port.port)
+            for service_port in ports
+        ]
+    )
+    step = set_field(ingress, f"{pointer}/port", {"number": number}, "use the service's port, not the pod's")
+    return f"port {port} of service {backend.name}, which has only {available}", [step]

@@ -1,0 +1,144 @@
+"""Which pods the network policies keep from connecting to another pod, evaluated as the proxies do. Pure."""
+
+import json
+from collections.abc import Sequence
+from shlex import quote
+from typing import Any
+
+from control.api.formats.selectors import from_message
+from control.api.networking.isolation import Isolation, isolate
+from control.controllers.network.target_ports import serves, target_port
+from control.insight import addresses
+from control.insight.checklist import Checklist, Issue
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Finding, because, count, join_names, namespace_flag, object_arg
+from knarr import ranges
+from protos.k8s import core_v1_pb2 as core
+
+CLIENTS_MAX = 100
+"""How many of the denied pods are searched for a reference to the Service."""
+
+
+def _isolation(world: ClusterView, namespace: str) -> Isolation | None:
+    """The effect of the policies on the pods that the caller may list; None if it depends on hidden objects."""
+    policies, namespaces = world.nearby("networkpolicies", namespace), world.visible("namespaces")
+    peers = [peer for policy in policies for rule in policy.spec.ingress for peer in getattr(rule, "from")]
+    peers += [peer for policy in policies for rule in policy.spec.egress for peer in rule.to]
+    if world.visible("networkpolicies", namespace) is None:
+        return None
+    if any(peer.HasField("namespaceSelector") for peer in peers) and None in (namespaces, world.visible("pods")):
+        return None
+    return isolate(
+        policies, world.nearby("pods", namespace) if policies else (), namespaces or (), world.visible("nodes") or ()
+    )
+
+
+def _has_own_address(pod: core.Pod) -> bool:
+    return serves(pod) and "." in pod.status.podIP and not pod.spec.hostNetwork
+
+
+def _denied(
+    clients: Sequence[core.Pod], target: core.Pod, protocol: str, port: int, isolation: Isolation
+) -> list[core.Pod]:
+    denied = isolation.denied_clients(ranges.number(target.status.podIP), protocol, port)
+    return [
+        pod for pod in clients if _has_own_address(pod) and ranges.contains(denied, ranges.number(pod.status.podIP))
+    ]
+
+
+def _policies(pod: core.Pod, direction: str, world: ClusterView) -> list[Any]:
+    policies = world.visible("networkpolicies", pod.metadata.namespace) or ()
+    return [
+        policy
+        for policy in policies
+        if direction in policy.spec.policyTypes and from_message(policy.spec.podSelector).matches(pod.metadata.labels)
+    ]
+
+
+def _name(policies: Sequence[Any]) -> str:
+    return (
+        f"network polic{'y' if len(policies) == 1 else 'ies'} {join_names([item.metadata.name for item in policies])}"
+    )
+
+
+def _describe(policy: Any) -> tuple[str, str]:
+    return (
+        f"ctl describe {object_arg(policy)}{namespace_flag(policy)}",
+        "show what it allows; ports are those of the pod",
+    )
+
+
+def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, world: ClusterView) -> Finding | None:
+    """The policies that deny a connection between two pods."""
+    isolation = world.cached(_isolation, client.metadata.namespace)
+    if isolation is None or not _has_own_address(target) or not _denied([client], target, protocol, port, isolation):
+        return None
+    source, destination = (ranges.number(pod.status.podIP) for pod in (client, target))
+    is_egress = not isolation.allows_egress(source, destination, protocol, port)
+    policies = _policies(client, "Egress", world) if is_egress else _policies(target, "Ingress", world)
+    text = f"{'egress' if is_egress else 'ingress'} from pod {client.metadata.name} "
+    text += f"to port {port} of pod {target.metadata.name}"
+    return (f"{text} is not allowed by {_name(policies)}", [_describe(policies[0])]) if policies else None
+
+
+def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod], world: ClusterView) -> None:
+    """Check which pods may connect to a Service. ``backends`` are some of its ready pods."""
+    namespace = service.metadata.namespace
+    isolation, backends = world.cached(_isolation, namespace), [pod for pod in backends if _has_own_address(pod)]
+    if isolation is None:
+        checks.skip("network policies", "you may not list them, or the pods and namespaces that they select")
+        return
+    checks.checked.append("network policies")
+    if not backends or not (isolation.ingress or isolation.egress):
+        return
+    policies = _policies(backends[0], "Ingress", world)
+    if all(_is_closed(_policies(pod, "Ingress", world)) for pod in backends):
+        checks.issues.append(_closed_issue(service, policies))
+        return
+    selector = service.spec.selector.items()
+    clients = [
+        pod
+        for pod in world.nearby("pods", namespace)
+        if _has_own_address(pod) and not selector <= dict(pod.metadata.labels).items()
+    ]
+    for port in service.spec.ports:
+        denied, protocol, number = clients, port.protocol or "TCP", target_port(port, backends[0]) or 0
+        for backend in backends:
+            denied = _denied(denied, backend, protocol, target_port(port, backend) or 0, isolation)
+        client = next((pod for pod in denied[:CLIENTS_MAX] if _refers_to(pod, service, port.port, world)), None)
+        openings = isolation.ingress_openings(ranges.number(backends[0].status.podIP))
+        if client is not None and (finding := denial(client, backends[0], protocol, number, world)):
+            checks.issues.append(
+                Issue(f"is not reachable by a pod that is configured to use it: {finding[0]}", finding[1])
+            )
+        elif policies and not any(item.covers(protocol, number) for item in openings):
+            text = f"is not reachable by any pod on port {port.port}: no rule of {_name(policies)} matches both "
+            checks.issues.append(Issue(f"{text}an existing pod and the target port {number}", [_describe(policies[0])]))
+        elif denied:
+            text = (
+                f"Network policies keep {len(denied)} of {count(len(clients), 'other pod')} from its port {port.port}: "
+            )
+            checks.reasons.append(because(f"{text}{join_names([pod.metadata.name for pod in denied])}."))
+
+
+def _is_closed(policies: Sequence[Any]) -> bool:
+    return bool(policies) and not any(policy.spec.ingress for policy in policies)
+
+
+def _refers_to(pod: core.Pod, service: core.Service, port: int, world: ClusterView) -> bool:
+    name = f"{service.metadata.name}.{service.metadata.namespace}"
+    short = service.metadata.name if pod.metadata.namespace == service.metadata.namespace else name
+    return any(
+        address.host.partition(".svc")[0] in (name, short) and address.port in (0, port)
+        for spec in pod.spec.containers
+        for address in addresses.configured(pod, spec, world)
+    )
+
+
+def _closed_issue(service: core.Service, policies: Sequence[Any]) -> Issue:
+    name = service.metadata.name
+    text = f"is not reachable by any pod: network policy {policies[0].metadata.name} denies all ingress to its pods"
+    spec = {"podSelector": {"matchLabels": dict(service.spec.selector)}, "ingress": [{"from": [{"podSelector": {}}]}]}
+    manifest = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": f"to-{name}"}}
+    command = f"echo {quote(json.dumps(manifest | {'spec': spec}))} | ctl create{namespace_flag(service)} -f -"
+    return Issue(text, [(command, "allow traffic from this namespace, if that is intended")])

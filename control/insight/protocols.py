@@ -1,0 +1,132 @@
+"""Sends a request to a pod, and compares the protocol and the status of the response with what clients expect. Pure."""
+
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Any, NamedTuple
+
+from control.api.networking.precedence import H2C
+from control.controllers.network.target_ports import target_port
+from control.insight import logs, remedies
+from control.insight.checklist import Checklist, Issue
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import Step, because
+from protos.k8s import core_v1_pb2 as core
+
+NAMES = {"http": "plain HTTP", "https": "HTTPS", "h2c": "HTTP/2 without TLS (gRPC)", "h2": "HTTP/2 over TLS"}
+APP_PROTOCOLS = {"http": "http", "https": "https", "h2c": H2C, "h2": "https"}
+EXPECTED_STATUSES = (
+    HTTPStatus.UNAUTHORIZED,
+    HTTPStatus.METHOD_NOT_ALLOWED,
+    HTTPStatus.UPGRADE_REQUIRED,
+    HTTPStatus.NOT_IMPLEMENTED,
+)
+"""The error statuses with which a working application responds to an anonymous GET request."""
+
+
+class Request(NamedTuple):
+    """What the HTTP proxy sends to a backend.
+
+    Attributes:
+        label: the requests in words, such as ``shop.test/api``.
+        protocol: one of ``NAMES``; "" if the port's ``appProtocol`` decides.
+        path: "" if it is not known, because of a rewrite or a regular expression.
+        use_protocol: returns the step that makes the proxy use another protocol.
+        strip_path: the step that removes the path prefix from the requests.
+    """
+
+    label: str
+    protocol: str
+    host: str
+    path: str
+    use_protocol: Callable[[str], Step]
+    strip_path: Step
+
+
+def set_app_protocol(service: core.Service, port: core.ServicePort, protocol: str) -> Step:
+    """The step that declares the protocol of a Service's port."""
+    pointer = f"/spec/ports/{[*service.spec.ports].index(port)}/appProtocol"
+    return remedies.set_field(service, pointer, APP_PROTOCOLS[protocol], "declare the protocol that the pod speaks")
+
+
+def _mismatch(result: Any, expected: str) -> str:
+    """How the response to a request in the ``expected`` protocol fails, after "which"; "" if it does not."""
+    if result.error:
+        return f"refuses the connection ({result.error})"
+    if result.protocol:
+        return "" if result.protocol == expected else f"speaks {NAMES[result.protocol]}"
+    return (
+        "accepts the connection, but does not respond within 3 s"
+        if result.timed_out
+        else "does not respond in that protocol"
+    )
+
+
+def check_declared(
+    checks: Checklist, service: core.Service, port: core.ServicePort, pod: core.Pod, world: ClusterView
+) -> None:
+    """Check the protocol that a port declares with ``appProtocol``, or suggests with its name or the number 443."""
+    declared = "h2c" if port.appProtocol == H2C else port.appProtocol.lower()
+    expected = declared or (port.name if port.name in NAMES else "https" if port.port == 443 else "")
+    number = target_port(port, pod) or 0
+    if expected not in NAMES or (result := world.probe(pod, number, expected, service.metadata.name, "/")) is None:
+        return
+    checks.checked.append("protocol")
+    target, steps = f"port {number} of pod {pod.metadata.name}", [remedies.logs(pod, "", "show the container's logs")]
+    if (failure := _mismatch(result, expected)) and declared:
+        steps = [set_app_protocol(service, port, result.protocol)] if result.protocol else steps
+        checks.issues.append(Issue(f"declares {NAMES[expected]} for {target}, which {failure}", steps))
+    elif failure:
+        checks.warnings.append(
+            Issue(f"port {port.port} suggests {NAMES[expected]}, and leads to {target}, which {failure}", steps)
+        )
+    elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR and result.status not in EXPECTED_STATUSES:
+        text = f"pod {pod.metadata.name} responds to GET / with {_status(result.status)}"
+        checks.warnings.append(Issue(text, steps, log=_log(pod, number, world)))
+
+
+def check_request(
+    checks: Checklist, request: Request, port: core.ServicePort, pod: core.Pod, world: ClusterView
+) -> None:
+    """Send a pod the request that the HTTP proxy would send it."""
+    expected, number = request.protocol or ("h2c" if port.appProtocol == H2C else "http"), target_port(port, pod) or 0
+    host, name = request.host.replace("**", "*").replace("*", "www"), f"pod {pod.metadata.name}"
+    result = world.probe(pod, number, expected, host, request.path or "/")
+    if result is None:
+        checks.skip("a request to the pod", world.why_unknown("probe"))
+        return
+    checks.checked.append("a request to the pod")
+    steps = [remedies.logs(pod, "", "show the container's logs")]
+    if failure := _mismatch(result, expected):
+        text = f"sends {request.label} as {NAMES[expected]} to port {number} of {name}, which {failure}"
+        checks.issues.append(Issue(text, [request.use_protocol(result.protocol)] if result.protocol else steps))
+        return
+    if not (request.path and result.status):
+        return
+    text = f"responds to GET {request.path} with {_status(result.status)}"
+    if result.status < HTTPStatus.BAD_REQUEST or result.status in EXPECTED_STATUSES:
+        checks.reasons.append(because(f"Pod {pod.metadata.name} {text}.", about=pod))
+    elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        checks.issues.append(
+            Issue(f"sends {request.label} to {name}, which {text}", steps, log=_log(pod, number, world))
+        )
+    else:
+        root = world.probe(pod, number, expected, host, "/") if result.status == HTTPStatus.NOT_FOUND else None
+        if root is not None and 0 < root.status < HTTPStatus.BAD_REQUEST:
+            text, steps = f"{text}, and to GET / with {_status(root.status)}", [request.strip_path, *steps]
+        checks.warnings.append(Issue(f"{name} {text}", steps, log=_log(pod, number, world)))
+        logs.check_mounts(checks, pod, _container_at(pod, number), world)
+
+
+def _status(code: int) -> str:
+    return next((f"{code} {status.phrase}" for status in HTTPStatus if status == code), f"status {code}")
+
+
+def _container_at(pod: core.Pod, port: int) -> str:
+    containers = pod.spec.containers
+    return next(
+        (spec for spec in containers if any(item.containerPort == port for item in spec.ports)), containers[0]
+    ).name
+
+
+def _log(pod: core.Pod, port: int, world: ClusterView) -> list[str]:
+    return logs.last_lines(pod, _container_at(pod, port), world)

@@ -1,0 +1,167 @@
+"""Finds paths of Ingresses and rules of routes that get no requests, because another one takes precedence. Pure.
+
+The order is that of the proxies. Regular expressions come from users and may take very long, so they are never run.
+"""
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from control.api import meta
+from control.api.gateway.gateways import resolve_gateways
+from control.api.gateway.precedence import RouteMatch, host_pattern, ordered_matches
+from control.api.gateway.routes import Parent, Route, attach_routes
+from control.api.networking.hostnames import most_specific
+from control.api.networking.precedence import IngressPath, default_ingress, ordered_paths, served_ingresses
+from control.insight.checklist import Checklist, Issue
+from control.insight.cluster_view import ClusterView
+from control.insight.formatting import kind_name, namespace_flag, object_arg
+from protos.k8s.networking_v1_pb2 import Ingress
+
+CHECK = "route precedence"
+MATCHES_ALL = re.compile(r"\^?(/\??)?(\.\*|\(\.\*\))\$?")
+"""The usual regular expressions for all paths."""
+
+Match = Mapping[str, Any]
+
+
+def covers(first: Match, second: Match) -> bool | None:
+    """Whether ``first`` matches all requests that ``second`` matches; None if that depends on a regular expression."""
+    if first.get("method") not in (None, second.get("method")):
+        return False
+    if any(item not in second.get(field, ()) for field in ("headers", "queryParams") for item in first.get(field, ())):
+        return False
+    path, other = first["path"], second["path"]
+    if path == other:
+        return True
+    if path["type"].startswith("RegularExpression"):
+        return True if MATCHES_ALL.fullmatch(path["value"]) else None
+    if path["type"] == "Exact":
+        return False
+    prefix = path["value"].rstrip("/")
+    if other["type"].startswith("RegularExpression"):
+        return not prefix or None
+    return f"{other['value']}/".startswith(f"{prefix}/")
+
+
+def _issue(obj: Any, requests: str, winner: Any) -> Issue:
+    if winner is obj:
+        step = f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", "remove one of the two rules, or change its path"
+        return Issue(f"has a rule for {requests} that gets no requests: another of its rules takes precedence", [step])
+    name = winner.metadata.name if winner.metadata.namespace == obj.metadata.namespace else meta.key(winner)
+    steps = [
+        (f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", "use another hostname or path"),
+        (f"ctl delete {object_arg(winner)}{namespace_flag(winner)}", "or delete the other one, if it is obsolete"),
+    ]
+    return Issue(
+        f"gets no requests for {requests}: {kind_name(winner)} {name} matches them and takes precedence", steps
+    )
+
+
+def _record(checks: Checklist, plural: str, results: Iterable[bool | None], world: ClusterView) -> None:
+    checks.checked.append(CHECK)
+    if None in results:
+        checks.skip("precedence of regular expressions", "they are not evaluated")
+    if world.visible(plural) is None:
+        checks.skip("precedence in other namespaces", f"you may not list their {plural.partition('.')[0]}")
+
+
+# -- Ingresses -------------------------------------------------------------------------------------------------------
+
+
+def visible_ingresses(world: ClusterView, namespace: str) -> list[Ingress]:
+    """The Ingresses of knarr's classes that the caller may list, the oldest first."""
+    classes = {item.metadata.name: item for item in world.visible("ingressclasses") or ()}
+    return served_ingresses(world.nearby("ingresses", namespace), classes)
+
+
+def _paths_by_hostname(world: ClusterView, namespace: str) -> dict[str, list[IngressPath]]:
+    groups: dict[str, list[IngressPath]] = {}
+    for path in ordered_paths(world.cached(visible_ingresses, namespace)):
+        groups.setdefault(path.hostname, []).append(path)
+    return groups
+
+
+def check_ingress(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+    """Check that each path of an Ingress of knarr's classes gets some requests."""
+    namespace, key, results = ingress.metadata.namespace, meta.key(ingress), set[bool | None]()
+    groups = world.cached(_paths_by_hostname, namespace)
+    for paths in (groups.get(host, []) for host in dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules)):
+        for index, path in enumerate(paths):
+            for earlier in paths[:index] if meta.key(path.ingress) == key else ():
+                results.add(result := covers({"path": earlier.match}, {"path": path.match}))
+                if result and (earlier.ingress is not path.ingress or earlier.backend != path.backend):
+                    checks.issues.append(
+                        _issue(path.ingress, f"{path.hostname or '*'}{path.match['value']}", earlier.ingress)
+                    )
+                if result:
+                    break
+    default = default_ingress(world.cached(visible_ingresses, namespace))
+    if ingress.spec.HasField("defaultBackend") and default is not None and meta.key(default) != key:
+        checks.issues.append(_issue(ingress, "its default backend", default))
+    _record(checks, "ingresses", results, world)
+
+
+# -- routes ----------------------------------------------------------------------------------------------------------
+
+
+class _VisibleCluster:
+    """The objects that the caller may list, as a ``references.Cluster``."""
+
+    def __init__(self, world: ClusterView, namespace: str) -> None:
+        self._world, self._namespace = world, namespace
+
+    def list(self, resource: str) -> Iterable[Any]:
+        return self._world.nearby(resource, self._namespace)
+
+    def get(self, resource: str, key: str) -> Any | None:
+        return self._world.peek(resource, key)
+
+
+def _attached_routes(world: ClusterView, namespace: str) -> list[Route]:
+    cluster = _VisibleCluster(world, namespace)
+    return attach_routes(cluster, resolve_gateways(cluster))
+
+
+def check_route(checks: Checklist, obj: Any, resource: str, world: ClusterView) -> None:
+    """Check that each match of a route gets some requests, on at least one of its listeners."""
+    routes = world.cached(_attached_routes, obj.metadata.namespace)
+    route = next((item for item in routes if item.kind == kind_name(obj) and meta.key(item.obj) == meta.key(obj)), None)
+    if route is None or not any(parent.listeners for parent in route.parents):
+        checks.skip(CHECK, "it is not attached to a Gateway of knarr that you may list")
+        return
+    outcomes, results = dict[tuple[int, str, str], list[Issue | None]](), set[bool | None]()
+    for parent in route.parents:
+        for listener in parent.listeners:
+            entries = ordered_matches(listener, routes)
+            for index, entry in enumerate(entries):
+                if entry.route is route:
+                    issue = _other_listener(entry, listener, parent) or _earlier_match(entry, entries[:index], results)
+                    outcomes.setdefault((id(entry.rule), entry.hostname, str(entry.match)), []).append(issue)
+    checks.issues += [issues[0] for issues in outcomes.values() if issues[0] is not None and all(issues)]
+    _record(checks, resource, results, world)
+
+
+def _describe(entry: RouteMatch) -> str:
+    return f"{entry.hostname.replace('**', '*') or '*'}{entry.match['path']['value']}"
+
+
+def _earlier_match(entry: RouteMatch, earlier: Sequence[RouteMatch], results: set[bool | None]) -> Issue | None:
+    for other in (other for other in earlier if other.hostname == entry.hostname and other.rule is not entry.rule):
+        results.add(result := covers(other.match, entry.match))
+        if result:
+            return _issue(entry.route.obj, _describe(entry), other.route.obj)
+    return None
+
+
+def _other_listener(entry: RouteMatch, listener: Any, parent: Parent) -> Issue | None:
+    """A request goes only to the listener of its port with the most specific hostname."""
+    listeners = {host_pattern(item.hostname): item for item in parent.gateway.listeners if item.port == listener.port}
+    chosen = most_specific(listeners, entry.hostname) if entry.hostname and "*" not in entry.hostname else listener
+    if chosen is None or chosen is listener or entry.route.is_attached_to(chosen):
+        return None
+    obj = entry.route.obj
+    step = f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", f"attach it to the listener {chosen.name}"
+    return Issue(
+        f"gets no requests for {_describe(entry)}: they go to the more specific listener {chosen.name}", [step]
+    )

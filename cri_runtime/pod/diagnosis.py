@@ -1,0 +1,131 @@
+"""Facts about a container's files that explain failures: what its mounts hide, and which file it executes.
+
+The verbose ContainerStatus has them, with the field names of ``InspectResponse`` in protos/knarr/node.proto. They are
+read from the image's layers and the sources of the mounts, so the container need not run. No path leads out of either.
+"""
+
+import os
+import stat
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+from cri_runtime.pod.users import exists_in_layers, open_in_layers
+from cri_runtime.shim.init import candidate_paths
+from cri_runtime.shim.spec import Mount, Spec
+from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_MAGICLINKS
+from knarr.linux.paths import Held, openat2
+
+ENTRIES_MAX = 200
+"""How many entries of a directory are compared with the volume on it."""
+HEADER_BYTES = 4096
+PT_INTERP = 3
+
+
+def diagnose(spec: Spec) -> dict[str, Any]:
+    """The ``hidden_files`` and the ``program`` of a container; nothing if its files cannot be read."""
+    try:
+        hidden = [{"mount_path": mount["target"], "names": _hidden_names(spec, mount)} for mount in spec["mounts"]]
+        return {"hidden_files": [entry for entry in hidden if entry["names"]], "program": _program(spec)}
+    except OSError:
+        return {}
+
+
+def _hidden_names(spec: Spec, mount: Mount) -> list[str]:
+    """The entries that the image has below a mount point, and that the container does not see."""
+    if "lower" in mount or not Path(mount["source"]).is_dir():
+        return []
+    layers, target, names = _layers(spec), mount["target"], set[str]()
+    for layer in layers:
+        with (
+            suppress(OSError),
+            Held(os.open(layer, os.O_PATH | os.O_CLOEXEC)) as root,
+            Held(_open_beneath(root, target, os.O_RDONLY | os.O_DIRECTORY)) as directory,
+            os.scandir(directory) as entries,
+        ):
+            names.update(entry.name for entry in islice(entries, ENTRIES_MAX))
+    paths = {name: f"{target}/{name}" for name in sorted(names)[:ENTRIES_MAX] if name.isprintable()}
+    return [name for name, path in paths.items() if exists_in_layers(layers, path) and not _exists(spec, path)]
+
+
+def _program(spec: Spec) -> dict[str, Any]:
+    process = spec["process"]
+    name = process["args"][0]
+    on_path = candidate_paths(process)
+    for candidate in (*on_path, *([] if "/" in name else [name, f"/{name}"])):
+        path = os.path.normpath(os.path.join(process["cwd"], candidate))  # noqa: PTH118 - a path in the container
+        if (fd := _open(spec, path)) >= 0:
+            with Held(fd):
+                facts = _describe_file(spec, fd)
+            return {
+                "name": _printable(name),
+                "path": _printable(path),
+                "is_outside_path": candidate not in on_path,
+            } | facts
+    return {"name": _printable(name)}
+
+
+def _describe_file(spec: Spec, fd: int) -> dict[str, Any]:
+    mode = os.fstat(fd).st_mode
+    if not stat.S_ISREG(mode):
+        return {}
+    with Path(f"/proc/self/fd/{fd}").open("rb") as file:
+        header = file.read(HEADER_BYTES)
+    format_, interpreter = "", b""
+    if header.startswith(b"#!"):  # the kernel ends the name at a space or a tab, but not at a carriage return
+        format_, interpreter = "script", header[2:].partition(b"\n")[0].replace(b"\t", b" ").strip(b" ").split(b" ")[0]
+    elif header.startswith(b"\x7fELF"):
+        format_, interpreter = "elf", next(_elf_interpreters(header), b"")
+    path = interpreter.partition(b"\0")[0].decode(errors="replace")
+    missing = path if path.startswith("/") and not _exists(spec, path) else ""
+    return {"is_executable": bool(mode & 0o111), "format": format_, "missing_interpreter": missing}
+
+
+def _elf_interpreters(header: bytes) -> Iterator[bytes]:
+    """The dynamic loader of a little-endian 64-bit ELF file, if its beginning names one. Source: elf(5). Pure."""
+    if header[4:6] != b"\x02\x01":
+        return
+    with suppress(struct.error, OverflowError):
+        table, entry_size, entries = struct.unpack_from("<Q14xHH", header, 32)
+        for index in range(entries):
+            type_, offset, size = struct.unpack_from("<I4xQ16xQ", header, table + index * entry_size)
+            if type_ == PT_INTERP and offset + size <= len(header):
+                yield header[offset : offset + size]
+
+
+def _printable(text: str) -> str:
+    return text.encode(errors="replace").decode()
+
+
+def _layers(spec: Spec) -> list[Path]:
+    return [Path(layer) for layer in spec["lower"]]
+
+
+def _exists(spec: Spec, path: str) -> bool:
+    fd = _open(spec, path)
+    if fd >= 0:
+        os.close(fd)
+    return fd >= 0
+
+
+def _open(spec: Spec, path: str) -> int:
+    """A descriptor (O_PATH) of the file that the container sees at an absolute path, or -1."""
+    mounts = [mount for mount in spec["mounts"] if f"{path}/".startswith(f"{mount['target'].rstrip('/')}/")]
+    if not mounts:
+        return open_in_layers(_layers(spec), path)
+    mount = max(mounts, key=lambda mount: len(mount["target"]))
+    below = path.removeprefix(mount["target"]).lstrip("/")
+    if "lower" in mount:
+        return open_in_layers([Path(layer) for layer in mount["lower"]], f"{mount['sub_path']}/{below}")
+    if not below:
+        return os.open(mount["source"], os.O_PATH | os.O_CLOEXEC)
+    with suppress(OSError), Held(os.open(mount["source"], os.O_PATH | os.O_CLOEXEC)) as root:
+        return _open_beneath(root, below, os.O_PATH)
+    return -1
+
+
+def _open_beneath(root: int, path: str, flags: int) -> int:
+    return openat2(root, path, flags, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS)

@@ -1,3 +1,0 @@
-"""Moved to ``control.api.networking.isolation``."""
-
-from control.api.networking.isolation import *  # noqa: F403

@@ -1,3 +1,0 @@
-"""Moved to ``knarr.ranges``."""
-
-from knarr.ranges import *  # noqa: F403

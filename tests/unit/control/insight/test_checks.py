@@ -1,0 +1,317 @@
+"""The checks along the path of a request, and the causes that a log points to. The nodes' responses are simulated."""
+
+import json
+import time
+from collections.abc import Callable
+from hashlib import sha256
+from typing import Any
+
+import pytest
+from brokenthings import ingress, manifest, service
+from gatewayapi import tls_secret
+
+from control.api.cluster.events import LISTENING, PORT_IN_USE
+from control.insight.cluster_view import ClusterView, NodeQuery
+from control.insight.shadowing import covers
+from control.insight.why import why
+from protos.knarr import insight_pb2 as pb
+from protos.knarr.node_pb2 import InspectResponse, ProbeResponse, Socket
+
+Explain = Callable[..., pb.WhyResponse]
+READY = [{"type": "Ready", "status": "True"}]
+NETWORKING = "networking.k8s.io/v1"
+
+
+def pod(name: str, address: str, exit_code: int = 0, **container: Any) -> dict[str, Any]:
+    state = {"terminated": {"exitCode": exit_code}} if exit_code else {"running": {}}
+    statuses = [{"name": "main", "ready": not exit_code, "state": state}]
+    volumes = container.pop("volumes", [])
+    spec = {"nodeName": "a", "containers": [{"name": "main", "image": "app:1", **container}], "volumes": volumes}
+    status = {
+        "phase": "Running",
+        "podIP": address,
+        "containerStatuses": statuses,
+        "conditions": READY * (not exit_code),
+    }
+    return manifest("Pod", name, spec=spec, status=status) | {"metadata": {"name": name, "labels": {"app": name}}}
+
+
+def served(name: str, path: str = "/", host: str = "shop.test", **spec: Any) -> dict[str, Any]:
+    obj = ingress(name, "web", 80, ingressClassName="knarr", **spec)
+    obj["spec"]["rules"][0]["host"], obj["spec"]["rules"][0]["http"]["paths"][0]["path"] = host, path
+    return obj | {"status": {"loadBalancer": {"ingress": [{"ip": "10.98.0.1"}]}}}
+
+
+def policy(app: str, **spec: Any) -> dict[str, Any]:
+    return manifest("NetworkPolicy", "rules", NETWORKING, spec={"podSelector": {"matchLabels": {"app": app}}, **spec})
+
+
+WEB = service("web", "web", 8080)
+WEB["spec"] |= {"clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7"]}
+WEB["metadata"]["uid"] = "web"
+BASE = [
+    manifest("Node", "a", namespace="", status={"conditions": READY}),
+    manifest("IngressClass", "knarr", NETWORKING, "", spec={"controller": "knarr.dev/ingress"}),
+    manifest("Service", "db", namespace="data", spec={"ports": [{"port": 5432}]}),
+    pod("web", "10.0.0.1"),
+    WEB,
+]
+
+
+@pytest.fixture
+def explain(make_world: Callable[..., ClusterView]) -> Explain:
+    """Explain an object among ``BASE`` and others. The nodes report health, except for the topics in ``results``."""
+
+    def run(name: str, *objects: Any, now: float = 0, hidden: tuple[str, ...] = (), **results: Any) -> pb.WhyResponse:
+        def respond(query: NodeQuery) -> Any:
+            if query.topic in results and (query.topic != "log" or query.name == name.partition("/")[2]):
+                result = results[query.topic]
+                return result(query) if callable(result) else result
+            healthy = ProbeResponse(protocol=query.protocol, status=200 * bool(query.protocol))
+            sockets = [Socket(protocol="TCP", address="0.0.0.0", port=8080)]
+            return {"probe": healthy, "listener": healthy, "sockets": sockets, "container": InspectResponse()}.get(
+                query.topic
+            )
+
+        world = make_world("\n---\n".join(map(json.dumps, (*BASE, *objects))), hidden)
+        world.now = now or world.now
+        plural, _, key = name.partition("/")
+        while True:
+            response = why(world.get(plural, f"default/{key}"), world)
+            if not (pending := [query for query in world.questions if query not in world.answers]):
+                return response
+            world.answers |= {query: respond(query) for query in pending}
+
+    return run
+
+
+# -- Services and Ingresses -------------------------------------------------------------------------------------------
+
+
+def test_a_healthy_service_lists_its_checks_and_an_unchecked_one_does_not_claim_them(explain: Explain) -> None:
+    healthy, unknown = explain("services/web"), explain("services/web", probe=None)
+    assert healthy.reasons[-1].text.startswith("No problems found (checked: endpoints, target port, connection to")
+    assert {"listener", "network policies"} <= set(healthy.checked) and not healthy.not_checked
+    assert not unknown.is_problem and not {"listener", "connection to the pod"} & set(unknown.checked)
+    assert unknown.reasons[-1].text.startswith("Not checked: connection to the pod")
+
+
+@pytest.mark.parametrize(
+    ("results", "words"),
+    [
+        ({"probe": ProbeResponse(error="Connection refused")}, "to port 8080 of pod web fails (Connection refused)"),
+        ({"listener": ProbeResponse(error="Connection refused")}, "is not reachable at 10.96.0.7:80 from node a"),
+        ({"container": InspectResponse(is_image_replaced=True)}, "runs an older build of app:1"),
+    ],
+)
+def test_a_service_reports_the_hop_that_fails(explain: Explain, results: Any, words: str) -> None:
+    response = explain("services/web", **results)
+    assert response.is_problem and words in response.summary
+
+
+def test_a_port_in_use_is_shown_until_it_is_open(explain: Explain) -> None:
+    def event(reason: str, message: str, second: int) -> Any:
+        at = f"2023-11-14T22:13:{second}Z"
+        return manifest(
+            "Event", reason, involvedObject={"uid": "web"}, reason=reason, message=message, lastTimestamp=at
+        )
+
+    in_use = event(PORT_IN_USE, "Cannot listen on 10.96.0.7:80: the port is in use by nginx (pid 7)", 10)
+    assert "in use by nginx" in explain("services/web", in_use).summary
+    assert not explain("services/web", in_use, event(LISTENING, "Listening on 10.96.0.7:80", 15)).is_problem
+
+
+CLIENT = pod("client", "10.0.0.2", env=[{"name": "API", "value": "http://web/v1"}])
+FROM_OTHERS = [{"from": [{"podSelector": {"matchLabels": {"app": "other"}}}]}]
+
+
+@pytest.mark.parametrize(
+    ("objects", "words"),
+    [
+        ([policy("web", ingress=[{"ports": [{"port": 80}]}])], "matches both an existing pod and the target port 8080"),
+        ([policy("web", ingress=[{"ports": [{"port": 8080}]}]), CLIENT], ""),
+        (
+            [policy("web", ingress=FROM_OTHERS), pod("other", "10.0.0.3"), CLIENT],
+            "ingress from pod client to port 8080",
+        ),
+        ([policy("web", ingress=FROM_OTHERS), pod("other", "10.0.0.3"), pod("unrelated", "10.0.0.4")], ""),
+        ([policy("client", policyTypes=["Egress"]), CLIENT], "egress from pod client to port 8080"),
+    ],
+)
+def test_network_policies_are_evaluated_for_the_pods_that_use_a_service(
+    explain: Explain, objects: Any, words: str
+) -> None:
+    response = explain("services/web", *objects)
+    assert response.is_problem == bool(words) and words in response.summary
+    assert not explain("ingresses/shop", served("shop"), *objects).is_problem  # the proxy connects from the node
+
+
+@pytest.mark.parametrize(
+    ("other", "is_shadowed"),
+    [
+        (served("older", "/api"), True),
+        (served("younger", "/api/"), True),
+        (served("younger", "/api"), False),
+        (served("older", "/"), False),
+        (served("older", "/api/v1"), False),
+        (served("older", "/api", host="blog.test"), False),
+    ],
+)
+def test_an_ingress_that_gets_no_requests_names_the_other_one(explain: Explain, other: Any, is_shadowed: bool) -> None:
+    response = explain("ingresses/shop", served("shop", "/api"), other)  # ties are broken by name
+    assert response.is_problem == is_shadowed == (f"Ingress {other['metadata']['name']} " in response.summary)
+
+
+def test_regular_expressions_are_not_run() -> None:
+    prefix = {"path": {"type": "PathPrefix", "value": "/" + "a" * 60}}
+    assert covers({"path": {"type": "RegularExpression", "value": "/(a*)*b"}}, prefix) is None
+    assert covers({"path": {"type": "RegularExpression", "value": "/(.*)"}}, prefix)
+    assert not covers({**prefix, "method": "POST"}, prefix)
+
+
+@pytest.mark.parametrize(
+    ("name", "listed", "now", "words"),
+    [
+        ("shop.test", "shop.test", 0, ""),
+        ("*.test", "shop.test", 0, ""),
+        ("other.test", "shop.test", 0, "no certificate for shop.test: the one in Secret cert is for other.test"),
+        ("shop.test", "shpo.test", 0, "spec.tls lists only shpo.test"),
+        ("shop.test", "shop.test", 9e9, "a certificate that expired on"),
+        ("shop.test", "shop.test", 1, "a certificate that is not valid until"),
+    ],
+)
+def test_a_certificate_must_be_valid_for_the_host(
+    explain: Explain, name: str, listed: str, now: float, words: str
+) -> None:
+    shop = served("shop", tls=[{"hosts": [listed], "secretName": "cert"}])
+    response = explain("ingresses/shop", shop, tls_secret("cert", name), now=now or time.time() + 1)
+    assert response.is_problem == bool(words) and words in response.summary
+
+
+@pytest.mark.parametrize(
+    ("result", "is_problem", "words", "step"),
+    [
+        (ProbeResponse(protocol="https"), True, "as plain HTTP to port 8080 of pod web, which speaks HTTPS", "=HTTPS"),
+        (ProbeResponse(protocol="h2c"), True, "which speaks HTTP/2 without TLS", "=GRPC"),
+        (ProbeResponse(timed_out=True), True, "does not respond within", "ctl logs web"),
+        (ProbeResponse(protocol="http", status=502), True, "GET /api with 502 Bad Gateway", "ctl logs web"),
+        (ProbeResponse(protocol="http", status=404), False, "but pod web responds to GET /api with 404", "target=/"),
+    ],
+)
+def test_an_ingress_sends_its_request_to_a_pod(
+    explain: Explain, result: Any, is_problem: bool, words: str, step: str
+) -> None:
+    def probe(query: NodeQuery) -> ProbeResponse:
+        is_asked = (query.host, query.path) == ("shop.test", "/api")
+        return result if is_asked else ProbeResponse(protocol=query.protocol, status=200)
+
+    response = explain("ingresses/shop", served("shop", "/api"), probe=probe)
+    assert response.is_problem == is_problem and words in response.summary and response.next[0].command.endswith(step)
+    assert not any(reason.text.startswith("No problems") for reason in response.reasons)
+
+
+# -- logs and containers ----------------------------------------------------------------------------------------------
+
+ELSEWHERE = "namespace default has no Service db, but namespace data has one (use db.data)"
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ('could not translate host name "db" to address', ELSEWHERE),
+        ("dial tcp: lookup db on 10.96.0.10:53: no such host", ELSEWHERE),
+        (
+            "Error: getaddrinfo ENOTFOUND wbe",
+            "cannot resolve wbe: namespace default has no Service wbe, but it has web",
+        ),
+        ("wget: bad address 'db.dta.svc.cluster.local'", "(use db.data)"),
+        ("socket.gaierror: [Errno -2] Name or service not known", "configured to use db: namespace default has no"),
+        ("connect ECONNREFUSED 10.96.0.7:8080", "Service web has no port 8080, only 80"),
+        ("connect ECONNREFUSED 127.0.0.1:80", "it is Service web that has port 80"),
+        ("invalid port: 'tcp://10.96.0.7:80'", "puts in WEB_PORT for Service web"),
+        ("invalid int value: '$PORT'", "it receives $PORT literally"),
+        ("curl: (6) Could not resolve host: example.com", ""),
+        ("wget: bad address 'web'", ""),
+        ("main.go:42: connect to web:80: connection refused", ""),
+        ("starting with --port $PORT", ""),
+    ],
+)
+def test_a_log_line_is_a_cause_only_if_the_cluster_confirms_it(explain: Explain, line: str, words: str) -> None:
+    app = pod("app", "10.0.0.2", 1, args=["$PORT"], env=[{"name": "DATABASE_URL", "value": "postgres://u:p@db/x"}])
+    response = explain("pods/app", app, log=["starting", line, line])
+    assert (words or f"exited with code 1. Last log line: {line}") in response.summary
+    assert response.log_lines == ["starting", line]
+
+
+def test_services_that_the_caller_may_not_list_are_not_reported_missing(explain: Explain) -> None:
+    response = explain("pods/app", pod("app", "10.0.0.2", 1), log=["bad address 'db'"], hidden=("services",))
+    assert "no Service" not in response.summary and response.not_checked
+
+
+HIDDEN = InspectResponse(has_files=True, hidden_files=[{"mount_path": "/app", "names": ["main.py"]}])
+
+
+@pytest.mark.parametrize(
+    ("line", "facts", "words"),
+    [
+        ("can't open file '/app/main.py': No such file", HIDDEN, "volume data, mounted on /app, hides /app/main.py"),
+        ("ModuleNotFoundError: No module named 'main'", HIDDEN, "hides /app/main.py"),
+        ("can't open file '/etc/main.py': No such file", HIDDEN, ""),
+        ("entrypoint: info: /app/main.py does not exist", HIDDEN, ""),
+        ("chown: /data: Invalid argument", InspectResponse(user_ids=1), "/etc/subuid"),
+        ("chown: /data: Operation not permitted", InspectResponse(user_ids=65537), ""),
+    ],
+)
+def test_a_log_line_is_a_cause_only_if_the_node_confirms_it(
+    explain: Explain, line: str, facts: Any, words: str
+) -> None:
+    mount = {"volumeMounts": [{"name": "data", "mountPath": "/app"}]}
+    response = explain("pods/app", pod("app", "10.0.0.2", 1, **mount), log=[line], container=facts)
+    assert (words or "Last log line") in response.summary
+    assert not explain("pods/app", pod("app", "10.0.0.2", **mount), log=[line], container=facts).is_problem
+
+
+@pytest.mark.parametrize(
+    ("program", "words"),
+    [
+        ({"path": "/run", "format": "script", "missing_interpreter": "/bin/sh\r"}, "Windows line endings"),
+        ({"path": "/run", "format": "elf", "missing_interpreter": "/lib/ld.so"}, "/run exists, but its dynamic loader"),
+        ({"path": "/app/run", "is_outside_path": True}, "but /app/run exists"),
+        ({}, "its container has no executable run in $PATH"),
+        (None, "run, or an interpreter that it needs, was not found"),
+    ],
+)
+def test_a_program_is_reported_missing_only_if_it_is(explain: Explain, program: Any, words: str) -> None:
+    app = pod("app", "10.0.0.2", 1, command=["run"])
+    app["status"]["containerStatuses"][0]["state"] = {
+        "waiting": {"reason": "RunContainerError", "message": "no such program"}
+    }
+    facts = None if program is None else InspectResponse(has_files=True, program={"name": "run", **program})
+    assert words in explain("pods/app", app, container=facts).summary
+
+
+@pytest.mark.parametrize(
+    ("variable", "file", "words"), [("2", "2", ""), ("1", "2", "variable MODE"), ("2", "1", "file /f")]
+)
+def test_outdated_variables_and_files_are_found_by_their_values(
+    explain: Explain, variable: str, file: str, words: str
+) -> None:
+    app = pod(
+        "app",
+        "10.0.0.2",
+        envFrom=[{"configMapRef": {"name": "settings"}}],
+        env=[{"name": "file", "value": "overridden"}],
+        volumeMounts=[{"name": "data", "mountPath": "/f", "subPath": "file"}],
+        volumes=[{"name": "data", "configMap": {"name": "settings"}}],
+    )
+    settings = manifest("ConfigMap", "settings", data={"MODE": "2", "file": "2"})
+    facts = InspectResponse(
+        env_digests={"MODE": sha256(variable.encode()).digest()}, file_digests={"/f": sha256(file.encode()).digest()}
+    )
+    response = explain("pods/app", app, settings, container=facts)
+    assert (
+        response.is_problem
+        == bool(words)
+        == (f"older version of ConfigMap settings: {words} changed" in response.summary)
+    )
+    assert not explain("pods/app", app, settings, container=facts, hidden=("configmaps",)).is_problem
