@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +18,8 @@ from control.api.cluster.events import REFUSED
 from control.api.gateway.names import is_gateway_service
 from control.client import Client, Informer
 from control.client.events import EventRecorder
+from knarr.linux import host_access
+from knarr.linux.addresses import source_address
 from protos.k8s.core_v1_pb2 import Endpoints, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy import forwarded, routes
@@ -262,6 +265,11 @@ class ServiceWatch:
     def has_namespace(self, namespace: str) -> bool:
         """Whether the namespace has any services."""
         return bool(self._services.by_index("namespace", namespace))
+
+    def host_address(self) -> str:
+        """The IPv4 address at which this node's pods reach its host; empty until the node has a pod network."""
+        pods = next((site.pods for site in self._sites if site.pods), "")
+        return host_access.host_address(source_address(str(ip_network(pods)[-2])) if pods and ":" not in pods else "")
 
     def services_at(self, address: str) -> list[Service]:
         """The services with this cluster IP."""

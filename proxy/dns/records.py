@@ -10,6 +10,7 @@ from typing import Protocol
 from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
 
 from knarr.dns.server import NO_DATA, NO_NAME, Answer
+from knarr.linux.host_access import HOST_NAMES
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.services import service_of
@@ -40,11 +41,16 @@ class Directory(Protocol):
     def slices_at(self, address: str) -> Sequence[EndpointSlice]:
         """The slices that have an endpoint with this address."""
 
+    def host_address(self) -> str:
+        """The IPv4 address at which this node's pods reach its host; empty if there is none."""
+
 
 def resolve(name: str, kind: int, zone: str, directory: Directory) -> Answer | None:
     """Resolve ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None if the name is not the cluster's."""
     if name.endswith(REVERSE):
         return _reverse(name, kind, zone, directory)
+    if name in HOST_NAMES and (address := directory.host_address()):
+        return Answer(_addresses(name, kind, [address]))
     if name != zone and not name.endswith(f".{zone}"):
         return None
     match name.removesuffix(zone).rstrip(".").split("."):

@@ -9,8 +9,11 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
+import yaml
 from ordinary import ADDRESS, FAR, USER, Computer
 from waiting import until
+
+from knarr.linux.host_access import FORWARDED_HOST
 
 pytestmark = [
     pytest.mark.root,
@@ -41,6 +44,7 @@ def computer() -> Iterator[Computer]:
         for argv in (
             in_netns(computer.pid, sys.executable, "-c", NAME_SERVER),
             in_netns(computer.pid, *registry, f"--root={computer.directory}/near", "--listen=127.0.0.1:5001"),
+            in_netns(computer.pid, *registry, f"--root={computer.directory}/open", "--listen=0.0.0.0:5002"),
             in_netns(computer.world, *registry, f"--root={computer.directory}/far", f"--listen={FAR}:5000"),
         ):
             stack.callback(stack.enter_context(subprocess.Popen(argv)).kill)
@@ -94,6 +98,31 @@ def test_load_balancers_share_a_port_with_a_container_and_report_one_that_the_ho
     events = until(lambda: computer.ctl("get", "events", "--field-selector=reason=PortInUse", "-o", "name"))
     assert "shared-8083" in events and "shared-8082" not in events
     assert ":8083: Address already in use by" in computer.run("ctl", "status", check=False).stderr
+
+
+def test_a_privileged_port_is_reported_as_it_is_published(computer: Computer) -> None:
+    started = computer.run("ctl", "container", "run", "-d", "--stop-timeout=0", "-p", "81:8080", "kubia:v1")
+    assert "81 is published as 20081" in started.stderr
+    assert computer.ctl("container", "port", started.stdout.strip(), "8080") == "0.0.0.0:20081\n"
+    assert "You've hit" in computer.run(*CURL, "[::1]:20081").stdout
+
+
+def test_pods_and_containers_reach_the_host_by_name(computer: Computer) -> None:
+    fetch = [
+        "python3",
+        "-c",
+        "import urllib.request as u; print(u.urlopen('http://host.knarr.internal:5002/v2/').status)",
+    ]
+    computer.run("ctl", "enter", *CURL, f"{FORWARDED_HOST}:5002/v2/")
+    assert "200" in computer.ctl("container", "run", "--rm", "python:host", *fetch)
+    run = ["ctl", "run", "host", "-i", "--restart=Never", "--image=python:host", "--", *fetch]
+    assert "200" in computer.run(*run, stdin=subprocess.DEVNULL).stdout
+
+
+def test_the_published_registry_accepts_pushes(computer: Computer) -> None:
+    hosting = computer.ctl("get", "configmap", "-n", "kube-public", "local-registry-hosting", "-o", "json")
+    host = yaml.safe_load(json.loads(hosting)["data"]["localRegistryHosting.v1"])["host"]
+    computer.run(*CURL, "-XPOST", f"{host}/v2/a/blobs/uploads/")
 
 
 def test_a_pod_uses_the_hosts_name_server_and_reaches_external_hosts(computer: Computer) -> None:

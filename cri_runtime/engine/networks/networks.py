@@ -45,7 +45,7 @@ class Networks:
         self._runtime, self._table = runtime, table
         self.catalog = Catalog(runtime, state_dir / "networks", events)
         self._members: dict[str, Member] = {}  # by the id of the container
-        self._reserved = ports.Reservations()
+        self._reserved = ports.Reservations(self._published_address)
         # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
         self._uses_cni = bool(runtime.config["cni_conf_dir"])
 
@@ -67,11 +67,13 @@ class Networks:
         for name, _ in self._links(container):
             if self._find(name) is None:
                 raise BadRequest(f"could not get container for {name}: No such container: {name}")
-        if ports.requested_ports(container.config, host) and (mode := host["NetworkMode"]) in (HOST, NONE):
+        requested = ports.requested_ports(container.config, host)
+        if requested and (mode := host["NetworkMode"]) in (HOST, NONE):
             return [f"Published ports are discarded when using {mode} network mode"]
+        warnings = ports.shift_warnings(requested, host_access.lowest_host_port()) if requested else []
         if [*container.endpoints] == [BRIDGE] and not host["Dns"] and (missing := resolver.read_for_pods().missing):
-            return [f"{missing}, or use --dns"]
-        return []
+            warnings.append(f"{missing}, or use --dns")
+        return warnings
 
     def _by_name(self, requested: dict[str, Document]) -> dict[str, Document]:
         """Key the endpoints by network name. A request may identify a network by its ID."""
@@ -119,7 +121,9 @@ class Networks:
         container.state.ports = []
         if self._uses_cni and not network:
             self._choose_ports(container, None)
-        return SandboxConnections(network, container.state.ports, files=_etc_mounts(container), env=env)
+        return SandboxConnections(
+            network, ports.translated(container.state.ports), files=_etc_mounts(container), env=env
+        )
 
     async def attach(self, container: Container) -> None:
         """Connect the sandbox of a container that is about to start."""
@@ -173,8 +177,8 @@ class Networks:
 
     @property
     def is_needed(self) -> bool:
-        """Whether the engine is the DNS server of a container."""
-        return any(member.dns for member in self._members.values())
+        """Whether the engine is the DNS server of a container, or relays one of its ports."""
+        return self._reserved.is_relaying or any(member.dns for member in self._members.values())
 
     async def _member(self, container: Container) -> Member:
         request = cri.PodSandboxStatusRequest(pod_sandbox_id=container.sandbox_id, verbose=True)
@@ -194,7 +198,7 @@ class Networks:
             self._reserved.release(container.id)
         elif member.netns and not container.state.ports:
             self._choose_ports(container, member.gateway)
-        await member.publish(container.state.ports)
+        await member.publish(ports.translated(container.state.ports))
         if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
             await self._serve_names(member, member.netns)
         for name, text in self._render_files(member).items():
@@ -211,7 +215,7 @@ class Networks:
             container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else ""
         )
         try:
-            container.state.ports = self._reserved.choose(container.id, requested)
+            container.state.ports = self._reserved.choose(container.id, requested, host_access.lowest_host_port())
         except EngineError as err:
             holder = self._table.get(self._reserved.holder(err.port)) if isinstance(err, ports.PortAllocated) else None
             cause = f'{err}, to container "{holder.name}"' if holder else str(err)
@@ -219,6 +223,12 @@ class Networks:
             raise EngineError(f"{text}: {cause}") from err
         if requested:
             container.save_state()
+
+    def _published_address(self, container_id: str) -> str:
+        """The address to which a container's published ports lead. Raises ConnectionRefusedError."""
+        if not ((member := self._members.get(container_id)) and member.gateway):
+            raise ConnectionRefusedError
+        return member.ips(member.gateway)[0]
 
     # --- other containers, and names
 

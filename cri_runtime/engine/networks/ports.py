@@ -2,14 +2,17 @@
 
 The kernel translates the connections (``cri_runtime/network/hostports.py``). While the engine runs, it also keeps a
 socket bound to each port, so that no other program binds a port whose connections it would never receive.
+
+The kernel cannot translate IPv6 to a container's IPv4 address, so the engine relays the connections to ``::1`` itself.
 """
 
 import errno
 import re
 import socket
-from collections.abc import Iterable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from ipaddress import ip_address
 from typing import Any
 
@@ -20,14 +23,16 @@ from cri_runtime.engine.model.translate import PROTOCOLS
 from cri_runtime.engine.networks.definition import try_parse
 from cri_runtime.network import hostports
 from cri_runtime.network.hostports import HostPort
+from cri_runtime.network.relay import Hop, Relay, Side
+from knarr.linux.host_access import shift_port
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.port_holder import find_holder
 
-ANYWHERE = "0.0.0.0"
+ANYWHERE, IPV6_LOOPBACK = "0.0.0.0", "::1"
 TRIES = 100
 """How many times to request a free port from the kernel, which does not know which ports are published."""
 SOCKETS_MAX = 32
-"""How many sockets are kept for one container. A port range would otherwise exhaust the file descriptors."""
+"""How many ports of one container get sockets. A port range would otherwise exhaust the file descriptors."""
 
 
 def to_host_port(port: Port) -> HostPort:
@@ -39,7 +44,7 @@ class PortAllocated(EngineError):
     """Another container or a pod has published ``port``."""
 
     def __init__(self, port: Port) -> None:
-        super().__init__(f"Bind for {port.host_ip or ANYWHERE}:{port.host_port} failed: port is already allocated")
+        super().__init__(f"Bind for {_format_address(port)} failed: port is already allocated")
         self.port = port
 
 
@@ -66,27 +71,63 @@ def requested_ports(config: dict[str, Any], host: dict[str, Any], default_ip: st
         for binding in bindings or [{}]:
             text, choice = binding.get("HostIp") or default_ip or ANYWHERE, _numbers(binding.get("HostPort", ""))
             address = try_parse(ip_address, text)
-            if address is None or (address.version == 6 and not address.is_unspecified):
-                raise BadRequest(f'invalid host IP "{text}": ports are published on IPv4 addresses')
-            host_ip = "" if address.is_unspecified else text
+            if address is None or (
+                address.version == 6 and not (address.is_unspecified or str(address) == IPV6_LOOPBACK)
+            ):
+                raise BadRequest(f'invalid host IP "{text}": ports are published on IPv4 addresses and on ::1')
+            host_ip = "" if address.is_unspecified else str(address)
+            if host_ip == IPV6_LOOPBACK and name.endswith("/sctp"):
+                raise BadRequest(f'invalid host IP "{text}": SCTP ports are published only on IPv4 addresses')
             requests += [(replace(port, host_ip=host_ip), choice) for port in exposed([name])]
     if host.get("PublishAllPorts"):
         named = {port.inside for port, _ in requests}
         rest = [port for port in exposed(config.get("ExposedPorts")) if port.inside not in named]
         requests += [(replace(port, host_ip="" if default_ip == ANYWHERE else default_ip), range(0)) for port in rest]
-    # 0.0.0.0 and :: are equivalent here. Fixed host ports come first, so that other bindings cannot take them.
-    return sorted(dict.fromkeys(requests), key=lambda entry: len(entry[1]) != 1)
+    # 0.0.0.0 and :: are equivalent here, and include ::1.
+    unique = dict.fromkeys(requests)
+    for port, choice in [*unique]:
+        if not port.host_ip:
+            unique.pop((replace(port, host_ip=IPV6_LOOPBACK), choice), None)
+    # Fixed host ports come first, so that other bindings cannot take them.
+    return sorted(unique, key=lambda entry: len(entry[1]) != 1)
+
+
+def translated(ports: Iterable[Port]) -> list[Port]:
+    """The ports whose connections the kernel translates. Pure."""
+    return [port for port in ports if port.host_ip != IPV6_LOOPBACK]
+
+
+def shift_warnings(requests: Iterable[tuple[Port, range]], lowest: int) -> list[str]:
+    """A warning if a requested host port is below ``lowest``, which names the first one. Pure."""
+    if not (number := min((choice[0] for _, choice in requests if choice and choice[0] < lowest), default=0)):
+        return []
+    return [
+        f"Without root, host ports below {lowest} are shifted: {number} is published as {shift_port(number, lowest)}"
+    ]
 
 
 class Reservations:
-    """The bound sockets of each container's published ports."""
+    """The sockets of each container's published ports.
 
-    def __init__(self) -> None:
-        self._held: dict[str, dict[Port, socket.socket | None]] = {}
+    ``address_of`` returns the current IPv4 address of an owner, and raises OSError if it has none.
+    """
+
+    def __init__(self, address_of: Callable[[str], str]) -> None:
+        self._address_of = address_of
+        self._held: dict[str, dict[Port, ExitStack]] = {}
+        self._relays: set[Relay] = set()
         self._kernel: Netlink | None = None  # kept open, because closing takes the kernel about 10 ms
 
-    def choose(self, owner: str, requests: list[tuple[Port, range]]) -> list[Port]:
-        """Reserve a host port for each request. On PortAllocated or EngineError, nothing is reserved."""
+    @property
+    def is_relaying(self) -> bool:
+        """Whether a port depends on this process."""
+        return bool(self._relays)
+
+    def choose(self, owner: str, requests: list[tuple[Port, range]], lowest: int = 0) -> list[Port]:
+        """Reserve a host port for each request, and shift those below ``lowest``.
+
+        On PortAllocated or EngineError, nothing is reserved.
+        """
         self.release(owner)
         if not requests:
             return []
@@ -100,10 +141,11 @@ class Reservations:
         held = self._held[owner] = {}
         try:
             for port, choice in requests:
-                chosen, bound = _first_free(port, choice or [0] * TRIES, taken)
-                if bound and len(held) >= SOCKETS_MAX:
-                    bound.close()
-                held[chosen] = bound
+                numbers = (shift_port(number, lowest) for number in choice or [0] * TRIES)
+                chosen, sockets = _first_free(port, numbers, taken, partial(self._reserve, owner))
+                if not _keeps_sockets(chosen, len(held)):
+                    sockets.close()
+                held[chosen] = sockets
                 taken.setdefault(chosen.host_port, []).append(to_host_port(chosen))
         except EngineError:
             self.release(owner)
@@ -112,10 +154,11 @@ class Reservations:
 
     def restore(self, owner: str, ports: Iterable[Port]) -> None:
         """Reserve the ports that a previous engine published, as far as possible."""
-        held = self._held[owner] = dict.fromkeys(ports)
-        for port in list(held)[:SOCKETS_MAX]:
+        held = self._held[owner] = {port: ExitStack() for port in ports}
+        for index, port in enumerate(held):
             with suppress(EngineError):
-                held[port] = _bind(port)
+                if _keeps_sockets(port, index):
+                    held[port] = self._reserve(owner, port)[1]
 
     def holder(self, port: Port) -> str:
         """The owner of the reservation that collides with ``port``; empty if there is none."""
@@ -128,13 +171,47 @@ class Reservations:
 
     def release(self, owner: str) -> None:
         """Release the ports of ``owner``, if it has any."""
-        for bound in filter(None, self._held.pop(owner, {}).values()):
-            bound.close()
+        for sockets in self._held.pop(owner, {}).values():
+            sockets.close()
+
+    def _reserve(self, owner: str, port: Port) -> tuple[Port, ExitStack]:
+        """Open the sockets of a port. The kernel chooses the host port if it is 0. Raises EngineError."""
+        with ExitStack() as sockets:
+            if port.host_ip != IPV6_LOOPBACK and not (port.protocol == "sctp" and port.host_port):
+                with _bind_errors(port):
+                    port = replace(port, host_port=_bind(port, sockets))
+            if port.host_ip in ("", IPV6_LOOPBACK) and port.protocol != "sctp":
+                # If the host has no IPv6, only a request for ::1 itself fails.
+                tolerated = () if port.host_ip else (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
+                with _bind_errors(replace(port, host_ip=IPV6_LOOPBACK), tolerated):
+                    port = replace(port, host_port=self._relay(owner, port, sockets))
+            return port, sockets.pop_all()
+
+    def _relay(self, owner: str, port: Port, sockets: ExitStack) -> int:
+        """Relay a port of ``::1`` until ``sockets`` closes, and return its number. Raises OSError."""
+        side, endpoint = Side(), (IPV6_LOOPBACK, port.host_port)
+        relay = Relay(
+            side,
+            to_host_port(port).protocol,
+            endpoint,
+            lambda *_: Hop(side, (self._address_of(owner), port.container_port)),
+        )
+        self._relays.add(relay)
+        sockets.callback(self._relays.remove, relay)
+        sockets.callback(relay.close)
+        return relay.endpoint[1]
+
+
+def _keeps_sockets(port: Port, index: int) -> bool:
+    return index < SOCKETS_MAX or port.host_ip == IPV6_LOOPBACK
 
 
 def _first_free(
-    port: Port, choice: Iterable[int], taken: dict[int, list[HostPort]]
-) -> tuple[Port, socket.socket | None]:
+    port: Port,
+    choice: Iterable[int],
+    taken: dict[int, list[HostPort]],
+    reserve: Callable[[Port], tuple[Port, ExitStack]],
+) -> tuple[Port, ExitStack]:
     def is_taken(candidate: Port) -> bool:
         return any(other.collides(to_host_port(candidate)) for other in taken.get(candidate.host_port, ()))
 
@@ -144,32 +221,36 @@ def _first_free(
         try:
             if is_taken(candidate):
                 raise PortAllocated(candidate)
-            if port.protocol == "sctp" and number:
-                return candidate, None
-            bound = _bind(candidate)
-            candidate = replace(port, host_port=bound.getsockname()[1])
+            candidate, sockets = reserve(candidate)
             if not is_taken(candidate):
-                return candidate, bound
-            bound.close()
+                return candidate, sockets
+            sockets.close()
             raise PortAllocated(candidate)
         except EngineError as err:
             failure = err
     raise failure
 
 
-def _bind(port: Port) -> socket.socket:
-    """Bind a socket that reserves the port. Raises EngineError."""
+def _bind(port: Port, sockets: ExitStack) -> int:
+    """Reserve an IPv4 port until ``sockets`` closes, and return its number. Raises OSError."""
+    kind = socket.SOCK_DGRAM if port.protocol == "udp" else socket.SOCK_STREAM
+    bound = sockets.enter_context(socket.socket(socket.AF_INET, kind))
+    # Connections in TIME_WAIT must not block this bind, but this socket must block the binds of others.
+    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+    bound.bind((port.host_ip, port.host_port))
+    bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, False)
+    return int(bound.getsockname()[1])
+
+
+@contextmanager
+def _bind_errors(port: Port, tolerated: Iterable[int] = ()) -> Iterator[None]:
+    """Turn an OSError into an EngineError, unless its errno is ``tolerated``."""
     try:
-        with ExitStack() as stack:
-            kind = socket.SOCK_DGRAM if port.protocol == "udp" else socket.SOCK_STREAM
-            bound = stack.enter_context(socket.socket(socket.AF_INET, kind))
-            # Connections in TIME_WAIT must not block this bind, but this socket must block the binds of others.
-            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
-            bound.bind((port.host_ip, port.host_port))
-            bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, False)
-            stack.pop_all()
+        yield
     except OSError as err:
-        address = f"{port.host_ip or ANYWHERE}:{port.host_port}/{port.protocol}"
+        if err.errno in tolerated:
+            return
+        address = f"{_format_address(port)}/{port.protocol}"
         message = f"failed to bind host port {address}: {str(err.strerror).lower()}"
         protocol = to_host_port(port).protocol
         if err.errno == errno.EADDRINUSE and (
@@ -177,4 +258,8 @@ def _bind(port: Port) -> socket.socket:
         ):
             message += f" by {holder.name}: publish another port, or {holder.remedy}"
         raise EngineError(message) from err
-    return bound
+
+
+def _format_address(port: Port) -> str:
+    host = f"[{port.host_ip}]" if ":" in port.host_ip else port.host_ip or ANYWHERE
+    return f"{host}:{port.host_port}"

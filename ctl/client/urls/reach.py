@@ -67,7 +67,7 @@ class Shell:
         places = []
         for port in (port for port in ports if not port["problem"]):
             host, _, number = port["machine"].rpartition(":")
-            places.append(Socket(LOCALHOST if host == ANY else host, int(number)))
+            places.append(Socket(LOCALHOST if host == ANY else host.strip("[]"), int(number)))
         if not places:
             raise Unreachable(f"the port forwarder cannot listen on {ports[0]['machine']}: {ports[0]['problem']}")
         return sorted(places, key=lambda place: place.host == LOCALHOST)  # load balancers compete for localhost

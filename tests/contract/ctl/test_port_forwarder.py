@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import re
 import shutil
 import signal
 import socket
@@ -21,6 +22,7 @@ from waiting import until
 from cri_runtime.linux.namespace import setns
 from ctl.local.host.port_forwarder import start
 from ctl.local.host.port_forwarder.sockets import NetworkNamespace
+from knarr.linux.host_access import FORWARDED_HOST
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
@@ -59,7 +61,7 @@ class Network:
         return [int(proc_dir.name) for proc_dir in Path("/proc").glob("[0-9]*") if mark in read(proc_dir / "cmdline")]
 
     def listen(self, side: NetworkNamespace, protocol: int, address: str, port: int) -> socket.socket:
-        server = self.stack.enter_context(side.open(protocol))
+        server = self.stack.enter_context(side.open(protocol, address))
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol == TCP)
         server.bind((address, port))
         if protocol == TCP:
@@ -71,11 +73,11 @@ class Network:
         self, side: NetworkNamespace, protocol: int, address: str, port: int, user: int = USER
     ) -> socket.socket:
         """Return a client of the port, once that is open."""
-        table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}")
+        table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}{'6' * (':' in address)}")
         if address not in (FAR, ROUTER):
             watched = self.machine if side is self.world else side
-            until(lambda: f":{port:04X} 00000000:0000" in watched.call(table.read_text))
-        client = self.stack.enter_context(side.open(protocol))
+            until(lambda: re.search(f":{port:04X} 0+:0000", watched.call(table.read_text)))
+        client = self.stack.enter_context(side.open(protocol, address))
         os.fchown(client.fileno(), user, user)
         client.settimeout(30)
         client.connect((address, port))
@@ -169,6 +171,22 @@ def test_the_cluster_reaches_servers_on_the_host(
 ) -> None:
     server = plain.listen(plain.machine, protocol, bound, port)
     assert talk(plain.connect(plain.cluster, protocol, asked, port), server)
+
+
+def test_the_hosts_address_for_containers_leads_only_to_servers_on_all_addresses(plain: Network) -> None:
+    plain.listen(plain.machine, TCP, "127.0.0.1", 8010)
+    server = plain.listen(plain.machine, TCP, "0.0.0.0", 8011)
+    until(lambda: plain.cluster.call(Path("/proc/thread-self/net/tcp").read_text).count(f":{8011:04X} ") == 3)
+    assert talk(plain.connect(plain.cluster, TCP, FORWARDED_HOST, 8011), server) == ADDRESS
+    with pytest.raises(ConnectionRefusedError):
+        plain.connect(plain.cluster, TCP, FORWARDED_HOST, 8010)
+
+
+@BOTH
+@pytest.mark.parametrize(("bound", "port"), [("0.0.0.0", 8012), ("::1", 8013)])
+def test_a_port_responds_on_ipv6_loopback(plain: Network, protocol: int, bound: str, port: int) -> None:
+    server = plain.listen(plain.cluster, protocol, bound, port)
+    assert talk(plain.connect(plain.machine, protocol, "::1", port), server)
 
 
 def test_a_server_for_ipv6_and_ipv4_is_forwarded(plain: Network) -> None:

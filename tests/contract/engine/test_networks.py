@@ -431,6 +431,30 @@ def test_a_port_belongs_to_one_container_pod_or_program(client: Any, node: Any, 
     assert [machine.get("127.0.0.1", port) for port in (8000, 8001, 8002)] == ["next"] * 3
 
 
+def test_published_ports_respond_on_ipv6_loopback_also_after_a_restart_of_the_engine(node: Any, machine: Place) -> None:
+    client = node.client()
+    web = Web(client, "web", ports={80: [8010, ("::1", 8011), ("127.0.0.1", 8012)]})
+    assert [machine.get("::1", port) for port in (8010, 8011, 8012)] == ["web", "web", ""]
+    assert machine.get("127.0.0.1", 8011) == ""
+    late = client.containers.create("busybox", "true", ports={80: ("::1", 8010)})
+    assert 'Bind for [::1]:8010 failed: port is already allocated, to container "web"' in rejection(late.start)[1]
+    client.close()
+    node.kill_engine()
+    until(lambda: machine.get("::1", 8011) == "web")
+    web.stop()
+    with machine.entered():
+        socket.create_server(("::1", 8011), family=socket.AF_INET6).close()
+
+
+def test_containers_reach_the_host_by_name_unless_their_network_is_internal(client: Any) -> None:
+    gateway = client.networks.get("bridge").attrs["IPAM"]["Config"][0]["Gateway"]
+    hosts = Web(client, "plain", extra_hosts={"host.docker.internal": "192.0.2.9"}).run("grep internal /etc/hosts")
+    assert hosts.split() == ["192.0.2.9", "host.docker.internal", gateway, "host.knarr.internal"]
+    assert Web(client, "web", client.networks.create("open").name).resolve("host.docker.internal") == [gateway]
+    closed = Web(client, "closed", client.networks.create("closed", internal=True).name)
+    assert closed.resolve("host.docker.internal") in ("SERVFAIL", "NXDOMAIN")
+
+
 def test_a_link_provides_a_name_and_variables_and_a_joined_container_shares_everything(client: Any) -> None:
     client.networks.create("app")
     db, api = Web(client, "db", ports={80: None}, environment=["USER=shop"]), Web(client, "api", "app")

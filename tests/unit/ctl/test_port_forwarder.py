@@ -1,6 +1,6 @@
 """The ports that are forwarded between a rootless cluster and the host, in both directions."""
 
-from ctl.local.host.port_forwarder.plan import Port, plan_inward, plan_outward
+from ctl.local.host.port_forwarder.plan import Port, plan_inward, plan_ipv6_aliases, plan_outward
 
 OWN = ["192.0.2.5"]
 
@@ -42,4 +42,16 @@ def test_a_privileged_port_is_shifted_unless_it_is_permitted_or_the_shifted_port
 
 def test_a_wildcard_port_of_the_host_is_not_bound_on_service_addresses() -> None:
     plan = plan_outward(ports("0.0.0.0:53", "127.0.0.53:53", "198.51.100.1:53"), OWN)
-    assert sorted(map(str, plan)) == ["127.0.0.1:53", "127.0.0.53:53", "192.0.2.5:53"]
+    assert sorted(map(str, plan)) == ["127.0.0.1:53", "127.0.0.53:53", "169.254.1.2:53", "192.0.2.5:53"]
+
+
+def test_ipv6_loopback_leads_where_localhost_does_except_to_components() -> None:
+    listening = [*ports("0.0.0.0:80", "10.98.0.1:8080", "127.0.0.1:5000"), Port(6, "::1", 80), Port(6, "::1", 9000)]
+    plan = plan_inward(listening, OWN, 1024)
+    assert {
+        str(port): str(target) for port, target in (plan_ipv6_aliases(plan) | plan).items() if ":" in port.address
+    } == {
+        "[::1]:20080": "0.0.0.0:80",
+        "[::1]:8080": "10.98.0.1:8080",
+        "[::1]:9000": "[::1]:9000",
+    }

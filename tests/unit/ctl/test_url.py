@@ -166,6 +166,7 @@ def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monke
         ("127.98.0.2:20080", "10.98.0.2:80", ""),
         ("127.98.0.3:8080", "10.98.0.3:8080", "Address already in use"),
         ("0.0.0.0:20081", "0.0.0.0:81", ""),
+        ("[::1]:8082", "[::1]:8082", ""),
     ]
     report = {"ports": [dict(zip(("machine", "cluster", "problem"), row, strict=True)) for row in forwarded]}
     (tmp_path / "outside.json").write_text(json.dumps(report))
@@ -174,6 +175,7 @@ def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monke
         return str(Shell(tmp_path).reach(Target("http", (Socket(host, port),), hostname)))
 
     assert url("10.98.0.1", 80) == "http://127.98.0.1:20080"
+    assert url("::1", 8082) == "http://[::1]:8082"
     assert url("10.98.0.1", 80, "a.localhost") == "http://a.localhost:20080"
     assert url("10.98.0.2", 80, "a.localhost") == "http://127.98.0.2:20080", "localhost leads to the other Gateway"
     assert url("0.0.0.0", 81) == "http://127.0.0.1:20081"

@@ -59,6 +59,9 @@ class Cluster:
     def has_namespace(self, namespace: str) -> bool:
         return namespace == "default"
 
+    def host_address(self) -> str:
+        return "10.244.0.1"
+
     def services_at(self, address: str) -> list[Service]:
         return [obj for obj in self._services.values() if obj.spec.clusterIP == address]
 
@@ -98,6 +101,8 @@ def lookup(name: str, kind: str = "A") -> list[str] | str | None:
     ("name", "kind", "answer"),
     [
         ("web.default.svc.cluster.local", "A", ["10.96.0.7"]),
+        ("host.knarr.internal", "A", ["10.244.0.1"]),
+        ("host.docker.internal", "AAAA", []),
         ("web.default.svc.cluster.local", "AAAA", []),
         ("web.other.svc.cluster.local", "A", "no such name"),
         ("db.default.svc.cluster.local", "A", ["10.244.0.5", "10.244.0.6"]),

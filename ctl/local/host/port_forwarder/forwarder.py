@@ -6,19 +6,31 @@ import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from socket import IPPROTO_TCP
 
 from cri_runtime.linux.namespace import setns
+from cri_runtime.network.relay import Endpoint, Hop, Relay
 from ctl.local.host.port_forwarder import gateway, sockets
 from ctl.local.host.port_forwarder.gateway import Gateway
-from ctl.local.host.port_forwarder.plan import ANY, Port, is_loopback, plan_inward, plan_outward
-from ctl.local.host.port_forwarder.relay import Endpoint, Hop, Relay, RouteFunc
+from ctl.local.host.port_forwarder.plan import (
+    ANY,
+    LOCALHOST,
+    LOCALHOST6,
+    Port,
+    is_loopback,
+    plan_inward,
+    plan_ipv6_aliases,
+    plan_outward,
+)
 from ctl.local.host.port_forwarder.sockets import NETLINK_SOCK_DIAG, NetworkNamespace
 from ctl.local.state.addresses import interfaces, source_for
 from knarr.files import replace_file
 from knarr.linux import resolver
+from knarr.linux.addresses import source_address
 from knarr.linux.constants import CLONE_NEWNET
+from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
 from knarr.linux.netlink import Netlink
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS, owner_of
 
@@ -26,9 +38,10 @@ log = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 0.2
 """How often to list the ports. The kernel does not report that a socket begins to listen."""
+DEFAULT_ROUTE_PROBE = "192.0.2.1"
+"""An address in TEST-NET-1, to which only a default route leads."""
 DUMMY_ADDRESS = "192.0.0.8"
 """The cluster's address if the host has no default route: the dummy address of RFC 7600."""
-LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
 async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Callable[[], None]) -> None:
@@ -49,8 +62,8 @@ async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Calla
 class Relays:
     """The relays on one side. ``plan`` has the target port of each, ``refused`` the reasons why some are not open."""
 
-    def __init__(self, side: NetworkNamespace, choose: RouteFunc, tasks: asyncio.TaskGroup) -> None:
-        self._side, self._choose, self._tasks = side, choose, tasks
+    def __init__(self, side: NetworkNamespace, choose: Callable[[Port, Endpoint, Endpoint], Hop]) -> None:
+        self._side, self._choose = side, choose
         self._diag = side.call(Netlink, NETLINK_SOCK_DIAG)
         self._open: dict[Port, Relay] = {}
         self.plan: dict[Port, Port] = {}
@@ -61,8 +74,9 @@ class Relays:
         return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
 
     def socket_for(self, port: Port) -> Port:
-        """Return the relay that accepts a port's clients: the one on all addresses, if the plan has that."""
-        return wildcard if (wildcard := port._replace(address=ANY)) in self.plan else port
+        """Return the relay that accepts a port's clients: the one on all IPv4 addresses, if the plan has that."""
+        wildcard = port._replace(address=ANY)
+        return wildcard if wildcard in self.plan and port.address != LOCALHOST6 else port
 
     def reconcile(self) -> None:
         """Close the relays that ``plan`` does not have, and try to open those that are missing."""
@@ -73,8 +87,7 @@ class Relays:
         for port in desired:
             try:
                 if port not in self._open:
-                    self._open[port] = Relay(self._side, port, self._choose, self._tasks)
-                self._open[port].maintain()
+                    self._open[port] = Relay(self._side, port.protocol, port[1:], partial(self._choose, port))
             except OSError as err:
                 self.refused[port] = err.strerror or str(err)
 
@@ -84,17 +97,18 @@ class Forwarder:
 
     def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
         """Give the cluster the host's addresses and a default route. Raises OSError."""
-        first = source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
+        first = source_for(DEFAULT_ROUTE_PROBE)
         addresses = [DUMMY_ADDRESS if is_loopback(first) else first, *(str(address.ip) for address in interfaces())]
         self._shared = list(dict.fromkeys(addresses))
         self._host, self._cluster = NetworkNamespace(), NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
         self._translated = self._cluster.call(sockets.TranslatedPorts)
-        self._inward = Relays(self._host, self._route_to_cluster, tasks)
-        self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._host, local), tasks)
-        self._outgoing = Relays(self._gateway, self._route_to_internet, tasks)
+        self._inward = Relays(self._host, self._route_to_cluster)
+        self._outward = Relays(self._cluster, self._route_to_host)
+        self._outgoing = Relays(self._gateway, self._route_to_internet)
         self._outgoing.plan = {port: port for port in gateway.RELAYS}
         self._seen: object = None
+        self._published: dict[Port, Port] = {}  # the inward plan without its aliases on ::1
         self._report = report
         self._reported: dict[str, object] = {}
         tasks.create_task(self._gateway.serve_uplink(), name="uplink")
@@ -113,7 +127,10 @@ class Forwarder:
         if (host_ports, cluster_ports, lowest) != self._seen:
             self._seen = host_ports, cluster_ports, lowest
             self._outward.plan = plan_outward(host_ports, self._shared)
-            self._inward.plan = plan_inward(cluster_ports, {*self._shared} - {DUMMY_ADDRESS}, lowest)
+            self._published = plan_inward(cluster_ports, {*self._shared} - {DUMMY_ADDRESS}, lowest)
+            self._inward.plan = plan_ipv6_aliases(self._published) | self._published
+            with suppress(OSError):  # if /proc/sys is read-only, the engine shifts all ports below 1024
+                self._cluster.call(LOWEST_PORT.write_text, str(lowest))
         for relays in (self._outward, self._inward, self._outgoing):
             relays.reconcile()
         ports = [
@@ -122,7 +139,7 @@ class Forwarder:
                 "cluster": str(target),
                 "problem": self._inward.refused.get(self._inward.socket_for(port), ""),
             }
-            for port, target in self._inward.plan.items()
+            for port, target in self._published.items()
         ]
         report: dict[str, object] = {"program": self._gateway.program, "uplink": self._gateway.uplink, "ports": ports}
         if report != self._reported:
@@ -135,12 +152,24 @@ class Forwarder:
         ``OTHER_USER_ADDRESS``."""
         if (target := self._inward.plan.get(port._replace(address=local[0])) or self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
+        if target.address == LOCALHOST6:
+            return Hop(self._cluster, target[1:])
+        if local[0] == LOCALHOST6:
+            return Hop(self._cluster, (LOCALHOST if target.address == ANY else target.address, target.number))
         is_known = local[0] in self._shared or is_loopback(local[0])
         address = target.address if target.address != ANY else local[0] if is_known else self._shared[0]
         if not (is_loopback(client[0]) or client[0] in self._shared):
             return Hop(self._gateway, (address, target.number), client[0])
         is_stranger = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
         return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_stranger else "")
+
+    def _route_to_host(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
+        """Servers that trust 127.0.0.1 must not trust containers, so these connect to the host's current address."""
+        if local[0] not in (FORWARDED_HOST, DUMMY_ADDRESS):
+            return Hop(self._host, local)
+        if address := source_address(DEFAULT_ROUTE_PROBE):
+            return Hop(self._host, (address, port.number))
+        return Hop(self._host, (LOCALHOST, port.number), OTHER_USER_ADDRESS)
 
     def _route_to_internet(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         server = self._gateway.original_destination(port, client)

@@ -21,14 +21,15 @@ from typing import Any
 
 from cri_runtime.linux import links
 from cri_runtime.linux.namespace import unshare
+from cri_runtime.network.relay import Endpoint
 from ctl.local.host.port_forwarder.plan import Port
-from ctl.local.host.port_forwarder.relay import Endpoint
 from ctl.local.host.port_forwarder.sockets import NetworkNamespace
 from ctl.local.state.addresses import routes
 from ctl.supervisor.policy import BACKOFF_SHORT_S, backoff_s, failures_after
 from ctl.supervisor.spec import describe_exit
 from knarr.linux import conntrack, nft
 from knarr.linux.constants import CLONE_NEWNET, PR_SET_PDEATHSIG
+from knarr.linux.host_access import FORWARDED_HOST
 from knarr.linux.libc import libc
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_CREATE, Netlink, Request, attr
 
@@ -65,6 +66,10 @@ class Gateway(NetworkNamespace):
         self._filter = self.call(Netlink, NETLINK_NETFILTER)
         with cluster.call(Netlink) as inner, self.call(Netlink) as own:
             inner.request(links.set_link_up("lo"), links.delete_link(INTERFACE, frozenset({errno.ENODEV})))
+            # On lo, this address outlasts a restart of the forwarder.
+            inner.request(
+                links.add_address(links.LOOPBACK_INDEX, IPv4Interface(FORWARDED_HOST), frozenset({errno.EEXIST}))
+            )
             own.request(
                 links.set_link_up("lo"), links.add_veth(LINK, 0, MTU, INTERFACE, b"\x0a\x58\0\0\0\1", namespace)
             )

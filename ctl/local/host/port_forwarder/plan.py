@@ -7,28 +7,29 @@ addresses of load balancers, and a user may not listen on privileged ports.
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
+from knarr.linux.host_access import FORWARDED_HOST, shift_port
+
+ANY, LOCALHOST, LOCALHOST6 = "0.0.0.0", "127.0.0.1", "::1"
 LOAD_BALANCERS = "10.98."
 LOAD_BALANCERS_ON_HOST = "127.98."
 """The prefix of all load balancer addresses, in the cluster and on the host."""
-SHIFT = 20_000
-"""The number that is added to a port on which the user may not listen."""
 
 
 class Port(NamedTuple):
-    """An IPv4 address and port. ``protocol`` is ``socket.IPPROTO_TCP`` or ``socket.IPPROTO_UDP``."""
+    """An IPv4 address or ``::1``, and a port. ``protocol`` is ``socket.IPPROTO_TCP`` or ``socket.IPPROTO_UDP``."""
 
     protocol: int
     address: str
     number: int
 
     def __str__(self) -> str:
-        return f"{self.address}:{self.number}{'' if self.protocol == 6 else '/udp'}"
+        address = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{address}:{self.number}{'' if self.protocol == 6 else '/udp'}"
 
 
 def is_loopback(address: str) -> bool:
-    """Whether an IPv4 address is in 127.0.0.0/8."""
-    return address.startswith("127.")
+    """Whether an address is in 127.0.0.0/8, or is ``::1``."""
+    return address.startswith("127.") or address == LOCALHOST6
 
 
 def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int) -> dict[Port, Port]:
@@ -46,23 +47,33 @@ def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int)
             addresses = [f"127{port.address.removeprefix('10')}", LOCALHOST]
         else:
             addresses = [port.address] if port.address in (ANY, *shared) or is_loopback(port.address) else []
-        number = port.number + (SHIFT if port.number < lowest else 0)
+        number = shift_port(port.number, lowest)
         for address in addresses:
             if address.startswith(LOAD_BALANCERS_ON_HOST) or Port(port.protocol, ANY, number) not in plan:
                 plan.setdefault(Port(port.protocol, address, number), port)
     return plan
 
 
+def plan_ipv6_aliases(inward: dict[Port, Port]) -> dict[Port, Port]:
+    """Return the ports to open on ``::1`` besides ``inward``, for clients that resolve ``localhost`` to it."""
+    return {
+        port._replace(address=LOCALHOST6): target
+        for port, target in inward.items()
+        if port.address == ANY or (port.address == LOCALHOST and _is_load_balancer(target))
+    }
+
+
 def plan_outward(listening: Iterable[Port], shared: Collection[str]) -> dict[Port, Port]:
     """Return the ports to open in the cluster for the host's ``listening`` ports. Each forwards to itself.
 
-    A port on all addresses is opened only on those of the host. That leaves it free on the addresses of services.
+    A port on all addresses is opened only on those of the host, and on ``FORWARDED_HOST``. That leaves it free on the
+    addresses of services. A port on the host's loopback stays on loopback, where containers cannot reach it.
     """
     ports = [
         port._replace(address=address)
         for port in listening
-        for address in ((LOCALHOST, *shared) if port.address == ANY else (port.address,))
-        if address in shared or is_loopback(address)
+        for address in ((LOCALHOST, FORWARDED_HOST, *shared) if port.address == ANY else (port.address,))
+        if port.address == ANY or address in shared or is_loopback(address)
     ]
     return {port: port for port in ports}
 
@@ -72,4 +83,4 @@ def _is_load_balancer(port: Port) -> bool:
 
 
 def _order(port: Port) -> list[int]:
-    return [*map(int, port.address.split(".")), port.number]
+    return [256, port.number] if port.address == LOCALHOST6 else [*map(int, port.address.split(".")), port.number]

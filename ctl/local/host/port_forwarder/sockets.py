@@ -13,7 +13,8 @@ from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Any, TypeVar
 
 from cri_runtime.network.hostports import list_host_ports
-from ctl.local.host.port_forwarder.plan import ANY, Port
+from cri_runtime.network.relay import Side
+from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST6, Port
 from knarr.linux import redirects
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
@@ -29,7 +30,7 @@ MAPPED = bytes(10) + b"\xff\xff"
 T = TypeVar("T")
 
 
-class NetworkNamespace:
+class NetworkNamespace(Side):
     """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
 
     def __init__(self, enter: Callable[[], None] | None = None) -> None:
@@ -42,14 +43,13 @@ class NetworkNamespace:
         """Run a short function in the namespace."""
         return self._thread.submit(function, *args).result() if self._thread else function(*args)
 
-    def open(self, protocol: int) -> socket.socket:
-        """Return a new non-blocking IPv4 socket. Raises OSError."""
-        kind = socket.SOCK_STREAM if protocol == IPPROTO_TCP else socket.SOCK_DGRAM
-        return self.call(socket.socket, socket.AF_INET, kind | socket.SOCK_NONBLOCK, protocol)
+    def open(self, protocol: int, address: str = "") -> socket.socket:
+        """Open a socket in this namespace; see :meth:`Side.open`."""
+        return self.call(super().open, protocol, address)
 
 
 def listening(kernel: Netlink, excluded: Container[int]) -> Iterator[Port]:
-    """Yield the ports that IPv4 clients can reach, except those of the sockets with the inodes ``excluded``."""
+    """Yield the ports of IPv4 and of ``::1``, except those of the sockets with the inodes ``excluded``."""
     for protocol, states in STATES.items():
         for family in (socket.AF_INET, socket.AF_INET6):
             body = struct.pack("=BBxxI48x", family, protocol, states)
@@ -59,18 +59,20 @@ def listening(kernel: Netlink, excluded: Container[int]) -> Iterator[Port]:
             ):
                 number, (inode,) = int.from_bytes(message.payload[4:6]), struct.unpack_from("=I", message.payload, 68)
                 is_server = inode not in excluded and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
-                if is_server and (address := _ipv4_of(message.payload)):
+                if is_server and (address := _address_of(message.payload)):
                     yield Port(protocol, address, number)
 
 
-def _ipv4_of(message: bytes) -> str:
-    """The IPv4 address on which the socket of an ``inet_diag_msg`` listens; empty if it has none."""
+def _address_of(message: bytes) -> str:
+    """The IPv4 address on which the socket of an ``inet_diag_msg`` listens, or else ``::1``; empty if neither."""
     address = message[8:24]
     if message[0] == socket.AF_INET:
         return socket.inet_ntoa(address[:4])
     if address.startswith(MAPPED):
         return socket.inet_ntoa(address[12:])
-    return "" if any(address) or parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
+    if any(address):
+        return LOCALHOST6 if int.from_bytes(address) == 1 else ""
+    return LOCALHOST6 if parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
 
 
 class TranslatedPorts:

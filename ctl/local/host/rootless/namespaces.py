@@ -51,7 +51,6 @@ from ctl.lib.defaults import USER_VARIABLE, rootless_user
 from ctl.lib.parsing import cli
 from ctl.local.host import processes, systemd
 from ctl.local.host.port_forwarder import start as outside
-from ctl.local.host.port_forwarder.plan import SHIFT
 from ctl.local.host.processes import Process
 from ctl.local.host.rootless import cgroup, id_mapping
 from ctl.local.state.errors import LabError, NotRoot, NotWritable
@@ -60,6 +59,7 @@ from ctl.local.state.owned_files import check_unused
 from knarr.files import make_directory
 from knarr.linux import compat
 from knarr.linux import constants as linux
+from knarr.linux.host_access import SHIFT
 from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.paths import Held
 from knarr.stored_records import from_stored

@@ -156,10 +156,20 @@ def test_fixed_ports_come_first_and_both_wildcard_addresses_are_merged() -> None
     ]
 
 
-@pytest.mark.parametrize("binding", [{"HostPort": "65536"}, {"HostPort": "9-8"}, {"HostIp": "::1"}, {"HostIp": "me"}])
+@pytest.mark.parametrize(
+    "binding", [{"HostPort": "65536"}, {"HostPort": "9-8"}, {"HostIp": "fd00::1"}, {"HostIp": "me"}]
+)
 def test_an_invalid_binding_is_refused(binding: dict[str, str]) -> None:
     with pytest.raises(BadRequest):
         ports.requested_ports({}, {"PortBindings": {"80/tcp": [binding]}})
+
+
+def test_a_binding_on_all_addresses_includes_ipv6_loopback() -> None:
+    bindings = [{"HostIp": ip, "HostPort": port} for ip, port in (("::1", "1"), ("", "1"), ("0::1", "2"))]
+    requests = ports.requested_ports({}, {"PortBindings": {"80/tcp": bindings}})
+    assert requests == [(Port(80, 0), range(1, 2)), (Port(80, 0, "::1"), range(2, 3))]
+    with pytest.raises(BadRequest, match="SCTP"):
+        ports.requested_ports({}, {"PortBindings": {"80/sctp": bindings}})
 
 
 def test_flags_replace_only_their_part_of_resolv_conf() -> None:

@@ -1,4 +1,7 @@
-"""Carries TCP connections and UDP datagrams from a socket in one network namespace to a socket in another."""
+"""Carries TCP connections and UDP datagrams between sockets, where the kernel cannot translate them.
+
+The port forwarder uses it between network namespaces, and the container engine between IPv6 and IPv4.
+"""
 
 import asyncio
 import logging
@@ -10,9 +13,6 @@ from contextlib import ExitStack, suppress
 from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
-from ctl.local.host.port_forwarder.plan import Port
-from ctl.local.host.port_forwarder.sockets import NetworkNamespace
-
 log = logging.getLogger(__name__)
 
 IP_PKTINFO = 8
@@ -21,65 +21,76 @@ IDLE_S = 120.0
 """How long a UDP flow may be idle before its socket is closed."""
 FLOWS_MAX = 1024
 """The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
+PAUSE_S = 0.2
+"""How long to stop accepting connections after an error."""
 
 Endpoint = tuple[str, int]
+
+_connections: set["asyncio.Task[None]"] = set()
+"""The event loop keeps only weak references to tasks."""
+
+
+class Side:
+    """The network namespace of this process. Subclasses open their sockets in another one."""
+
+    def open(self, protocol: int, address: str = "") -> socket.socket:
+        """Return a new non-blocking socket of the family of ``address``. Raises OSError."""
+        kind = socket.SOCK_STREAM if protocol == IPPROTO_TCP else socket.SOCK_DGRAM
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        return socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol)
 
 
 class Hop(NamedTuple):
     """Where a client's data go: to ``server`` in the namespace ``side``, from ``source`` if that is given."""
 
-    side: NetworkNamespace
+    side: Side
     server: Endpoint
     source: str = ""
 
     def open(self, protocol: int) -> socket.socket:
         """Return a socket that is not connected yet. Raises OSError."""
         with ExitStack() as on_error:
-            sock = on_error.enter_context(self.side.open(protocol))
+            sock = on_error.enter_context(self.side.open(protocol, self.server[0]))
             if self.source:
-                sock.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+                if not self.source.startswith("127."):  # the namespace does not have this address
+                    sock.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
                 sock.bind((self.source, 0))
             on_error.pop_all()
         return sock
 
 
-RouteFunc = Callable[[Port, Endpoint, Endpoint], Hop]
-"""Gets the relay's port, the client, and the address that it has reached. Raises OSError to refuse the client."""
+RouteFunc = Callable[[Endpoint, Endpoint], Hop]
+"""Gets the client and the address that it has reached. Raises OSError to refuse the client."""
 
 
 class Relay:
     """A listening socket. Its connections stay open after :meth:`close`."""
 
-    def __init__(self, side: NetworkNamespace, port: Port, choose: RouteFunc, tasks: asyncio.TaskGroup) -> None:
-        """Listen on ``port`` of ``side``. Raises OSError."""
-        self._port, self._choose, self._tasks = port, choose, tasks
+    def __init__(self, side: Side, protocol: int, endpoint: Endpoint, choose: RouteFunc) -> None:
+        """Listen on ``endpoint`` of ``side``. An IPv6 address must be a specific one. Raises OSError."""
+        self._choose = choose
         self._loop = asyncio.get_running_loop()
         self._flows: dict[tuple[Endpoint, Hop], tuple[socket.socket, float]] = {}  # least recently used first
+        self._timer: asyncio.TimerHandle | None = None
         with ExitStack() as on_error:
-            self._socket = on_error.enter_context(side.open(port.protocol))
-            if port.protocol == IPPROTO_TCP:
+            self._socket = on_error.enter_context(side.open(protocol, endpoint[0]))
+            if protocol == IPPROTO_TCP:
                 self._socket.setsockopt(SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                self._socket.bind(port[1:])
+                self._socket.bind(endpoint)
                 self._socket.listen(socket.SOMAXCONN)
             else:
-                self._socket.setsockopt(socket.SOL_IP, IP_PKTINFO, 1)
-                self._socket.bind(port[1:])
+                if self._socket.family == socket.AF_INET:
+                    self._socket.setsockopt(socket.SOL_IP, IP_PKTINFO, 1)
+                self._socket.bind(endpoint)
             on_error.pop_all()
+        self.endpoint: Endpoint = self._socket.getsockname()[:2]
         self.inode = os.fstat(self._socket.fileno()).st_ino
-        self._is_paused = True
-        self.maintain()
-
-    def maintain(self) -> None:
-        """Close idle UDP flows, and resume accepting after an error. Call this periodically."""
-        self._expire(self._loop.time() - IDLE_S)
-        if self._is_paused:
-            self._is_paused = False
-            self._loop.add_reader(
-                self._socket, self._accept if self._port.protocol == IPPROTO_TCP else self._forward_datagram
-            )
+        self._loop.add_reader(self._socket, self._accept if protocol == IPPROTO_TCP else self._forward_datagram)
 
     def close(self) -> None:
         """Stop listening."""
+        if self._timer:
+            self._timer.cancel()
         self._expire(float("inf"))
         self._loop.remove_reader(self._socket)
         self._socket.close()
@@ -90,17 +101,20 @@ class Relay:
         except (BlockingIOError, ConnectionError):
             return
         except OSError as err:  # no descriptor is free; the client waits in the backlog
-            log.warning("cannot accept a connection", extra={"port": str(self._port), "cause": str(err)})
-            self._is_paused = self._loop.remove_reader(self._socket)
+            log.warning("cannot accept a connection", extra={"port": self.endpoint[1], "cause": str(err)})
+            self._loop.remove_reader(self._socket)
+            self._timer = self._loop.call_later(PAUSE_S, self._loop.add_reader, self._socket, self._accept)
             return
-        self._tasks.create_task(self._relay_connection(near, client), name="connection")
+        task = self._loop.create_task(self._relay_connection(near, client[:2]), name="connection")
+        _connections.add(task)
+        task.add_done_callback(_connections.discard)
 
     async def _relay_connection(self, near: socket.socket, client: Endpoint) -> None:
         """Copy in both directions until both are closed. An error on one side becomes a reset on the other."""
         with ExitStack() as closing:
             sockets = [closing.enter_context(near)]
             try:
-                hop = self._choose(self._port, client, near.getsockname())
+                hop = self._choose(client, near.getsockname()[:2])
                 sockets.append(far := closing.enter_context(hop.open(IPPROTO_TCP)))
                 for sock in sockets:
                     sock.setblocking(False)
@@ -122,8 +136,9 @@ class Relay:
     def _forward_datagram(self) -> None:
         """Send a client's datagram to its server. A datagram that cannot be sent is lost, as in any network."""
         with suppress(OSError):
-            data, [(_, _, info)], _, client = self._socket.recvmsg(BUFFER_BYTES, socket.CMSG_SPACE(12))
-            hop = self._choose(self._port, client, (socket.inet_ntoa(info[4:8]), self._port.number))
+            data, ancillary, _, sender = self._socket.recvmsg(BUFFER_BYTES, socket.CMSG_SPACE(12))
+            client, info = sender[:2], ancillary[0][2] if ancillary else b""
+            hop = self._choose(client, (socket.inet_ntoa(info[4:8]), self.endpoint[1]) if info else self.endpoint)
             if (client, hop) in self._flows:
                 far, _ = self._flows.pop((client, hop))
             else:
@@ -131,16 +146,22 @@ class Relay:
                     far = on_error.enter_context(hop.open(socket.IPPROTO_UDP))
                     far.connect(hop.server)
                     on_error.pop_all()
-                self._loop.add_reader(far, self._forward_reply, far, client, hop, bytes(4) + info[4:])
+                self._loop.add_reader(far, self._forward_reply, far, client, hop, info)
             self._flows[client, hop] = far, self._loop.time()
             self._expire(0)
+            self._timer = self._timer or self._loop.call_later(IDLE_S, self._expire_idle)
             far.send(data)
 
     def _forward_reply(self, far: socket.socket, client: Endpoint, hop: Hop, info: bytes) -> None:
         """Send a server's datagram to its client, from the address in ``info``, to which the client had sent."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
         with suppress(OSError):
-            self._socket.sendmsg([far.recv(BUFFER_BYTES)], [(socket.SOL_IP, IP_PKTINFO, info)], 0, client)
+            source = [(socket.SOL_IP, IP_PKTINFO, bytes(4) + info[4:])] if info else []
+            self._socket.sendmsg([far.recv(BUFFER_BYTES)], source, 0, client)
+
+    def _expire_idle(self) -> None:
+        self._expire(self._loop.time() - IDLE_S)
+        self._timer = self._loop.call_later(IDLE_S / 4, self._expire_idle) if self._flows else None
 
     def _expire(self, before: float) -> None:
         while self._flows:
