@@ -117,7 +117,6 @@ async def serve(config: Config) -> None:
         runtime = RuntimeState(config.root, config.state, records, detect(), images.store, network, zygote)
         runtime.host_network = config.host_network
         runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
-        stack.callback(runtime.ancestors.close)
         containers = Containers(runtime)
         sandboxes = Sandboxes(runtime, containers)
         execs, layers = Execs(runtime), LayerUsage(runtime)

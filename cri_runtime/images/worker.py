@@ -1,7 +1,7 @@
 """A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by ``storage/worker_pool.py``.
 
-It is a process rather than a thread because unpacking consists of many short system calls, around which Python threads
-compete for the interpreter lock: two threads measured slower than one. A process also releases all its memory on exit.
+It is a process rather than a thread for isolation: a cancelled pull can kill it at once, a layer that exhausts its
+memory does not take the daemon with it, and it releases all its memory on exit.
 
 Its standard input is a socket, with one JSON message per line in both directions. It receives a job, and responds with
 the fields of ``unpack.Usage`` and the diff ID, or with an error. During a job it may request the lower layers

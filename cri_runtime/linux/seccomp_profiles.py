@@ -8,7 +8,6 @@ that are newer than the profile with ENOSYS.
 import json
 import re
 from collections.abc import Set
-from functools import lru_cache
 from typing import Any
 
 from cri_runtime.linux import bpf
@@ -120,9 +119,8 @@ def default_profile(capabilities: Set[str]) -> Profile:
     return Profile(DENY, tuple(rules), tuple(ABIS.values()))
 
 
-@lru_cache(maxsize=64)
 def default_program(capabilities: frozenset[str], machine: str) -> bytes:
-    """:func:`default_profile`, assembled; computed once per set of capabilities."""
+    """:func:`default_profile`, assembled."""
     return bpf.assemble(default_profile(capabilities & BY_CAPABILITY.keys()), machine)
 
 

@@ -5,10 +5,9 @@ to the runtime, which records it, creates it, and removes it when it is empty. T
 not survive a power failure either.
 """
 
-import asyncio
 import json
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from cri_runtime.cgroups import Cgroups, Limits
@@ -16,8 +15,6 @@ from cri_runtime.cgroups.base import Join
 from knarr.files import replace_file
 
 _CONTAINER = re.compile(r"[0-9a-f]{64}")
-LINGER_S = 1.0
-"""How long an empty parent is kept for the next pod, seconds: it takes as long to create as the container's cgroup."""
 
 
 class CgroupParents:
@@ -28,7 +25,6 @@ class CgroupParents:
         self._path = state / "cgroups.json"
         self._cgroups = cgroups
         self._owned: set[str] = set()  # Invariant: a subset of the file
-        self._sweep_timer: asyncio.TimerHandle | None = None
 
     def load(self) -> None:
         """Read the file. A damaged one counts as empty."""
@@ -45,23 +41,12 @@ class CgroupParents:
             self._save(self._owned | missing)
         return self._cgroups.create(path, limits)
 
-    def sweep_later(self) -> None:
-        """Call :meth:`sweep` LINGER_S after the last call of this method. If the daemon is killed before, its next
-        start sweeps."""
-        if self._sweep_timer:
-            self._sweep_timer.cancel()
-        self._sweep_timer = asyncio.get_running_loop().call_later(LINGER_S, self.sweep)
-
-    def close(self) -> None:
-        """Run a delayed sweep now. Raises OSError."""
-        if self._sweep_timer:
-            self._sweep_timer.cancel()
-            self.sweep()
-
-    def sweep(self) -> None:
-        """Remove the empty parents that the runtime created. Raises OSError."""
-        self._sweep_timer = None
-        remaining = {path for path in sorted(self._owned, key=len, reverse=True) if not self._remove(path)}
+    def sweep(self, live: Iterable[str] = ()) -> None:
+        """Remove the empty parents that the runtime created. Those of the cgroups ``live`` are known not to be empty.
+        Raises OSError."""
+        in_use = {path.rpartition("/")[0] for path in live}
+        deepest_first = sorted(self._owned, key=len, reverse=True)
+        remaining = {path for path in deepest_first if path in in_use or not self._remove(path)}
         if remaining != self._owned:
             self._save(remaining)
 

@@ -7,7 +7,6 @@ import secrets
 import time
 from collections.abc import Sequence
 from dataclasses import replace
-from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
@@ -20,7 +19,7 @@ from cri_runtime.pod.id_shifting import copy_with_shifted_ids
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
 from cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
-from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
+from cri_runtime.pod.users import User, read_from_layers, resolve
 from cri_runtime.pod.validate import validate_container, validate_user_namespace_of
 from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Hook
@@ -84,7 +83,8 @@ async def _create(
         runtime.images.pin(used, container_id)
     lower = await runtime.images.lower_dirs(image.id)
     volume_layers = {used: await runtime.images.lower_dirs(used) for used in volumes}
-    user = _resolve_user(spec.requested_user(config, image.config), tuple(lower))
+    passwd, groups = (read_from_layers(lower, f"etc/{name}") for name in ("passwd", "group"))
+    user = resolve(spec.requested_user(config, image.config), passwd, groups)
     pod = sandbox.record.message
     parent = pod.linux.cgroup_parent or runtime.cgroup_parent
     record = _new_record(container_id, sandbox, config, image, user, f"/{parent.strip('/')}/{container_id}")
@@ -178,13 +178,7 @@ async def _roll_back(runtime: RuntimeState, container_id: str, image_ids: Sequen
         await remove_cgroup(runtime.cgroups, record.cgroup)
         await runtime.records.delete(record)
     remove_tree(runtime.container_home(container_id))
-    runtime.ancestors.sweep_later()
-
-
-@functools.lru_cache(maxsize=256)
-def _resolve_user(requested: UserRequest, lower: tuple[Path, ...]) -> User:
-    """Cached, since layers do not change. Raises InvalidConfig."""
-    return resolve(requested, read_from_layers(lower, "etc/passwd"), read_from_layers(lower, "etc/group"))
+    runtime.sweep_cgroup_parents()
 
 
 def _new_record(

@@ -309,10 +309,10 @@ class Sandboxes:
         record = sandbox.record
         containers = self._runtime.containers_of(record.id)
         await run_all(*(self._containers.clear(container) for container in containers))
-        self._runtime.ancestors.sweep_later()
         await self._runtime.erase(record, *(container.record for container in containers))
         for container in containers:
             self._containers.forget(container)
+        self._runtime.sweep_cgroup_parents()
         del self._runtime.sandboxes[record.id]
         self._runtime.names.discard(sandbox_name(record))
         self._runtime.events.publish(record.id, record.id, Kind.DELETED)
@@ -418,15 +418,15 @@ def _sysctl_error(err: ShimFailed) -> ShimFailed | InvalidConfig:
 def _write_files(
     shared: Path, record: SandboxRecord, config: cri.PodSandboxConfig, hostname: str, host: HostNetwork | None
 ) -> None:
-    files.write(shared / "hostname", f"{hostname}\n")
+    (shared / "hostname").write_text(f"{hostname}\n", "utf-8")
     hosts = files.read("/etc/hosts") if record.host_network else ""
     if hosts and host:
         hosts = f"{hosts.rstrip()}\n{host.address}\t{host.hostname}\n"
-    files.write(shared / "hosts", hosts or files.hosts(record.ips, hostname))
+    (shared / "hosts").write_text(hosts or files.hosts(record.ips, hostname), "utf-8")
     has_dns_config = config.HasField("dns_config")
     is_on_host = record.host_network and host is None
     resolv = files.resolv_conf(config.dns_config) if has_dns_config else files.node_resolv_conf(is_on_host)
-    files.write(shared / "resolv.conf", resolv)
+    (shared / "resolv.conf").write_text(resolv, "utf-8")
 
 
 def _full_name(config: cri.PodSandboxConfig) -> str:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.linux.sockets import bind_unix, connect_unix
-from cri_runtime.pod import files, interpreter
+from cri_runtime.pod import interpreter
 from cri_runtime.pod.errors import ShimFailed, SupervisorGone
 from cri_runtime.shim import messages
 from cri_runtime.shim.supervisor import SOCKET, SPARE, name_of
@@ -191,7 +191,7 @@ class Supervisor:
             connection = Connection(zygote.supervisor(kind), on_event, on_end)
             try:
                 ok, _ = await connection.request("pod", (listener.fileno(),), pod=pod)
-                files.write(state / PID, str(ok["pid"]))
+                (state / PID).write_text(str(ok["pid"]))
             except BaseException:
                 connection.close()
                 raise

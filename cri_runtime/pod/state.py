@@ -191,6 +191,13 @@ class RuntimeState:
         """The sandbox's containers, oldest first."""
         return [container for container in self.containers.values() if container.record.sandbox_id == sandbox_id]
 
+    def sweep_cgroup_parents(self) -> None:
+        """Remove the parent cgroups that have become empty. After an error, the next call tries again."""
+        try:
+            self.ancestors.sweep(container.record.cgroup for container in self.containers.values())
+        except OSError as err:
+            log.warning("cannot remove empty parent cgroups", extra={"cause": str(err)})
+
     def sandbox_state(self, sandbox_id: str) -> Path:
         """The directory of a sandbox's socket, pinned namespace and small files. It is gone after a reboot."""
         return self.state / "pods" / sandbox_id

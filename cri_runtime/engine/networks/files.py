@@ -50,7 +50,7 @@ def update(path: Path, before: str | None, after: str) -> None:
         written, current = before.splitlines(), path.read_text(errors="replace").splitlines()
         lines = [line for line in lines if line in current or line not in written]
         lines += [line for line in current if line not in written and line not in lines]
-    files.write(path, "".join(f"{line}\n" for line in lines))
+    path.write_text("".join(f"{line}\n" for line in lines), "utf-8")
 
 
 def link_variables(owner: Container, alias: str, target: Container, ip: str) -> Sequence[str]:
