@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from browser import PROGRAM, Browser
+from ordinary import Computer
 from waiting import until_async
 
 pytestmark = pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed: make test-long installs it")
@@ -258,14 +259,14 @@ async def test_containers_custom_kinds_and_links_to_the_app(cluster: Any, tmp_pa
     (compose := tmp_path / "compose.yaml").write_text(json.dumps(COMPOSE))
     cluster.ctl("compose", "-f", str(compose), "up", "-d")
     cluster.ctl("apply", "-f", "-", stdin=SHOP)
-    cluster.ctl("expose", "deployment/shop", "--name=front", "--type=LoadBalancer", "--port=8080")
+    cluster.ctl("expose", "deployment/shop", "--name=public", "--type=LoadBalancer", "--port=8080")
     cluster.ctl("create", "ingress", "shop", "--rule=shop.localhost/*=shop:80", "--rule=shop.test/*=shop:80")
     cluster.ctl("apply", "-f", str(EXAMPLE))
-    cluster.ctl("patch", "crontab/hello", "--type=merge", "-p", json.dumps({"spec": {"cronSpec": MARKUP}}))
+    cluster.ctl("patch", "crontab/hello", "--type=merge", "-p", json.dumps({"spec": {"cronSpec": f"{MARKUP} * *"}}))
     async with Browser(tmp_path / "profile") as browser:
         await sign_in(browser, cluster)
         await browser.sees("Compose project notes", "#containers")
-        for name, section in (("container/notes-web-1", "#containers"), ("service/front", "#services")):
+        for name, section in (("container/notes-web-1", "#containers"), ("service/public", "#services")):
             await browser.sees(cluster.ctl("url", name, "--timeout=60s").strip(), section)
         cluster.ctl("url", "ingress/shop", "--timeout=60s")
         await browser.sees("http://shop.localhost", "#services")
@@ -310,3 +311,47 @@ async def opens(browser: Browser, url: str) -> bool:
     """Whether the URL leads to Python's file server."""
     await browser.call("Page.navigate", url=url)
     return "Directory listing" in await browser.run("document.title")
+
+
+FOLLOW_LINKS = """
+import asyncio, subprocess, sys
+from functools import partial
+from pathlib import Path
+from browser import Browser
+from waiting import until_async
+
+async def opens(browser, url):
+    await browser.call("Page.navigate", url=url)
+    return "Directory listing" in await browser.run("document.title")
+
+async def main():
+    async with Browser(Path.home() / "profile") as browser:
+        await browser.sign_in(lambda: subprocess.check_output(["ctl", "ui", "--no-browser"], text=True).split()[0])
+        for url in sys.argv[1:]:
+            await browser.sees(url)
+        for link in await browser.run("[...document.querySelectorAll('.app-link')].map(link => link.text)"):
+            await browser.call("Page.navigate", url="about:blank")
+            await until_async(partial(opens, browser, link), link)
+            print(link)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_without_root_the_links_are_those_of_ctl_url() -> None:
+    with Computer() as host:
+        try:
+            host.ctl("image", "from-host", "python3", "--tag", "python:host")
+            host.ctl("up")
+            host.run("ctl", "apply", "-f", "-", input=SHOP)
+            host.ctl("expose", "deployment/shop", "--name=front", "--type=LoadBalancer", "--port=8080")
+            host.ctl("create", "ingress", "shop", "--rule=shop.localhost/*=shop:80")
+            host.ctl("container", "run", "-d", "--name=web", "-p81:8000", "python:host", "python3", "-mhttp.server")
+            names = ("service/front", "ingress/shop", "container/web")
+            urls = [host.ctl("url", name, "--timeout=60s").strip() for name in names]
+            path = f"PYTHONPATH={Path(__file__).parents[2]}"
+            assert host.run("env", path, "python", "-c", FOLLOW_LINKS, *urls).stdout.split() == urls
+        finally:
+            host.ctl("down", "--purge")

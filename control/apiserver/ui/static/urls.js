@@ -5,7 +5,8 @@
 //   forwardedPorts   without root, {cluster, host} for each port that the port forwarder publishes; with root, null
 //   hostnames        the addresses of the names in /etc/hosts
 //
-// A target is {scheme, address, port, nodePort, hostname, path}, as the cluster sees it.
+// A target is {scheme, address, port, nodePort, hostname, path}, as the cluster sees it. With `isOnHost`, the proxy
+// also has the port on localhost if it is free. Only the port forwarder reports whether it is.
 
 const [ANY, LOCALHOST] = ["0.0.0.0", "127.0.0.1"];
 /** The usual ports of SSH, mail, DNS, databases and message brokers. */
@@ -36,10 +37,11 @@ function addressesOf(hostname, { hostnames }) {
 }
 
 /** The URL of a target; null if none is known to work. */
-export function urlOf({ scheme, address, port, nodePort, hostname = "", path = "" }, network) {
+export function urlOf({ scheme, address, port, nodePort, hostname = "", path = "", isOnHost }, network) {
   if (!network || !scheme) return null;
   const name = hostname.replace("*", "www");
-  const sockets = [...socketsOf(address, port, network), ...socketsOf(ANY, nodePort, network)];
+  const onHost = isOnHost && network.forwardedPorts ? socketsOf(LOCALHOST, port, network) : [];
+  const sockets = [...socketsOf(address, port, network), ...onHost, ...socketsOf(ANY, nodePort, network)];
   const [host, number] = sockets.find(([candidate]) => !name || addressesOf(name, network).includes(candidate)) ?? [];
   if (!host || !/^[\w.:-]+$/.test(name || host)) return null;
   try {
@@ -78,7 +80,7 @@ export function ingressTarget(ingress, hostname, path, services) {
   const redirects = Object.entries(ingress.metadata.annotations ?? {}).some(([key, value]) => key.endsWith("ssl-redirect") && value === "true");
   const [scheme, port] = redirects && ingress.spec.tls?.some(covers) ? ["https", 443] : ["http", 80];
   const [address] = externalAddresses(ingress);
-  return { scheme, address, port, nodePort: nodePortOf(address, port, services), hostname, path };
+  return { scheme, address, port, nodePort: nodePortOf(address, port, services), hostname, path, isOnHost: Boolean(address) };
 }
 
 /** The URLs of a running container's published ports. The engine reports the ports of the host, also without root. */

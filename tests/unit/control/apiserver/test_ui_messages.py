@@ -114,6 +114,28 @@ def test_links_lead_to_addresses_that_the_browser_reaches() -> None:
     assert urls == [url for _, *expected in cases for url in expected]
 
 
+def test_a_route_has_a_link_if_a_plain_request_matches_it() -> None:
+    def named(name: str) -> dict[str, Any]:
+        return {"metadata": {"name": name, "namespace": "default"}}
+
+    def route(match: dict[str, Any], accepted: str = "True") -> dict[str, Any]:
+        rules = [{"matches": [match], "backendRefs": [{"name": "web"}]}]
+        parent = {"parentRef": {"name": "main"}, "conditions": [{"type": "Accepted", "status": accepted}]}
+        return {
+            **named("r"),
+            "spec": {"parentRefs": [{"name": "main"}], "rules": rules},
+            "status": {"parents": [parent]},
+        }
+
+    listeners = [{"name": "tls", "protocol": "HTTPS", "port": 443}, {"name": "http", "protocol": "HTTP", "port": 8000}]
+    gateway = {**named("main"), "spec": {"listeners": listeners}, "status": {"addresses": [{"value": "10.98.0.1"}]}}
+    objects = {"nodes": [], "pods": [], "slices": [], "ingresses": [], "gateways": [gateway]}
+    objects["services"] = [{**named("web"), "spec": {}}]
+    objects["httproutes"] = [route({"path": {"value": "/a"}}), route({"method": "POST"}), route({}, accepted="False")]
+    [model] = call_js(["buildModel", objects, "", {"forwardedPorts": None, "hostnames": {}}], module="model.js")
+    assert [entry["urls"] for entry in model["services"][0]["routes"]] == [["http://10.98.0.1:8000/a"], [], []]
+
+
 def test_every_module_finds_its_imports() -> None:
     """Only linking happens before the first use of the DOM, which Node.js lacks."""
     assert NODE is not None
