@@ -148,7 +148,9 @@ def test_only_the_clusters_user_may_push_to_its_registry(computer: Computer) -> 
 
 def test_the_users_browser_signs_in_to_the_web_ui(computer: Computer) -> None:
     page, _, secret = computer.run("env", "DISPLAY=:0", "BROWSER=true", "ctl", "ui").stdout.split()[0].partition("#")
-    assert json.loads(computer.run("curl", "-s", "--data-raw", secret, f"{page}session").stdout)["token"]
+    assert json.loads(computer.run("curl", "-s", "--data-raw", secret.partition("&")[0], f"{page}session").stdout)[
+        "token"
+    ]
 
 
 @pytest.mark.skipif(not shutil.which("kubectl"), reason="needs kubectl")

@@ -243,7 +243,7 @@ def _bind(port: Port, sockets: ExitStack) -> int:
 
 
 @contextmanager
-def _bind_errors(port: Port, tolerated: Iterable[int] = ()) -> Iterator[None]:
+def _bind_errors(port: Port, tolerated: tuple[int, ...] = ()) -> Iterator[None]:
     """Turn an OSError into an EngineError, unless its errno is ``tolerated``."""
     try:
         yield

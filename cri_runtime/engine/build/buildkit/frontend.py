@@ -96,7 +96,8 @@ class Frontend:
     ) -> str:
         result, kept = "", None
         if isinstance(context, KeptContext):
-            kept, context, start.kept_context = context, None, context.name
+            start.kept_context = context.name
+            kept, context = context, None
         async with aclosing(builder.build(self._engine, start, builder.chunks_of(context))) as messages:
             async for progress in messages:
                 if kept:  # the builder has its own lock now, and may have to evict the context when it is done
