@@ -71,6 +71,7 @@ SECTIONS = {
         "undo": ("ctl.verbs.insight.undo:undo", "Revert the last change"),
     },
     "Workloads and services": {
+        "dev": ("ctl.dev.command:dev", "Build and deploy an application, and update it when you save a file"),
         "run": ("ctl.verbs.workloads.run:run", "Run an image, as replicated pods or as one pod"),
         "expose": ("ctl.verbs.workloads.expose:expose", "Expose a controller, pod or service as a new service"),
         "url": ("ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),

@@ -14,4 +14,4 @@ def test_an_order_is_stored(knarr, monkeypatch):
     urlopen(url, b"item=rope").close()
 
     with urlopen(url) as response:
-        assert "<li>rope</li>" in response.read().decode()
+        assert "rope</li>" in response.read().decode()

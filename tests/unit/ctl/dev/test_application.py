@@ -1,0 +1,134 @@
+"""What ``ctl dev`` deploys from a directory, which images it builds, and which objects it may change."""
+
+import json
+from copy import deepcopy
+
+import pytest
+
+from control.api.serialization.documents import from_json
+from control.client import errors
+from ctl.dev.application import Selection, load_application
+from ctl.dev.objects import Objects
+from ctl.dev.workloads import PROJECT, Version, prepare
+from ctl.lib.errors import CtlError
+
+
+def manifest(kind, name, version="v1", **fields):
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": name}, **fields}
+
+
+def deployment(*images, **container):
+    containers = [{"name": f"c{number}", "image": image, **container} for number, image in enumerate(images)]
+    template = {"metadata": {"labels": {"app": "a"}}, "spec": {"containers": containers}}
+    return manifest(
+        "Deployment", "a", "apps/v1", spec={"selector": {"matchLabels": {"app": "a"}}, "template": template}
+    )
+
+
+@pytest.fixture
+def application(tmp_path, monkeypatch):
+    def write_and_load(files, sources=None, /, **flags):
+        for name, content in files.items():
+            (path := tmp_path / "shop" / name).parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(content if isinstance(content, str) else json.dumps(content))
+        monkeypatch.chdir(tmp_path / "shop")
+        return load_application(Selection(**flags), tmp_path / "shop", set() if sources is None else sources)
+
+    return write_and_load
+
+
+@pytest.mark.parametrize(
+    ("images", "dockerfiles", "flags", "expected"),
+    [
+        (["registry.example:5000/x:1"], ["."], [], {"registry.example:5000/x:1-dev": "shop"}),
+        (["postgres:17", "me/shop"], ["."], [], {"me/shop:dev": "shop"}),
+        (["api:1", "web:1", "redis"], ["api", "web"], [], {"api:1-dev": "api", "web:1-dev": "web"}),
+        (["postgres:17", "me/x:2"], ["src"], ["x=src"], {"me/x:2-dev": "src"}),
+        (["postgres:17"], [], [], {}),
+    ],
+)
+def test_the_images_of_manifests_get_their_dockerfiles(application, images, dockerfiles, flags, expected):
+    files = {"k8s/a.yaml": deployment(*images)} | {f"{name}/Dockerfile": "" for name in dockerfiles}
+    services = application(files, images=flags).project.services.values()
+    assert {service["image"]: service["build"]["context"].rpartition("/")[2] for service in services} == expected
+
+
+@pytest.mark.parametrize(
+    ("files", "flags", "message"),
+    [
+        ({"Dockerfile": "", "a.yaml": deployment("x", "y")}, {}, "which image .* --image: x, y"),
+        ({"a.yaml": deployment("x")}, {"images": ["z"]}, "no container has that image"),
+        ({"Dockerfile": "", "mkdocs.yml": "a: b"}, {}, "no compose.yaml, and no manifests"),
+    ],
+)
+def test_an_unclear_directory_is_an_error(application, files, flags, message):
+    with pytest.raises(CtlError, match=message):
+        application(files, **flags)
+
+
+def test_a_compose_file_provides_the_builds_of_manifests(application):
+    compose = "services: {web: {build: ., image: web}, db: {image: postgres}, tool: {build: tool}}"
+    files = {"compose.yaml": compose, "k8s/a.yaml": deployment("registry.example/web:3", "postgres")}
+    assert application(files).is_converted
+    loaded = application(files, files=["k8s"])
+    assert (list(loaded.project.services), loaded.services_by_image) == (["web"], {"registry.example/web:3": ["web"]})
+
+
+def test_the_bases_of_a_kustomization_are_sources(application, tmp_path):
+    files = {"k8s/kustomization.yaml": "resources: [../base]", "base/kustomization.yaml": "resources: [a.yaml]"}
+    application(files | {"base/a.yaml": deployment("x")}, sources := set())
+    assert {tmp_path / "shop/base/a.yaml", tmp_path / "shop/k8s/kustomization.yaml"} <= sources
+
+
+def test_the_revision_changes_with_the_image_and_the_settings_that_pods_use():
+    def revision(token="1", used="a", unused="a"):
+        documents = [deployment("x", envFrom=[{"configMapRef": {"name": "used"}}])]
+        documents += [manifest("ConfigMap", name, data={"k": v}) for name, v in (("used", used), ("unused", unused))]
+        return prepare(documents, "p", lambda container: "web", {"web": Version("x:dev", token)})[0].revision
+
+    assert revision() == revision(unused="b")
+    assert len({revision(), revision(token="2"), revision(used="b")}) == 3
+
+
+class Server:
+    """The calls of a client that ``Objects`` makes, on objects in memory."""
+
+    def __init__(self, *documents):
+        self.objects = {document["metadata"]["name"]: from_json(document) for document in documents}
+
+    async def get(self, cls, name, namespace=""):
+        if name not in self.objects:
+            raise errors.NotFound(name)
+        return self.objects[name]
+
+    async def create(self, obj, dry_run=False):
+        return self.objects.setdefault(obj.metadata.name, obj)
+
+    async def patch(self, cls, name, patch, *_, **__):
+        self.objects[name].metadata.labels.update(patch.get("metadata", {}).get("labels", {}))
+
+    async def delete(self, cls, name, *_, **__):
+        del self.objects[name]
+
+
+async def test_removed_manifests_delete_only_own_objects_without_data():
+    foreign = manifest("ConfigMap", "foreign")
+    documents = [
+        foreign,
+        manifest("ConfigMap", "own"),
+        manifest("PersistentVolumeClaim", "c"),
+        manifest("Namespace", "n"),
+    ]
+    objects = Objects(server := Server(foreign), "p")
+    await objects.apply(documents, False, True)
+    await objects.apply([], False, True)
+    assert server.objects.keys() == {"foreign", "c", "n"}
+
+
+@pytest.mark.parametrize(("labels", "message"), [({}, "did not create it"), ({PROJECT: "other"}, "another directory")])
+async def test_a_compose_project_does_not_overwrite_objects_of_others(application, labels, message):
+    documents = application({"compose.yaml": "services: {db: {image: a}}"}).documents
+    existing = deepcopy(documents[0])
+    existing["metadata"]["labels"] = labels
+    with pytest.raises(CtlError, match=message):
+        await Objects(Server(existing), "p").apply(documents, True, True)

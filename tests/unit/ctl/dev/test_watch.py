@@ -1,0 +1,201 @@
+"""Watch rules, the detection of changes, and the edit loop with a target that only records its calls."""
+
+import io
+import os
+import queue
+import shutil
+import tarfile
+from pathlib import Path
+
+import pytest
+from waiting import until
+
+from ctl.client.compose.loader import Options, load
+from ctl.client.watch import loop
+from ctl.client.watch.files import EVERYTHING, Index, Watcher
+from ctl.client.watch.overlay import Overlay, archive, copied, removal_commands
+from ctl.client.watch.rules import Rule, reload_rules, rules_of
+from ctl.lib.errors import CtlError
+
+SYNC = "services: {web: {build: ., develop: {watch: [{path: src, action: sync, target: /app}]}}}"
+
+
+def write(directory, files):
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+
+
+def rules(directory, service, files=(), warnings=None):
+    write(directory, {"compose.yaml": f"services: {{web: {service}}}", **dict.fromkeys(files, "")})
+    warn = ([] if warnings is None else warnings).append
+    return rules_of(load(Options(project_name="p"), directory, {}, warn), warn)
+
+
+def files_of(rule, directory):
+    return {str(path.relative_to(directory)) for path, stamp in Index(rule).stamps.items() if not stamp.is_directory}
+
+
+def test_without_rules_the_build_context_causes_rebuilds(tmp_path):
+    write(tmp_path, {".dockerignore": "*.md\nnode_modules\n!README.md\nDockerfile\ncompose.yaml\n.dockerignore"})
+    names = "Dockerfile a.py NOTES.md README.md node_modules/x .git/HEAD .a.py.swp a.py~ 4913 .#a.py data/db"
+    found = rules(tmp_path, "{build: ., volumes: ['./data:/data']}", names.split())
+    assert {rule.action for rule in found} == {"rebuild"}
+    watched = set().union(*(files_of(rule, tmp_path) for rule in found))
+    assert watched == {"Dockerfile", ".dockerignore", "a.py", "README.md"}
+    assert Index(found[-1]).directories == {tmp_path}
+
+
+def test_ignore_and_include_are_relative_to_the_path(tmp_path):
+    write(tmp_path, {".dockerignore": "src/secret.py"})
+    rule = "{path: src, action: sync, target: /app, ignore: [gen/], include: '**/*.py'}"
+    names = ["src/a.py", "src/b/c.py", "src/gen/d.py", "src/e.txt", "src/secret.py"]
+    found = rules(tmp_path, f"{{build: ., develop: {{watch: [{rule}]}}}}", names)
+    assert files_of(found[-1], tmp_path) == {"src/a.py", "src/b/c.py"}
+
+
+def test_a_rule_that_names_an_ignored_path_overrides_dockerignore(tmp_path):
+    write(tmp_path, {".dockerignore": "conf"})
+    found = rules(tmp_path, "{build: ., develop: {watch: [{path: conf, action: restart}]}}", ["conf/a"])
+    assert files_of(found[-1], tmp_path) == {"conf/a"}
+
+
+def test_nothing_is_synced_into_a_bind_mount(tmp_path):
+    watch, warnings = "develop: {watch: [{path: src, action: sync, target: /app/src}]}", []
+    (inside,) = rules(tmp_path, f"{{image: a, volumes: ['./other:/app'], {watch}}}", ["src/a", "src/up/b"], warnings)
+    assert (inside.target, len(warnings)) == ("", 1)
+    (above,) = rules(tmp_path, f"{{image: a, volumes: ['./other:/app/src/up'], {watch}}}")
+    assert (above.target, files_of(above, tmp_path)) == ("/app/src", {"src/a"})
+
+
+@pytest.mark.parametrize(
+    ("rule", "message"),
+    [
+        ("{action: sync, target: /a}", "needs a path"),
+        ("{path: ., action: copy}", "must be one of sync"),
+        ("{path: ., action: sync}", "needs a target"),
+        ("{path: ., action: sync, target: app}", "must be an absolute path"),
+        ("{path: ., action: sync+exec, target: /a}", "needs exec.command"),
+        ("{path: ., action: rebuild}", "build section"),
+        ("{path: '*.py', action: restart}", "cannot be a pattern"),
+        ("{path: ., action: restart, ignore: ['[']}", "syntax error"),
+    ],
+)
+def test_an_invalid_rule_is_named(tmp_path, rule, message):
+    with pytest.raises(CtlError, match=rf"services.web.develop.watch\[0\].*{message}"):
+        rules(tmp_path, f"{{image: a, develop: {{watch: [{rule}]}}}}")
+
+
+def test_a_directory_of_manifests_is_not_watched_recursively(tmp_path):
+    write(tmp_path, dict.fromkeys(["a.yaml", "notes.txt", "old/b.yaml"], ""))
+    assert files_of(reload_rules([tmp_path])[0], tmp_path) == {"a.yaml"}
+
+
+def test_renames_become_copies_and_deletions_of_known_files(tmp_path):
+    write(tmp_path, {"old/a": "a", "old/deep/b": "b", "same": "", "saved": "1"})
+    index, overlay = Index(Rule("web", "sync", tmp_path, "/app", context=tmp_path)), Overlay()
+    (tmp_path / "old").rename(tmp_path / "new")
+    write(tmp_path, {"draft": "22"})
+    (tmp_path / "draft").rename(tmp_path / "saved")
+    (tmp_path / "link").symlink_to("/etc")
+    for name in ("old", "new", "draft", "saved", "link"):
+        for change in index.update(tmp_path / name):
+            overlay.add(change)
+    assert list(removal_commands(overlay.entries)) == [
+        ["rm", "-f", "--", "/app/old/deep/b", "/app/old/a"],
+        ["rmdir", "--", "/app/old/deep", "/app/old"],
+    ]
+    data = archive({target: entry.source for target, entry in copied(overlay.entries).items()})
+    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
+        assert tar.getnames() == ["app/link", "app/new/a", "app/new/deep/b", "app/saved"]
+        assert (tar.getmember("app/link").linkname, tar.extractfile("app/saved").read()) == ("/etc", b"22")
+    assert index.update(EVERYTHING) == []
+
+
+def test_only_the_deletion_of_a_file_of_the_image_needs_a_build(tmp_path):
+    write(tmp_path, {"built": ""})
+    index, overlay = Index(Rule("web", "sync", tmp_path, "/app", context=tmp_path)), Overlay()
+    for step in ((tmp_path / "added").touch, (tmp_path / "added").unlink, (tmp_path / "built").unlink):
+        step()
+        overlay.add(*index.update(tmp_path))
+    assert [target for target, entry in overlay.entries.items() if entry.needs_build] == ["/app/built"]
+
+
+def test_the_watcher_follows_new_and_replaced_directories(tmp_path):
+    events, source = queue.SimpleQueue(), tmp_path / "a/src"
+    watcher = Watcher(events.put)
+    watcher.set_rules([Rule("web", "sync", source, "/app")])
+
+    def save_and_wait(name):
+        write(source, {name: ""})
+        until(lambda: any(c.new and c.path == source / name for c in watcher.changes(events.get(timeout=60))), name)
+
+    try:
+        save_and_wait("deep/one")
+        save_and_wait("deep/two")
+        shutil.rmtree(source)
+        save_and_wait("deep/three")
+        save_and_wait(os.fsdecode(b"deep/\xff"))
+    finally:
+        watcher.close()
+
+
+class Recorder:
+    """A target and a builder. Each poll performs the next edit, and reports it to the loop."""
+
+    def __init__(self, directory, edits):
+        self.directory, self.edits, self.calls = directory, list(edits), []
+
+    def run(self, monkeypatch):
+        monkeypatch.setattr(loop, "build", self.build)
+        monkeypatch.setattr(loop, "Images", lambda context: self)
+        monkeypatch.setattr(Watcher, "_watch_directories", lambda *_: None)
+        monkeypatch.setattr(loop.Loop, "_wait", lambda _: {EVERYTHING})
+        with pytest.raises(KeyboardInterrupt):
+            loop.Loop(None, prunes=False).run(self)
+        return self.calls
+
+    def record_build(self, name):
+        pass
+
+    def build(self, context, project, names):
+        self.calls.append("build")
+        if "bad" in (self.directory / "src/a").read_text():
+            raise CtlError("the build failed")
+
+    def load(self, sources):
+        return load(Options(project_name="p"), self.directory, {}, print, (), sources)
+
+    def deploy(self, overlays, rebuilt):
+        self.calls.append(f"deploy {sorted(overlays['web'].entries)}")
+
+    def sync(self, name, overlays, restart, hooks):
+        self.calls.append(f"sync {sorted(overlays[name].entries)}")
+
+    def poll(self, overlays):
+        if not self.edits:
+            raise KeyboardInterrupt
+        write(self.directory, self.edits.pop(0))
+
+
+@pytest.mark.parametrize(
+    ("first", "edits", "expected"),
+    [
+        ("ok", [{"src/b": ""}, {"Dockerfile": "new"}], ["build", "deploy []", "sync ['/app/b']", "build", "deploy []"]),
+        ("ok", [{"src/b": "", "Dockerfile": "new"}], ["build", "deploy []", "build", "deploy []"]),
+        ("bad", [{}, {"src/a": "fixed"}], ["build", "build", "deploy []"]),
+        ("ok", [{"compose.yaml": "["}, {"compose.yaml": SYNC}], ["build", "deploy []", "build", "deploy []"]),
+        ("ok", [{".env": "A=1"}, {"unwatched": ""}], ["build", "deploy []", "build", "deploy []"]),
+        ("ok", [{".dockerignore": "src/b"}, {"src/b": ""}], ["build", "deploy []", "build", "deploy []"]),
+    ],
+    ids=["sync", "rebuild-wins", "failed-build", "invalid-file", "env-file", "dockerignore"],
+)
+def test_the_loop(tmp_path, monkeypatch, first, edits, expected):
+    write(tmp_path, {"compose.yaml": SYNC, "Dockerfile": "", "src/a": first})
+    assert Recorder(tmp_path, edits).run(monkeypatch) == expected
+
+
+def test_initial_sync_files_outlast_a_build(tmp_path: Path, monkeypatch):
+    text = SYNC.replace("target:", "initial_sync: true, target:")
+    write(tmp_path, {"compose.yaml": text, "Dockerfile": "", "src/a": ""})
+    assert Recorder(tmp_path, [{"Dockerfile": "new"}]).run(monkeypatch) == ["build", "deploy ['/app/a']"] * 2
