@@ -19,10 +19,9 @@ if TYPE_CHECKING:
 
 
 @cli.command("__complete")
-@cli.argument("shell")
-@cli.argument("line")
-@cli.argument("breaks", default="")
-def complete(context: Context, shell: str, line: str, breaks: str) -> None:
+def complete(
+    context: Context, shell: str = cli.argument(), line: str = cli.argument(), breaks: str = cli.argument(default="")
+) -> None:
     """Print completions for ``line``, which ends at the cursor. ``breaks`` are the characters at which bash splits
     words."""
     from ctl.main import ROOT, SECTIONS

@@ -7,8 +7,7 @@ from ctl.lib.parsing import cli
 
 
 @cli.command("help")
-@cli.argument("words", nargs=-1, metavar="[COMMAND...]")
-def help_(context: Context, words: Sequence[str]) -> None:
+def help_(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]")) -> None:
     """Show the help of a command: 'ctl help get', 'ctl help create secret tls'."""
     from ctl.lib.parsing.parser import read
     from ctl.main import ROOT

@@ -40,8 +40,9 @@ def exec_plugin(command: Sequence[str]) -> None:
 
 
 @cli.command("list")
-@cli.option("--name-only", is_flag=True, help="Print names without directories.")
-def list_(context: Context, name_only: bool) -> None:
+def list_(
+    context: Context, name_only: bool = cli.option("--name-only", help="Print names without directories.")
+) -> None:
     """List the plugins in $PATH."""
     plugins = [*_executables()]
     if not plugins:

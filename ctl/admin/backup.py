@@ -41,10 +41,9 @@ METADATA, KEYS, STORE = "backup.json", "pki/", "store"
 
 
 @cli.command()
-@cli.argument("file", type=cli.PATH, required=False)
 @as_root("ctl backup create")
 @spinner("Creating the backup")
-def create(context: Context, file: Path | None) -> None:
+def create(context: Context, file: Path | None = cli.argument(type=cli.PATH, required=False)) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
 
     Without FILE, the backup is written to 'backups' in the state directory, which keeps the last ten. Each control
@@ -110,14 +109,18 @@ def _pack(file: Path, cluster: LocalCluster, snapshot: Path) -> None:
 
 
 @cli.command()
-@cli.argument("file", type=cli.PATH)
 @flag("node_ip", help="Address of this host; defaults to that of its default route.")
 @flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
 @as_root("ctl backup restore", begins=True)
 @spinner("Restoring the backup")
 def restore(
-    context: Context, file: Path, node_ip: str | None, port_offset: int, store: str | None, **requested: Any
+    context: Context,
+    node_ip: str | None,
+    port_offset: int,
+    store: str | None,
+    file: Path = cli.argument(type=cli.PATH),
+    **requested: Any,
 ) -> None:
     """Restore a cluster from the objects, keys and settings in FILE. 'ctl up' starts it.
 

@@ -11,8 +11,12 @@ if TYPE_CHECKING:
 
 
 @cli.command()
-@cli.option("-o", "--output", "output_format", type=cli.choice("text", "json"), default="text", help="Output format.")
-def doctor(context: Context, output_format: str) -> None:
+def doctor(
+    context: Context,
+    output_format: str = cli.option(
+        "-o", "--output", type=cli.choice("text", "json"), default="text", help="Output format."
+    ),
+) -> None:
     """Check whether this host can run a cluster, and suggest fixes for any problems.
 
     Changes nothing. Exits with code 1 if a problem prevents a cluster from running. For a user other than root,

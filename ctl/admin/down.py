@@ -36,10 +36,12 @@ GRACE_S_MAX = 300
 
 
 @cli.command()
-@cli.option("--purge", is_flag=True, help="Also remove the state directory: objects, images, certificates, logs.")
 @as_root("ctl down")
 @spinner("Stopping the cluster")
-def down(context: Context, purge: bool) -> None:
+def down(
+    context: Context,
+    purge: bool = cli.option("--purge", help="Also remove the state directory: objects, images, certificates, logs."),
+) -> None:
     """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
 
     The state directory is kept, so that the next 'ctl up' has every object and image; --purge removes it, except for

@@ -12,9 +12,8 @@ from ctl.local.host.rootless.namespaces import as_root
 
 
 @cli.command(options_first=True)
-@cli.argument("words", nargs=-1, metavar="[-- COMMAND [ARG...]]")
 @as_root("ctl enter", begins=True)
-def enter(context: Context, words: Sequence[str]) -> int:
+def enter(context: Context, words: Sequence[str] = cli.argument(nargs=-1, metavar="[-- COMMAND [ARG...]]")) -> int:
     """Run a command, or a shell, in the namespaces of a rootless cluster: 'ctl enter curl 10.244.0.2:8080'.
 
     There you are root: you can reach the addresses of pods and services, and own the files of all containers. Exits

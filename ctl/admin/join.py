@@ -37,44 +37,39 @@ from knarr.rpc.tls import default_context
 
 
 @cli.command()
-@cli.argument("address")
-@cli.option("--token", required=True, metavar="TOKEN", help="Token from 'ctl token create' on a control plane.")
-@cli.option(
-    "--ca-hash",
-    "--discovery-token-ca-cert-hash",
-    "ca_hash",
-    required=True,
-    metavar="HASH",
-    help="Hash of the cluster's CA, also printed by that command.",
-)
 @flag("node_name")
 @flag("node_ip", help="Address at which other hosts reach this one; defaults to the one from which it reaches ADDRESS.")
 @flag("port_offset", default=0, help="Add N to every port of this host.")
-@cli.option("--control-plane", is_flag=True, help="Join as a control plane, with a copy of the store.")
-@cli.option(
-    "--certificate-key",
-    metavar="KEY",
-    help="Key from 'ctl token create --control-plane' that decrypts the cluster's keys.",
-)
-@cli.option(
-    "--again", is_flag=True, help="Rejoin a host that was in the cluster before, keeping its volumes and images."
-)
 @cluster_kubeconfig.options
 @as_root("ctl join", begins=True)
 @spinner("Joining the cluster")
 def join(
     context: Context,
-    address: str,
-    token: str,
-    ca_hash: str,
     node_name: str | None,
     node_ip: str | None,
     port_offset: int,
-    control_plane: bool = False,
-    certificate_key: str | None = None,
-    again: bool = False,
     kubeconfig: bool | None = None,
     keep_context: bool | None = None,
+    address: str = cli.argument(),
+    token: str = cli.option(
+        "--token", required=True, metavar="TOKEN", help="Token from 'ctl token create' on a control plane."
+    ),
+    ca_hash: str = cli.option(
+        "--ca-hash",
+        "--discovery-token-ca-cert-hash",
+        required=True,
+        metavar="HASH",
+        help="Hash of the cluster's CA, also printed by that command.",
+    ),
+    control_plane: bool = cli.option("--control-plane", help="Join as a control plane, with a copy of the store."),
+    certificate_key: str | None = cli.option(
+        "--certificate-key",
+        metavar="KEY",
+        help="Key from 'ctl token create --control-plane' that decrypts the cluster's keys.",
+    ),
+    again: bool = cli.option(
+        "--again", help="Rejoin a host that was in the cluster before, keeping its volumes and images."
+    ),
 ) -> None:
     """Join this host to the cluster at ADDRESS as a node. 'ctl token create' there prints the whole command.
 

@@ -37,11 +37,15 @@ CLAIM_LOOKUP_S = 10.0
 
 
 @cli.command()
-@cli.option("--force", is_flag=True, help="Leave even if the cluster does not respond, or would lose quorum.")
-@cli.option("--delete-volumes", is_flag=True, help="Leave even if this host has volumes. Their data is lost.")
 @as_root("ctl leave")
 @spinner("Leaving the cluster")
-def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
+def leave(
+    context: Context,
+    force: bool = cli.option("--force", help="Leave even if the cluster does not respond, or would lose quorum."),
+    delete_volumes: bool = cli.option(
+        "--delete-volumes", help="Leave even if this host has volumes. Their data is lost."
+    ),
+) -> None:
     """Remove this host from its cluster: its pods are evicted, and its files are deleted.
 
     A control plane also removes its member from the store, unless the other members would lose quorum.

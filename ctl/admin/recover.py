@@ -37,14 +37,16 @@ from raftstore.snapshot import salvage
 
 
 @cli.command()
-@cli.option(
-    "--new-keys",
-    is_flag=True,
-    help="Also replace the CAs and the token signing key: existing certificates, kubeconfigs and tokens stop working.",
-)
 @as_root("ctl recover")
 @spinner("Recovering the cluster")
-def recover(context: Context, new_keys: bool) -> None:
+def recover(
+    context: Context,
+    new_keys: bool = cli.option(
+        "--new-keys",
+        help="Also replace the CAs and the token signing key: "
+        "existing certificates, kubeconfigs and tokens stop working.",
+    ),
+) -> None:
     """Make this host the only control plane, after the others were lost, or after keys have leaked.
 
     Objects, volumes and images are kept. The pods of this host restart. The nodes of the other control planes are

@@ -15,8 +15,7 @@ from knarr.files import sync_directory
 
 
 @cli.command()
-@cli.argument("file", type=cli.PATH)
-def save(context: Context, file: Path) -> None:
+def save(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
     """Write a snapshot of the running store to FILE."""
     with partial_file(file) as partial:
         size = asyncio.run(save_to(context, partial))
@@ -59,8 +58,7 @@ async def save_to(context: Context, file: Path) -> int:
 
 
 @cli.command()
-@cli.argument("file", type=cli.PATH)
-def status(context: Context, file: Path) -> None:
+def status(context: Context, file: Path = cli.argument(type=cli.PATH)) -> None:
     """Check FILE and show what is in it."""
     from raftstore.errors import StorageError
     from raftstore.snapshot import status as read_status
@@ -75,36 +73,38 @@ def status(context: Context, file: Path) -> None:
 
 
 @cli.command()
-@cli.argument("file", type=cli.PATH)
-@cli.option("--data-dir", type=cli.PATH, required=True, help="The new member's directory.")
-@cli.option("--name", default="default", show_default=True, help="The new member's name.")
-@cli.option("--initial-cluster", default="", help="NAME=PEER_URL of every member of the new cluster.")
-@cli.option(
-    "--initial-cluster-token", default="etcd-cluster", show_default=True, help="Distinguishes this cluster from others."
-)
-@cli.option(
-    "--initial-advertise-peer-urls", default="http://127.0.0.1:2380", show_default=True, help="The member's peer URLs."
-)
-@cli.option(
-    "--bump-revision",
-    type=cli.at_least(0),
-    default=1_000_000_000,
-    show_default=True,
-    metavar="N",
-    help="Advance the revision by N and mark all earlier ones as compacted, so that caches and watches of the old "
-    "store notice; 0 leaves revisions unchanged.",
-)
-@cli.option("--skip-hash-check", is_flag=True, help="FILE is a plain copy of a database, without checksum.")
 def restore(
     context: Context,
-    file: Path,
-    data_dir: Path,
-    name: str,
-    initial_cluster: str,
-    initial_cluster_token: str,
-    initial_advertise_peer_urls: str,
-    bump_revision: int,
-    skip_hash_check: bool,
+    file: Path = cli.argument(type=cli.PATH),
+    data_dir: Path = cli.option("--data-dir", type=cli.PATH, required=True, help="The new member's directory."),
+    name: str = cli.option("--name", default="default", show_default=True, help="The new member's name."),
+    initial_cluster: str = cli.option(
+        "--initial-cluster", default="", help="NAME=PEER_URL of every member of the new cluster."
+    ),
+    initial_cluster_token: str = cli.option(
+        "--initial-cluster-token",
+        default="etcd-cluster",
+        show_default=True,
+        help="Distinguishes this cluster from others.",
+    ),
+    initial_advertise_peer_urls: str = cli.option(
+        "--initial-advertise-peer-urls",
+        default="http://127.0.0.1:2380",
+        show_default=True,
+        help="The member's peer URLs.",
+    ),
+    bump_revision: int = cli.option(
+        "--bump-revision",
+        type=cli.at_least(0),
+        default=1_000_000_000,
+        show_default=True,
+        metavar="N",
+        help="Advance the revision by N and mark all earlier ones as compacted, so that caches and watches of the old "
+        "store notice; 0 leaves revisions unchanged.",
+    ),
+    skip_hash_check: bool = cli.option(
+        "--skip-hash-check", help="FILE is a plain copy of a database, without checksum."
+    ),
 ) -> None:
     """Create a new store from FILE. Give every member of a new cluster the same FILE and flags."""
     from raftstore.config import Config, split_urls

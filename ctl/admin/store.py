@@ -52,11 +52,13 @@ def _end_of(key: bytes, prefix: bool) -> bytes:
 
 
 @cli.command()
-@cli.argument("key")
-@cli.option("--prefix", is_flag=True, help="Select all keys with this prefix.")
-@cli.option("--keys-only", is_flag=True, help="Print only keys.")
-@cli.option("--rev", type=int, default=0, metavar="N", help="Read at revision N.")
-def get(context: Context, key: str, prefix: bool, keys_only: bool, rev: int) -> None:
+def get(
+    context: Context,
+    key: str = cli.argument(),
+    prefix: bool = cli.option("--prefix", help="Select all keys with this prefix."),
+    keys_only: bool = cli.option("--keys-only", help="Print only keys."),
+    rev: int = cli.option("--rev", default=0, metavar="N", help="Read at revision N."),
+) -> None:
     """Print keys and values."""
 
     async def work(client: Any) -> None:
@@ -71,9 +73,7 @@ def get(context: Context, key: str, prefix: bool, keys_only: bool, rev: int) -> 
 
 
 @cli.command()
-@cli.argument("key")
-@cli.argument("value")
-def put(context: Context, key: str, value: str) -> None:
+def put(context: Context, key: str = cli.argument(), value: str = cli.argument()) -> None:
     """Set a key."""
 
     async def work(client: Any) -> None:
@@ -84,9 +84,11 @@ def put(context: Context, key: str, value: str) -> None:
 
 
 @cli.command("del")
-@cli.argument("key")
-@cli.option("--prefix", is_flag=True, help="Select all keys with this prefix.")
-def delete(context: Context, key: str, prefix: bool) -> None:
+def delete(
+    context: Context,
+    key: str = cli.argument(),
+    prefix: bool = cli.option("--prefix", help="Select all keys with this prefix."),
+) -> None:
     """Delete keys, and print how many were deleted."""
 
     async def work(client: Any) -> None:
@@ -98,10 +100,12 @@ def delete(context: Context, key: str, prefix: bool) -> None:
 
 
 @cli.command()
-@cli.argument("key")
-@cli.option("--prefix", is_flag=True, help="Select all keys with this prefix.")
-@cli.option("--rev", type=int, default=0, metavar="N", help="Watch from revision N on.")
-def watch(context: Context, key: str, prefix: bool, rev: int) -> None:
+def watch(
+    context: Context,
+    key: str = cli.argument(),
+    prefix: bool = cli.option("--prefix", help="Select all keys with this prefix."),
+    rev: int = cli.option("--rev", default=0, metavar="N", help="Watch from revision N on."),
+) -> None:
     """Watch keys and print their changes."""
 
     async def work(client: Any) -> None:

@@ -28,21 +28,21 @@ CONTROL_PLANE_TTL_S = 7200.0
 
 
 @cluster_command()
-@cli.option(
-    "--ttl",
-    type=parse_duration,
-    default=None,
-    metavar="TIME",
-    help="Lifetime of the token, such as 24h (the default; 2h for a control plane); 0: unlimited.",
-)
-@cli.option("--description", default="", metavar="TEXT", help="Description of the token.")
-@cli.option(
-    "--control-plane",
-    is_flag=True,
-    help="Join the other host as a control plane. Anyone who has the printed command can take over the cluster.",
-)
 async def create(
-    context: Context, client: Client, ttl: float | None, description: str, control_plane: bool = False
+    context: Context,
+    client: Client,
+    ttl: float | None = cli.option(
+        "--ttl",
+        type=parse_duration,
+        default=None,
+        metavar="TIME",
+        help="Lifetime of the token, such as 24h (the default; 2h for a control plane); 0: unlimited.",
+    ),
+    description: str = cli.option("--description", default="", metavar="TEXT", help="Description of the token."),
+    control_plane: bool = cli.option(
+        "--control-plane",
+        help="Join the other host as a control plane. Anyone who has the printed command can take over the cluster.",
+    ),
 ) -> None:
     """Create a token, and print the command that joins another host to this cluster."""
     settings = read_settings(context.layout)
@@ -134,8 +134,9 @@ async def list_(context: Context, client: Client) -> None:
 
 
 @cluster_command()
-@cli.argument("tokens", nargs=-1, required=True)
-async def delete(context: Context, client: Client, tokens: Sequence[str]) -> None:
+async def delete(
+    context: Context, client: Client, tokens: Sequence[str] = cli.argument(nargs=-1, required=True)
+) -> None:
     """Delete tokens, specified in full or by the ID before the dot. Hosts that have joined are not affected."""
     for text in tokens:
         id_ = text.partition(".")[0]

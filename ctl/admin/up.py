@@ -71,16 +71,18 @@ if TYPE_CHECKING:
 @etcd.options
 @cluster_kubeconfig.options
 @flags("restart")
-@cli.option(
-    "--boot/--no-boot",
-    "at_boot",
-    default=None,
-    help="Also start the cluster when this host boots, using systemd (default off).",
-)
 @as_root("ctl up", begins=True)
 @spinner("Starting the cluster")
 def up(
-    context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **requested: Any
+    context: Context,
+    kubeconfig: bool | None,
+    keep_context: bool | None,
+    at_boot: bool | None = cli.option(
+        "--boot/--no-boot",
+        default=None,
+        help="Also start the cluster when this host boots, using systemd (default off).",
+    ),
+    **requested: Any,
 ) -> None:
     """Start the cluster, or any of its components that are stopped, and wait until it is healthy.
 

@@ -35,14 +35,14 @@ TRIES = 5
 
 
 @cli.command()
-@cli.option(
-    "--force",
-    is_flag=True,
-    help="Upgrade even if other hosts should come first, are being upgraded, or do not respond.",
-)
 @as_root("ctl upgrade")
 @spinner("Upgrading")
-def upgrade(context: Context, force: bool) -> None:
+def upgrade(
+    context: Context,
+    force: bool = cli.option(
+        "--force", help="Upgrade even if other hosts should come first, are being upgraded, or do not respond."
+    ),
+) -> None:
     """Restart this host's components with the installed version of knarr. Pods and containers keep running.
 
     Install the new version first. Upgrade one host at a time, the control planes before the other nodes. While one

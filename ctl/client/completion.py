@@ -6,8 +6,7 @@ from ctl.lib.parsing.completion_scripts import SCRIPTS
 
 
 @cli.command()
-@cli.argument("shell", type=cli.choice(*SCRIPTS), default="bash")
-def completion(context: Context, shell: str) -> None:
+def completion(context: Context, shell: str = cli.argument(type=cli.choice(*SCRIPTS), default="bash")) -> None:
     """Print a shell script that completes commands, flags and resource names.
 
     \b

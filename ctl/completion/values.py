@@ -230,12 +230,8 @@ def _capture_output(cursor: Cursor, *words: str) -> list[str]:
 
 def images(cursor: Cursor) -> Iterator[Candidate]:
     """The images of the node, by name."""
-    command = cursor.command
-    if (
-        cursor.option is not None
-        or not cursor.arguments
-        or any(parameter.is_many for parameter in command.parameters[:1])
-    ):
+    arguments = [parameter for parameter in cursor.command.parameters if parameter.kind == "argument"]
+    if cursor.option is not None or not cursor.arguments or any(first.is_many for first in arguments[:1]):
         for name in _capture_output(cursor, "image", "ls", "--format", "{{.Repository}}:{{.Tag}}"):
             if "<none>" not in name:
                 yield name, ""

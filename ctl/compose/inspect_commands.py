@@ -31,10 +31,16 @@ OUTPUT = cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="Write
 @compose_command("ps")
 @SERVICES
 @LISTING
-@cli.option("--status", "states", multiple=True, metavar="STATE", help="Only containers in this state; repeatable.")
-@cli.option("--services", is_flag=True, help="Show only the names of the services.")
 def ps(
-    session: Session, names: Sequence[str], every: bool, quiet: bool, form: str, states: Sequence[str], services: bool
+    session: Session,
+    names: Sequence[str],
+    every: bool,
+    quiet: bool,
+    form: str,
+    states: Sequence[str] = cli.option(
+        "--status", multiple=True, metavar="STATE", help="Only containers in this state; repeatable."
+    ),
+    services: bool = cli.option("--services", help="Show only the names of the services."),
 ) -> None:
     """List the project's containers."""
     containers = session.existing(names)[2]
@@ -104,13 +110,17 @@ def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
     metavar="N",
     help="Show only the last N lines of each container.",
 )
-@cli.option("--since", default="", metavar="TIME", help="Logs since a time (2026-01-31T12:00:00Z) or duration (42m).")
-@cli.option("--until", default="", metavar="TIME", help="Logs before a time or duration.")
 @cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
-@cli.option("--no-color", is_flag=True, help="Disable colored output.")
-@cli.option("--no-log-prefix", is_flag=True, help="Do not prefix lines with the container name.")
 def logs(
-    session: Session, names: Sequence[str], since: str, until: str, no_color: bool, no_log_prefix: bool, **query: Any
+    session: Session,
+    names: Sequence[str],
+    since: str = cli.option(
+        "--since", default="", metavar="TIME", help="Logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
+    ),
+    until: str = cli.option("--until", default="", metavar="TIME", help="Logs before a time or duration."),
+    no_color: bool = cli.option("--no-color", help="Disable colored output."),
+    no_log_prefix: bool = cli.option("--no-log-prefix", help="Do not prefix lines with the container name."),
+    **query: Any,
 ) -> None:
     """Print the logs of the services' containers."""
     from ctl.lib.parsing.durations import parse_since
@@ -124,11 +134,16 @@ def logs(
 
 
 @compose_command("port")
-@cli.argument("name", metavar="SERVICE")
-@cli.argument("inside", type=int, metavar="PORT")
-@cli.option("--protocol", type=cli.choice("tcp", "udp"), default="tcp", help="The port's protocol [tcp].")
 @INDEX
-def port(session: Session, name: str, inside: int, protocol: str, index: int) -> None:
+def port(
+    session: Session,
+    index: int,
+    name: str = cli.argument(metavar="SERVICE"),
+    inside: int = cli.argument(metavar="PORT"),
+    protocol: str = cli.option(
+        "--protocol", type=cli.choice("tcp", "udp"), default="tcp", help="The port's protocol [tcp]."
+    ),
+) -> None:
     """Print the host address and port of a service's published port."""
     container = session.running(name, index)
     for binding in container.summary["Ports"] or ():
@@ -140,15 +155,20 @@ def port(session: Session, name: str, inside: int, protocol: str, index: int) ->
 @compose_command("config")
 @SERVICES
 @OUTPUT
-@cli.option("--format", "form", type=cli.choice("yaml", "json"), default="yaml", help="The format [yaml].")
-@cli.option("-q", "--quiet", is_flag=True, help="Only validate the files.")
 @cli.options(
     *(
         cli.option(f"--{kind}", is_flag=True, help=f"List the {kind}.")
         for kind in ("services", "volumes", "networks", "profiles", "images")
     )
 )
-def config(session: Session, names: Sequence[str], output: Path | None, form: str, quiet: bool, **lists: bool) -> None:
+def config(
+    session: Session,
+    names: Sequence[str],
+    output: Path | None,
+    form: str = cli.option("--format", type=cli.choice("yaml", "json"), default="yaml", help="The format [yaml]."),
+    quiet: bool = cli.option("-q", "--quiet", help="Only validate the files."),
+    **lists: bool,
+) -> None:
     """Print the project as one file, with variables interpolated and short syntax expanded."""
     from ctl.lib.printing.yamltext import dump
 

@@ -59,30 +59,25 @@ PROCESS_OPTIONS = cli.options(
     cli.option("-T", "--no-tty", "--no-TTY", is_flag=True, help="Do not allocate a TTY [auto-detected]."),
     cli.option("-i", "--interactive", is_flag=True, default=True, help="Forward stdin to the container [true]."),
     cli.Implied("-t", "--tty", is_flag=True, help="Allocate a TTY. This is the default in a terminal."),
-    cli.argument("name", metavar="SERVICE"),
 )
 
 
 @compose_command("up")
 @CREATION
-@cli.option("-d", "--detach", is_flag=True, help="Run the containers in the background.")
-@cli.option("--wait", is_flag=True, help="Wait until the containers are running and healthy, then detach.")
-@cli.option("--wait-timeout", type=cli.at_least(0), default=0, metavar="SECONDS", help="Timeout for --wait.")
-@cli.option("--abort-on-container-exit", "aborts", is_flag=True, help="Stop all containers when one exits.")
-@cli.option("--exit-code-from", "judge", metavar="SERVICE", help="Also stop all, and return this service's exit code.")
-@cli.option("-w", "--watch", is_flag=True, help="Sync files or rebuild images when their sources change.")
-@cli.option("--no-color", is_flag=True, help="Disable colored output.")
-@cli.option("--no-log-prefix", is_flag=True, help="Do not prefix lines with the container name.")
 def up(
     session: Session,
-    detach: bool,
-    wait: bool,
-    wait_timeout: int,
-    aborts: bool,
-    judge: str | None,
-    watch: bool,
-    no_color: bool,
-    no_log_prefix: bool,
+    detach: bool = cli.option("-d", "--detach", help="Run the containers in the background."),
+    wait: bool = cli.option("--wait", help="Wait until the containers are running and healthy, then detach."),
+    wait_timeout: int = cli.option(
+        "--wait-timeout", type=cli.at_least(0), default=0, metavar="SECONDS", help="Timeout for --wait."
+    ),
+    aborts: bool = cli.option("--abort-on-container-exit", help="Stop all containers when one exits."),
+    judge: str | None = cli.option(
+        "--exit-code-from", metavar="SERVICE", help="Also stop all, and return this service's exit code."
+    ),
+    watch: bool = cli.option("-w", "--watch", help="Sync files or rebuild images when their sources change."),
+    no_color: bool = cli.option("--no-color", help="Disable colored output."),
+    no_log_prefix: bool = cli.option("--no-log-prefix", help="Do not prefix lines with the container name."),
     **creation: Any,
 ) -> int:
     """Create and start the services, and print their logs until they exit or Ctrl-C stops them.
@@ -244,7 +239,6 @@ def restart(session: Session, names: Sequence[str], timeout: int | None) -> None
 
 @compose_command("run", options_first=True)
 @PROCESS_OPTIONS
-@cli.argument("command", nargs=-1, metavar="[COMMAND...]")
 @IMAGES
 @NO_DEPS
 @cli.option("--rm", is_flag=True, help="Remove the container when it exits.")
@@ -254,7 +248,13 @@ def restart(session: Session, names: Sequence[str], timeout: int | None) -> None
 @cli.option("-p", "--publish", multiple=True, metavar="HOST:PORT", help="Publish a port; repeatable.")
 @cli.option("-P", "--service-ports", is_flag=True, help="Publish the service's ports.")
 @cli.option("--use-aliases", is_flag=True, help="Use the service's network aliases.")
-def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **flags: Any) -> int:
+def run(
+    session: Session,
+    no_deps: bool,
+    name: str = cli.argument(metavar="SERVICE"),
+    command: Sequence[str] = cli.argument(nargs=-1, metavar="[COMMAND...]"),
+    **flags: Any,
+) -> int:
     """Run a command in a new container of a service, after starting the services that it depends on.
 
     \b
@@ -310,10 +310,15 @@ def _has_terminal(flags: Any) -> bool:
 
 @compose_command("exec", options_first=True)
 @PROCESS_OPTIONS
-@cli.argument("command", nargs=-1, required=True, metavar="COMMAND...")
 @INDEX
 @cli.option("--privileged", is_flag=True, help="Give the process all capabilities.")
-def exec_(session: Session, name: str, command: Sequence[str], index: int, **flags: Any) -> int:
+def exec_(
+    session: Session,
+    index: int,
+    name: str = cli.argument(metavar="SERVICE"),
+    command: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="COMMAND..."),
+    **flags: Any,
+) -> int:
     """Run a command in the running container of a service.
 
     \b
@@ -327,12 +332,18 @@ def exec_(session: Session, name: str, command: Sequence[str], index: int, **fla
 
 @compose_command("build")
 @SERVICES
-@cli.option("--build-arg", "arguments", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG; repeatable.")
 @cli.option("--no-cache", is_flag=True, help="Do not use the cache.")
 @cli.option("--pull", is_flag=True, help="Always pull newer versions of base images.")
 @cli.option("--push", is_flag=True, help="Push the images after building them.")
 @cli.option("-q", "--quiet", is_flag=True, help="Print only the IDs of the images.")
-def build(session: Session, names: Sequence[str], arguments: Sequence[str], **switches: bool) -> None:
+def build(
+    session: Session,
+    names: Sequence[str],
+    arguments: Sequence[str] = cli.option(
+        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG; repeatable."
+    ),
+    **switches: bool,
+) -> None:
     """Build the images of the services."""
     project = session.project(names).choose(names, with_dependencies=False)
     flags = [f"--{name.replace('_', '-')}" for name, is_set in switches.items() if is_set]

@@ -19,13 +19,17 @@ from ctl.lib.parsing import cli
 @compose_command("down")
 @SERVICES
 @TIMEOUT
-@cli.option("-v", "--volumes", is_flag=True, help="Also remove the project's volumes and anonymous ones.")
-@cli.option(
-    "--remove-orphans", is_flag=True, envvar="COMPOSE_REMOVE_ORPHANS", help="Also remove orphan and one-off containers."
-)
-@cli.option("--rmi", type=cli.choice("local", "all"), help="Also remove images: those without a custom name, or all.")
 def down(
-    session: Session, names: Sequence[str], timeout: int | None, volumes: bool, remove_orphans: bool, rmi: str | None
+    session: Session,
+    names: Sequence[str],
+    timeout: int | None,
+    volumes: bool = cli.option("-v", "--volumes", help="Also remove the project's volumes and anonymous ones."),
+    remove_orphans: bool = cli.option(
+        "--remove-orphans", envvar="COMPOSE_REMOVE_ORPHANS", help="Also remove orphan and one-off containers."
+    ),
+    rmi: str | None = cli.option(
+        "--rmi", type=cli.choice("local", "all"), help="Also remove images: those without a custom name, or all."
+    ),
 ) -> None:
     """Stop and remove the services' containers and networks. Volumes are kept unless --volumes is set.
 
@@ -93,8 +97,11 @@ def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
 
 @compose_command("kill")
 @SERVICES
-@cli.option("-s", "--signal", default="SIGKILL", metavar="SIGNAL", help="Signal to send [SIGKILL].")
-def kill(session: Session, names: Sequence[str], signal: str) -> None:
+def kill(
+    session: Session,
+    names: Sequence[str],
+    signal: str = cli.option("-s", "--signal", default="SIGKILL", metavar="SIGNAL", help="Signal to send [SIGKILL]."),
+) -> None:
     """Send a signal to the services' containers."""
     for container in session.replicas(names)[1]:
         if container.is_up:
@@ -104,10 +111,13 @@ def kill(session: Session, names: Sequence[str], signal: str) -> None:
 
 @compose_command("rm")
 @SERVICES
-@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-@cli.option("-s", "--stop", "stops", is_flag=True, help="Stop running containers first.")
-@cli.option("-v", "--volumes", is_flag=True, help="Also remove their anonymous volumes.")
-def rm(session: Session, names: Sequence[str], force: bool, stops: bool, volumes: bool) -> None:
+def rm(
+    session: Session,
+    names: Sequence[str],
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+    stops: bool = cli.option("-s", "--stop", help="Stop running containers first."),
+    volumes: bool = cli.option("-v", "--volumes", help="Also remove their anonymous volumes."),
+) -> None:
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)
     containers = [container for container in containers if stops or not container.is_up]

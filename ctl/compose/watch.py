@@ -24,9 +24,14 @@ from ctl.lib.parsing import cli
 
 @compose_command("watch")
 @SERVICES
-@cli.option("--no-up", is_flag=True, help="Do not build and start the services first.")
-@cli.option("--prune/--no-prune", default=True, help="Remove the images that a rebuild has replaced [true].")
-def watch(session: Session, names: Sequence[str], no_up: bool, prune: bool) -> None:
+def watch(
+    session: Session,
+    names: Sequence[str],
+    no_up: bool = cli.option("--no-up", help="Do not build and start the services first."),
+    prune: bool = cli.option(
+        "--prune/--no-prune", default=True, help="Remove the images that a rebuild has replaced [true]."
+    ),
+) -> None:
     """Start the services, and sync files or rebuild images when their sources change.
 
     The rules are those of develop.watch. Without any, a change in a service's build context rebuilds its image. The

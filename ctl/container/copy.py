@@ -28,12 +28,14 @@ GO_DIRECTORY = 1 << 31
 
 
 @engine_command("cp", short_help="Copy files between a container and the host.")
-@cli.option("-a", "--archive", is_flag=True, help="Preserve owner and group.")
-@cli.option("-L", "--follow-link", "follow", is_flag=True, help="Follow symbolic links in SOURCE.")
-@cli.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
-@cli.argument("source")
-@cli.argument("target")
-def cp(client: Client, source: str, target: str, archive: bool, follow: bool, quiet: bool) -> None:
+def cp(
+    client: Client,
+    archive: bool = cli.option("-a", "--archive", help="Preserve owner and group."),
+    follow: bool = cli.option("-L", "--follow-link", help="Follow symbolic links in SOURCE."),
+    quiet: bool = cli.option("-q", "--quiet", help="Suppress progress output."),
+    source: str = cli.argument(),
+    target: str = cli.argument(),
+) -> None:
     """Copy files between a running or stopped container and the host.
 
     \b
@@ -155,9 +157,13 @@ def _save(archive: Response, fd: int) -> None:
 
 
 @engine_command("export")
-@cli.argument("name", metavar="CONTAINER")
-@cli.option("-o", "--output", type=cli.PATH, metavar="FILE", help="File to write to [stdout].")
-def export(client: Client, name: str, output: Path | None) -> None:
+def export(
+    client: Client,
+    name: str = cli.argument(metavar="CONTAINER"),
+    output: Path | None = cli.option(
+        "-o", "--output", type=cli.PATH, metavar="FILE", help="File to write to [stdout]."
+    ),
+) -> None:
     """Export a container's file system as a tar archive, excluding mounts."""
     if output is None:
         _require_redirect("use -o FILE, or redirect")
@@ -168,21 +174,19 @@ def export(client: Client, name: str, output: Path | None) -> None:
 
 
 @engine_command("diff")
-@cli.argument("name", metavar="CONTAINER")
-def diff(client: Client, name: str) -> None:
+def diff(client: Client, name: str = cli.argument(metavar="CONTAINER")) -> None:
     """List what was added (A), changed (C) and deleted (D) in a container's file system."""
     for change in client.get(f"{path_of(name)}/changes") or ():
         cli.echo(f"{'CAD'[change['Kind']]} {change['Path']}")
 
 
 @engine_command("commit")
-@cli.argument("name", metavar="CONTAINER")
 @cli.argument("repo", default="", metavar="[REPOSITORY[:TAG]]")
 @cli.option("-a", "--author", default="", help="Author of the image.")
 @cli.option("-m", "--message", "comment", default="", help="Commit message.")
 @changes_option
 @cli.option("-p", "--pause/--no-pause", default=True, help="Pause the container during the commit.")
-def commit(client: Client, name: str, **query: object) -> None:
+def commit(client: Client, name: str = cli.argument(metavar="CONTAINER"), **query: object) -> None:
     """Create an image from a container's changes, and print its ID. Volumes are not included.
 
     To record how an image is built, use a Dockerfile and 'ctl image build' instead.

@@ -57,18 +57,21 @@ def wait(client: Client, names: tuple[str, ...]) -> None:
 
 
 @engine_command("rename")
-@cli.argument("name", metavar="CONTAINER")
-@cli.argument("new", metavar="NEW_NAME")
-def rename(client: Client, name: str, new: str) -> None:
+def rename(
+    client: Client, name: str = cli.argument(metavar="CONTAINER"), new: str = cli.argument(metavar="NEW_NAME")
+) -> None:
     """Rename a container."""
     client.post(f"{path_of(name)}/rename", name=new)
 
 
 @engine_command("rm")
 @names_of
-@cli.option("-f", "--force", is_flag=True, help="Kill running containers; ignore missing ones.")
-@cli.option("-v", "--volumes", is_flag=True, help="Also remove anonymous volumes.")
-def rm(client: Client, names: tuple[str, ...], force: bool, volumes: bool) -> None:
+def rm(
+    client: Client,
+    names: tuple[str, ...],
+    force: bool = cli.option("-f", "--force", help="Kill running containers; ignore missing ones."),
+    volumes: bool = cli.option("-v", "--volumes", help="Also remove anonymous volumes."),
+) -> None:
     """Remove containers."""
 
     def remove(name: str) -> None:
@@ -83,9 +86,13 @@ def rm(client: Client, names: tuple[str, ...], force: bool, volumes: bool) -> No
 
 
 @engine_command("prune")
-@cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable.")
-@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-def prune(client: Client, filters: tuple[str, ...], force: bool) -> None:
+def prune(
+    client: Client,
+    filters: tuple[str, ...] = cli.option(
+        "--filter", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable."
+    ),
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+) -> None:
     """Remove all stopped containers."""
     parsed = parse_filters(filters, PRUNE_FILTERS)
     if force or confirm("This will remove all stopped containers."):

@@ -35,13 +35,18 @@ OMITTED: dict[str, dict[str, Any]] = {
 @engine_command("ps", is_listing=True)
 @cli.option("-a", "--all", "every", is_flag=True, help="Show all containers, not only running ones.")
 @cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
-@cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
-@cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
 @cli.option("-n", "--last", type=int, default=-1, metavar="N", help="Show the N newest containers of any state.")
 @cli.option("-l", "--latest", is_flag=True, help="Show the newest container of any state.")
 @cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs and commands.")
-@cli.option("-s", "--size", "sizes", is_flag=True, help="Show file sizes.")
-def ps(client: Client, filters: tuple[str, ...], form: str, sizes: bool, **given: Any) -> None:
+def ps(
+    client: Client,
+    filters: tuple[str, ...] = cli.option(
+        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable."
+    ),
+    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+    sizes: bool = cli.option("-s", "--size", help="Show file sizes."),
+    **given: Any,
+) -> None:
     """List containers, newest first."""
     parsed = parse_filters(filters, FILTERS)
     warn_ignored("with --quiet", {"--format": form and given["quiet"]})
@@ -54,9 +59,11 @@ def ps(client: Client, filters: tuple[str, ...], form: str, sizes: bool, **given
 
 
 @engine_command("port")
-@cli.argument("name", metavar="CONTAINER")
-@cli.argument("inside", default="", metavar="[PORT[/PROTO]]")
-def port(client: Client, name: str, inside: str) -> None:
+def port(
+    client: Client,
+    name: str = cli.argument(metavar="CONTAINER"),
+    inside: str = cli.argument(default="", metavar="[PORT[/PROTO]]"),
+) -> None:
     """List a container's port mappings, or the mapping of one port."""
     ports = client.get(f"{path_of(name)}/json")["NetworkSettings"]["Ports"] or {}
     requested = inside if "/" in inside or not inside else f"{inside}/tcp"
@@ -70,9 +77,12 @@ def port(client: Client, name: str, inside: str) -> None:
 
 @engine_command("inspect")
 @names_of
-@cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
-@cli.option("-s", "--size", "sizes", is_flag=True, help="Include file sizes.")
-def inspect(client: Client, names: tuple[str, ...], form: str, sizes: bool) -> None:
+def inspect(
+    client: Client,
+    names: tuple[str, ...],
+    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+    sizes: bool = cli.option("-s", "--size", help="Include file sizes."),
+) -> None:
     """Display details of containers as docker's JSON. The Knarr field identifies the pod and the CRI container."""
 
     def fetch(name: str) -> Any:

@@ -24,13 +24,18 @@ period = cli.options(
 
 
 @engine_command("logs")
-@cli.argument("name", metavar="CONTAINER")
 @cli.option("-f", "--follow", is_flag=True, help="Follow the log.")
-@cli.option("-n", "--tail", default="all", metavar="N", help="Show only the last N lines.")
 @period
 @cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
 @cli.option("--details", is_flag=True, help="Show the labels and variables that the log options select.")
-def logs(client: Client, name: str, tail: str, since: str, until: str, **switches: bool) -> None:
+def logs(
+    client: Client,
+    since: str,
+    until: str,
+    name: str = cli.argument(metavar="CONTAINER"),
+    tail: str = cli.option("-n", "--tail", default="all", metavar="N", help="Show only the last N lines."),
+    **switches: bool,
+) -> None:
     """Print a container's logs to stdout and stderr."""
     if tail != "all" and not tail.removeprefix("-").isdecimal():
         fail(f'invalid value for "--tail": {tail}: expected a number or all')
@@ -41,10 +46,16 @@ def logs(client: Client, name: str, tail: str, since: str, until: str, **switche
 
 
 @engine_command("events")
-@cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
-@cli.option("--format", "form", default="", metavar="json|TEMPLATE", help="json, or a Go template.")
 @period
-def events(client: Client, filters: tuple[str, ...], form: str, since: str, until: str) -> None:
+def events(
+    client: Client,
+    since: str,
+    until: str,
+    filters: tuple[str, ...] = cli.option(
+        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable."
+    ),
+    form: str = cli.option("--format", default="", metavar="json|TEMPLATE", help="json, or a Go template."),
+) -> None:
     """Stream container events until Ctrl-C. Use --filter type=... for images, networks and volumes.
 
     \b

@@ -15,6 +15,7 @@ from ctl.lib.printing import docker_format
 COLUMNS = {"ID": "NETWORK ID", "Name": "NAME", "Driver": "DRIVER", "Scope": "SCOPE"}
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 PRUNE_FILTERS = ("label", "label!", "until")
+FILTER_HELP, PRUNE_FILTER_HELP = (f"{', '.join(names)}; repeatable." for names in (FILTERS, PRUNE_FILTERS))
 Texts = tuple[str, ...]
 
 network = cli.Group(
@@ -28,10 +29,6 @@ network = cli.Group(
 
 
 @engine_command("create")
-@cli.argument("name", metavar="NETWORK")
-@cli.option("--subnet", "subnets", multiple=True, metavar="CIDR", help="Subnet of the network; default: a free range.")
-@cli.option("--ip-range", "ranges", multiple=True, metavar="CIDR", help="Allocate addresses only from this range.")
-@cli.option("--gateway", "gateways", multiple=True, metavar="IP", help="The host's address in the subnet.")
 @cli.option("--aux-address", "reserved", multiple=True, metavar="NAME=IP", help="Reserve this address.")
 @cli.option("--internal", is_flag=True, help="Block external access, except to and from the host.")
 @cli.option("--ipv6", is_flag=True, help="Also assign IPv6 addresses to containers.")
@@ -39,7 +36,18 @@ network = cli.Group(
 @cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="Set a label.")
 @cli.option("-d", "--driver", default="bridge", metavar="bridge", help="Network driver; only 'bridge' is supported.")
 @cli.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="An option of Docker's bridge driver.")
-def create(client: Client, name: str, subnets: Texts, ranges: Texts, gateways: Texts, **given: Any) -> None:
+def create(
+    client: Client,
+    name: str = cli.argument(metavar="NETWORK"),
+    subnets: Texts = cli.option(
+        "--subnet", multiple=True, metavar="CIDR", help="Subnet of the network; default: a free range."
+    ),
+    ranges: Texts = cli.option(
+        "--ip-range", multiple=True, metavar="CIDR", help="Allocate addresses only from this range."
+    ),
+    gateways: Texts = cli.option("--gateway", multiple=True, metavar="IP", help="The host's address in the subnet."),
+    **given: Any,
+) -> None:
     """Create a network, and print its id."""
     request = {
         "Name": name,
@@ -78,11 +86,13 @@ def pools(subnets: Texts, ranges: Texts, gateways: Texts, reserved: dict[str, st
 
 
 @engine_command("ls", is_listing=True)
-@cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
-@cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
-@cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
-@cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
-def ls(client: Client, quiet: bool, no_trunc: bool, filters: Texts, form: str) -> None:
+def ls(
+    client: Client,
+    quiet: bool = cli.option("-q", "--quiet", help="Show only IDs."),
+    no_trunc: bool = cli.option("--no-trunc", help="Do not truncate IDs."),
+    filters: Texts = cli.option("-f", "--filter", multiple=True, metavar="KEY=VALUE", help=FILTER_HELP),
+    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+) -> None:
     """List networks."""
     records = [
         {
@@ -100,22 +110,31 @@ def ls(client: Client, quiet: bool, no_trunc: bool, filters: Texts, form: str) -
 
 
 @engine_command("inspect")
-@cli.argument("names", nargs=-1, required=True, metavar="NETWORK...")
-@cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
-def inspect(client: Client, names: Texts, form: str) -> None:
+def inspect(
+    client: Client,
+    names: Texts = cli.argument(nargs=-1, required=True, metavar="NETWORK..."),
+    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+) -> None:
     """Display details of networks and their running containers, as docker's JSON."""
     show_documents(names, lambda name: client.get(f"/networks/{name}"), form)
 
 
 @engine_command("connect")
-@cli.argument("name", metavar="NETWORK")
-@cli.argument("container", metavar="CONTAINER")
-@cli.option("--alias", "aliases", multiple=True, metavar="NAME", help="Add a network alias for the container.")
-@cli.option("--link", "links", multiple=True, metavar="CONTAINER:ALIAS", help="Add an alias for another container.")
 @cli.option("--ip", default="", metavar="IP", help="IPv4 address; the network needs a --subnet.")
 @cli.option("--ip6", default="", metavar="IP", help="IPv6 address.")
 @cli.option("--gw-priority", "priority", type=int, default=0, metavar="N", help="The highest sets the default route.")
-def connect(client: Client, name: str, container: str, aliases: Texts, links: Texts, **given: Any) -> None:
+def connect(
+    client: Client,
+    name: str = cli.argument(metavar="NETWORK"),
+    container: str = cli.argument(metavar="CONTAINER"),
+    aliases: Texts = cli.option(
+        "--alias", multiple=True, metavar="NAME", help="Add a network alias for the container."
+    ),
+    links: Texts = cli.option(
+        "--link", multiple=True, metavar="CONTAINER:ALIAS", help="Add an alias for another container."
+    ),
+    **given: Any,
+) -> None:
     """Connect a running or stopped container to a network."""
     addresses = {"IPv4Address": given["ip"], "IPv6Address": given["ip6"]}
     endpoint = {"Aliases": aliases, "Links": links, "IPAMConfig": addresses, "GwPriority": given["priority"]}
@@ -123,18 +142,23 @@ def connect(client: Client, name: str, container: str, aliases: Texts, links: Te
 
 
 @engine_command("disconnect")
-@cli.argument("name", metavar="NETWORK")
-@cli.argument("container", metavar="CONTAINER")
 @cli.Implied("-f", "--force", is_flag=True, help="Accepted for compatibility; a disconnect never needs force.")
-def disconnect(client: Client, name: str, container: str, force: bool) -> None:
+def disconnect(
+    client: Client,
+    force: bool,
+    name: str = cli.argument(metavar="NETWORK"),
+    container: str = cli.argument(metavar="CONTAINER"),
+) -> None:
     """Disconnect a container from a network."""
     client.post(f"/networks/{name}/disconnect", {"Container": container, "Force": force})
 
 
 @engine_command("rm")
-@cli.argument("names", nargs=-1, required=True, metavar="NETWORK...")
-@cli.option("-f", "--force", is_flag=True, help="Ignore missing networks.")
-def rm(client: Client, names: Texts, force: bool) -> None:
+def rm(
+    client: Client,
+    names: Texts = cli.argument(nargs=-1, required=True, metavar="NETWORK..."),
+    force: bool = cli.option("-f", "--force", help="Ignore missing networks."),
+) -> None:
     """Remove networks that have no running container."""
 
     def remove(name: str) -> None:
@@ -149,9 +173,11 @@ def rm(client: Client, names: Texts, force: bool) -> None:
 
 
 @engine_command("prune")
-@cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(PRUNE_FILTERS)}; repeatable.")
-@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-def prune(client: Client, filters: Texts, force: bool) -> None:
+def prune(
+    client: Client,
+    filters: Texts = cli.option("--filter", multiple=True, metavar="KEY=VALUE", help=PRUNE_FILTER_HELP),
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+) -> None:
     """Remove all networks that have no running container."""
     parsed = parse_filters(filters, PRUNE_FILTERS)
     if not (force or confirm("This will remove all custom networks not used by at least one container.")):

@@ -25,18 +25,23 @@ sig_proxy = cli.option("--sig-proxy/--no-sig-proxy", default=True, help="Forward
 
 @engine_command("run", RUN_ERROR_EXIT_CODE, options_first=True)
 @cli.option("-d", "--detach", is_flag=True, help="Run in the background and print the container's id.")
-@cli.option(
-    "-a",
-    "--attach",
-    multiple=True,
-    type=cli.Choice(("stdin", "stdout", "stderr"), ignores_case=True),
-    metavar="STREAM",
-    help="Accepted for compatibility; --detach and --interactive select the streams.",
-)
 @cli.options(detach_keys, sig_proxy, *OPTIONS)
 @cli.argument("image")
 @cli.argument("words", nargs=-1, metavar="[COMMAND] [ARG...]")
-def run(client: Client, keys: str, sig_proxy: bool, attach: tuple[str, ...], **given: Any) -> None:
+def run(
+    client: Client,
+    keys: str,
+    sig_proxy: bool,
+    attach: tuple[str, ...] = cli.option(
+        "-a",
+        "--attach",
+        multiple=True,
+        type=cli.Choice(("stdin", "stdout", "stderr"), ignores_case=True),
+        metavar="STREAM",
+        help="Accepted for compatibility; --detach and --interactive select the streams.",
+    ),
+    **given: Any,
+) -> None:
     """Create and run a container from an image, pulling the image if necessary.
 
     Exits with the command's exit code; 125 for a runtime error, 126 if the command cannot be invoked, and 127 if it is
@@ -63,10 +68,14 @@ def run(client: Client, keys: str, sig_proxy: bool, attach: tuple[str, ...], **g
 
 @engine_command("start")
 @names_of
-@cli.option("-a", "--attach", is_flag=True, help="Attach STDOUT and STDERR, and forward signals.")
-@cli.option("-i", "--interactive", is_flag=True, help="Attach STDIN.")
 @detach_keys
-def start(client: Client, names: tuple[str, ...], attach: bool, interactive: bool, keys: str) -> None:
+def start(
+    client: Client,
+    names: tuple[str, ...],
+    keys: str,
+    attach: bool = cli.option("-a", "--attach", help="Attach STDOUT and STDERR, and forward signals."),
+    interactive: bool = cli.option("-i", "--interactive", help="Attach STDIN."),
+) -> None:
     """Start created or stopped containers. They keep their files, but their addresses may change."""
     if not (attach or interactive):
         for_each_named(names, lambda name: client.post(f"{path_of(name)}/start"))
@@ -77,10 +86,14 @@ def start(client: Client, names: tuple[str, ...], attach: bool, interactive: boo
 
 
 @engine_command("attach")
-@cli.argument("name", metavar="CONTAINER")
-@cli.option("--no-stdin", is_flag=True, help="Do not attach STDIN.")
 @cli.options(detach_keys, sig_proxy)
-def attach(client: Client, name: str, no_stdin: bool, keys: str, sig_proxy: bool) -> None:
+def attach(
+    client: Client,
+    keys: str,
+    sig_proxy: bool,
+    name: str = cli.argument(metavar="CONTAINER"),
+    no_stdin: bool = cli.option("--no-stdin", help="Do not attach STDIN."),
+) -> None:
     """Attach to a running container's main process. Earlier output is in its logs."""
     container = client.get(f"{path_of(name)}/json")
     if not container["State"]["Running"] or container["State"]["Restarting"]:
@@ -97,16 +110,20 @@ def attach(client: Client, name: str, no_stdin: bool, keys: str, sig_proxy: bool
 @engine_command("exec", options_first=True)
 @cli.option("-i", "--interactive", is_flag=True, help="Keep STDIN open.")
 @cli.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY.")
-@cli.option("-d", "--detach", is_flag=True, help="Run the command in the background.")
 @cli.option("-e", "--env", multiple=True, metavar="NAME[=VALUE]", help="Set an environment variable.")
 @cli.option("--env-file", multiple=True, type=cli.PATH, metavar="FILE", help="Read environment variables from a file.")
 @cli.option("-w", "--workdir", default="", metavar="DIR", help="Working directory.")
 @cli.option("-u", "--user", default="", metavar="USER[:GROUP]", help="User and group, by name or ID.")
 @cli.option("--privileged", is_flag=True, help="Give the command all capabilities.")
 @detach_keys
-@cli.argument("name", metavar="CONTAINER")
 @cli.argument("words", nargs=-1, required=True, metavar="COMMAND [ARG...]")
-def exec_(client: Client, name: str, keys: str, detach: bool, **given: Any) -> None:
+def exec_(
+    client: Client,
+    keys: str,
+    detach: bool = cli.option("-d", "--detach", help="Run the command in the background."),
+    name: str = cli.argument(metavar="CONTAINER"),
+    **given: Any,
+) -> None:
     """Run a command in a running container, and exit with its exit code; 126 and 127 as for run."""
     if given["workdir"] and not given["workdir"].startswith("/"):
         fail(f"the working directory '{given['workdir']}' is invalid, it needs to be an absolute path")

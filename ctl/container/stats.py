@@ -29,12 +29,14 @@ BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
 
 @engine_command("stats")
-@cli.argument("names", nargs=-1, metavar="[CONTAINER...]")
-@cli.option("-a", "--all", "every", is_flag=True, help="Show all containers, not only running ones.")
-@cli.option("--no-stream", is_flag=True, help="Print once, and exit.")
-@cli.option("--no-trunc", is_flag=True, help="Do not truncate IDs.")
-@cli.option("--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
-def stats(client: Client, names: tuple[str, ...], every: bool, no_stream: bool, no_trunc: bool, form: str) -> None:
+def stats(
+    client: Client,
+    names: tuple[str, ...] = cli.argument(nargs=-1, metavar="[CONTAINER...]"),
+    every: bool = cli.option("-a", "--all", help="Show all containers, not only running ones."),
+    no_stream: bool = cli.option("--no-stream", help="Print once, and exit."),
+    no_trunc: bool = cli.option("--no-trunc", help="Do not truncate IDs."),
+    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+) -> None:
     """Display a live stream of container resource usage."""
     now = _samples(client, names, every)
     while True:
@@ -96,9 +98,11 @@ def binary_size(size: float) -> str:
 
 
 @engine_command("top", options_first=True)
-@cli.argument("name", metavar="CONTAINER")
-@cli.argument("options", nargs=-1, metavar="[PS OPTIONS]")
-def top(client: Client, name: str, options: tuple[str, ...]) -> None:
+def top(
+    client: Client,
+    name: str = cli.argument(metavar="CONTAINER"),
+    options: tuple[str, ...] = cli.argument(nargs=-1, metavar="[PS OPTIONS]"),
+) -> None:
     """Show a container's processes with their host PIDs. Options are passed to the host's ps."""
     response = client.get(f"{path_of(name)}/top", ps_args=" ".join(options))
     cli.echo(table([response["Titles"], *(response["Processes"] or ())]), nl=False)

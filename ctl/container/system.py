@@ -31,9 +31,11 @@ with_template = cli.option("-f", "--format", "form", default="", metavar="TEMPLA
 
 
 @engine_command("df", is_listing=True)
-@cli.option("-v", "--verbose", is_flag=True, help="Show each image, container, volume and cached step.")
-@cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
-def df(client: Client, verbose: bool, form: str) -> None:
+def df(
+    client: Client,
+    verbose: bool = cli.option("-v", "--verbose", help="Show each image, container, volume and cached step."),
+    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+) -> None:
     """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
     usage = client.get("/system/df")
     if not verbose:
@@ -87,11 +89,15 @@ def _details(kind: str, item: dict[str, Any]) -> list[str]:
 
 
 @engine_command("prune")
-@cli.option("-a", "--all", "every", is_flag=True, help="Remove all unused images, not only dangling ones.")
-@cli.option("--volumes", "with_volumes", is_flag=True, help="Also remove unused anonymous volumes.")
-@cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable.")
-@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-def prune(client: Client, every: bool, with_volumes: bool, filters: tuple[str, ...], force: bool) -> None:
+def prune(
+    client: Client,
+    every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
+    with_volumes: bool = cli.option("--volumes", help="Also remove unused anonymous volumes."),
+    filters: tuple[str, ...] = cli.option(
+        "--filter", multiple=True, metavar="KEY=VALUE", help="until or label; repeatable."
+    ),
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+) -> None:
     """Remove stopped containers, unused networks, dangling images and, without a filter, the build cache."""
     parsed = parse_filters(filters, PRUNE_FILTERS)
     if with_volumes and "until" in parsed:

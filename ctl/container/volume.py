@@ -23,11 +23,17 @@ names_of = cli.argument("names", nargs=-1, required=True, metavar="VOLUME...")
 
 
 @engine_command("create")
-@cli.argument("name", default="", metavar="[VOLUME]")
-@cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="Set a label.")
-@cli.option("-d", "--driver", default="local", metavar="local", help="Only 'local': a directory of this node.")
-@cli.option("-o", "--opt", "options", multiple=True, metavar="KEY=VALUE", help="Mount options: type, device and o.")
-def create(client: Client, name: str, labels: tuple[str, ...], driver: str, options: tuple[str, ...]) -> None:
+def create(
+    client: Client,
+    name: str = cli.argument(default="", metavar="[VOLUME]"),
+    labels: tuple[str, ...] = cli.option("--label", multiple=True, metavar="NAME[=VALUE]", help="Set a label."),
+    driver: str = cli.option(
+        "-d", "--driver", default="local", metavar="local", help="Only 'local': a directory of this node."
+    ),
+    options: tuple[str, ...] = cli.option(
+        "-o", "--opt", multiple=True, metavar="KEY=VALUE", help="Mount options: type, device and o."
+    ),
+) -> None:
     """Create a volume if it does not exist, and print its name. Without a name, a random one is generated.
 
     \b
@@ -38,10 +44,14 @@ def create(client: Client, name: str, labels: tuple[str, ...], driver: str, opti
 
 
 @engine_command("ls", is_listing=True)
-@cli.option("-q", "--quiet", is_flag=True, help="Show only names.")
-@cli.option("-f", "--filter", "filters", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable.")
-@cli.option("--format", "form", default="", metavar="TEMPLATE", help="table, json, or a Go template.")
-def ls(client: Client, quiet: bool, filters: tuple[str, ...], form: str) -> None:
+def ls(
+    client: Client,
+    quiet: bool = cli.option("-q", "--quiet", help="Show only names."),
+    filters: tuple[str, ...] = cli.option(
+        "-f", "--filter", multiple=True, metavar="KEY=VALUE", help=f"{', '.join(FILTERS)}; repeatable."
+    ),
+    form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
+) -> None:
     """List volumes."""
     volumes = client.get("/volumes", filters=parse_filters(filters, FILTERS))["Volumes"] or []
     records = sorted(map(row_of, volumes), key=lambda row: row["Name"])
@@ -62,25 +72,33 @@ def row_of(document: dict[str, Any]) -> dict[str, str]:
 
 @engine_command("inspect")
 @names_of
-@cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
-def inspect(client: Client, names: tuple[str, ...], form: str) -> None:
+def inspect(
+    client: Client,
+    names: tuple[str, ...],
+    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+) -> None:
     """Display details of volumes, as docker's JSON."""
     show_documents(names, lambda name: client.get(f"/volumes/{name}"), form)
 
 
 @engine_command("rm")
 @names_of
-@cli.option("-f", "--force", is_flag=True, help="Ignore missing volumes.")
-def rm(client: Client, names: tuple[str, ...], force: bool) -> None:
+def rm(
+    client: Client, names: tuple[str, ...], force: bool = cli.option("-f", "--force", help="Ignore missing volumes.")
+) -> None:
     """Remove volumes and their data, unless a container uses them."""
     for_each_named(names, lambda name: client.delete(f"/volumes/{name}", force=force))
 
 
 @engine_command("prune")
-@cli.option("-a", "--all", "every", is_flag=True, help="Also remove named volumes.")
-@cli.option("--filter", "filters", multiple=True, metavar="KEY=VALUE", help="label, label!; repeatable.")
-@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-def prune(client: Client, every: bool, filters: tuple[str, ...], force: bool) -> None:
+def prune(
+    client: Client,
+    every: bool = cli.option("-a", "--all", help="Also remove named volumes."),
+    filters: tuple[str, ...] = cli.option(
+        "--filter", multiple=True, metavar="KEY=VALUE", help="label, label!; repeatable."
+    ),
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+) -> None:
     """Remove unused anonymous volumes; with --all, also named ones."""
     parsed = parse_filters(filters, PRUNE_FILTERS)
     every = any(value.lower() in ("1", "true") for value in parsed.pop("all", ())) or every

@@ -13,12 +13,14 @@ from ctl.lib.printing import formatting
 
 
 @cli.command("config")
-@cli.argument("key", default="", metavar="[KEY")
-@cli.argument("value", default="", metavar="VALUE]")
-@cli.option("--get", "wanted", default="", metavar="KEY", help="Print one setting.")
-@cli.option("--set", "pairs", multiple=True, metavar="KEY=VALUE,...", help="Change settings.")
-@cli.option("--list", "every", is_flag=True, help="Print all settings.")
-def config(context: Context, key: str, value: str, wanted: str, pairs: tuple[str, ...], every: bool) -> None:
+def config(
+    context: Context,
+    key: str = cli.argument(default="", metavar="[KEY"),
+    value: str = cli.argument(default="", metavar="VALUE]"),
+    wanted: str = cli.option("--get", default="", metavar="KEY", help="Print one setting."),
+    pairs: tuple[str, ...] = cli.option("--set", multiple=True, metavar="KEY=VALUE,...", help="Change settings."),
+    every: bool = cli.option("--list", help="Print all settings."),
+) -> None:
     """Get, set and list crictl's settings, in the file of --config."""
     path = file_of(context)
     settings = _read_or_create(path)

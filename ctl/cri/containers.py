@@ -37,9 +37,16 @@ filters = cli.options(
 @options.verbose
 @options.quiet_ids
 @options.no_trunc
-@cli.option("-r", "--resolve-image-path", "resolve", is_flag=True, help="Show image path instead of image id.")
 @options.output()
-async def ps(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, resolve: bool, **filters: Any) -> None:
+async def ps(
+    cri: Cri,
+    form: str,
+    verbose: bool,
+    quiet: bool,
+    no_trunc: bool,
+    resolve: bool = cli.option("-r", "--resolve-image-path", help="Show image path instead of image id."),
+    **filters: Any,
+) -> None:
     """List containers."""
     options.warn_ignored_list_flags(form, quiet, verbose)
     containers = await find_containers(cri, **filters)
@@ -99,11 +106,16 @@ def _fields(container: Any) -> list[tuple[str, object]]:
 
 
 @cri_command(cri, "inspect")
-@cli.argument("ids", nargs=-1, metavar="CONTAINER-ID...")
 @filters
 @options.quiet_info
 @options.document()
-async def inspect(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **filters: Any) -> None:
+async def inspect(
+    cri: Cri,
+    form: str,
+    quiet: bool,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="CONTAINER-ID..."),
+    **filters: Any,
+) -> None:
     """Display the status of one or more containers."""
     options.warn_ignored_filters(ids, filters)
     selected = ids or [container.id for container in await find_containers(cri, **filters)]
@@ -167,11 +179,14 @@ pull_flags = cli.options(
 
 
 @cri_command(cri, "create")
-@cli.argument("pod_id", metavar="POD")
-@cli.argument("config", type=cli.PATH, metavar="CONTAINER-CONFIG")
-@cli.argument("pod_config", type=cli.PATH, metavar="POD-CONFIG")
 @pull_flags
-async def create(cri: Cri, pod_id: str, config: Path, pod_config: Path, **pulling: Any) -> None:
+async def create(
+    cri: Cri,
+    pod_id: str = cli.argument(metavar="POD"),
+    config: Path = cli.argument(type=cli.PATH, metavar="CONTAINER-CONFIG"),
+    pod_config: Path = cli.argument(type=cli.PATH, metavar="POD-CONFIG"),
+    **pulling: Any,
+) -> None:
     """Create a new container in a pod and print its ID. Pulls the image if crictl.yaml enables that."""
     pull = _should_pull(pulling, default=cri.settings.pull_image_on_create)
     if not pull:
@@ -208,8 +223,9 @@ async def _create(
 
 
 @cri_command(cri, "start")
-@cli.argument("ids", nargs=-1, required=True, metavar="CONTAINER-ID...")
-async def start(cri: Cri, ids: tuple[str, ...]) -> None:
+async def start(
+    cri: Cri, ids: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="CONTAINER-ID...")
+) -> None:
     """Start one or more created containers."""
     for container_id in ids:
         await _start(cri, container_id)
@@ -224,11 +240,15 @@ async def _start(cri: Cri, container_id: str) -> None:
 
 
 @cri_command(cri, "run")
-@cli.argument("config", type=cli.PATH, metavar="CONTAINER-CONFIG")
-@cli.argument("pod_config", type=cli.PATH, metavar="POD-CONFIG")
 @options.runtime_handler
 @pull_flags
-async def run(cri: Cri, config: Path, pod_config: Path, runtime: str, **pulling: Any) -> None:
+async def run(
+    cri: Cri,
+    runtime: str,
+    config: Path = cli.argument(type=cli.PATH, metavar="CONTAINER-CONFIG"),
+    pod_config: Path = cli.argument(type=cli.PATH, metavar="POD-CONFIG"),
+    **pulling: Any,
+) -> None:
     """Run a new container inside a new pod and print the container's id.
 
     A missing image is pulled first, unless --no-pull or crictl.yaml disables that.
@@ -244,12 +264,14 @@ async def run(cri: Cri, config: Path, pod_config: Path, runtime: str, **pulling:
 
 
 @cri_command(cri, "stop")
-@cli.argument("ids", nargs=-1, metavar="CONTAINER-ID...")
-@cli.option(
-    "-t", "--timeout", type=int, default=0, metavar="SECONDS", help="Seconds to wait before killing the container."
-)
-@cli.option("-a", "--all", "every", is_flag=True, help="Stop all running containers.")
-async def stop(cri: Cri, ids: tuple[str, ...], timeout: int, every: bool) -> None:
+async def stop(
+    cri: Cri,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="CONTAINER-ID..."),
+    timeout: int = cli.option(
+        "-t", "--timeout", default=0, metavar="SECONDS", help="Seconds to wait before killing the container."
+    ),
+    every: bool = cli.option("-a", "--all", help="Stop all running containers."),
+) -> None:
     """Stop one or more running containers."""
     refuse_with("IDs", {"--all": every and ids})
     selected = [container.id for container in await find_containers(cri)] if every else ids
@@ -267,11 +289,13 @@ async def _stop(cri: Cri, container_id: str, timeout_s: int) -> None:
 
 
 @cri_command(cri, "rm")
-@cli.argument("ids", nargs=-1, metavar="CONTAINER-ID...")
-@cli.option("-f", "--force", is_flag=True, help="Stop running containers first.")
-@cli.option("-k", "--keep-logs", is_flag=True, help="Keep the log file and its rotations.")
-@cli.option("-a", "--all", "every", is_flag=True, help="Remove all containers.")
-async def rm(cri: Cri, ids: tuple[str, ...], force: bool, keep_logs: bool, every: bool) -> None:
+async def rm(
+    cri: Cri,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="CONTAINER-ID..."),
+    force: bool = cli.option("-f", "--force", help="Stop running containers first."),
+    keep_logs: bool = cli.option("-k", "--keep-logs", help="Keep the log file and its rotations."),
+    every: bool = cli.option("-a", "--all", help="Remove all containers."),
+) -> None:
     """Remove one or more containers."""
     refuse_with("IDs", {"--all": every and ids})
     selected = [container.id for container in await find_containers(cri, every=True)] if every else ids
@@ -303,15 +327,18 @@ def _remove_logs(log: Path) -> None:
 
 
 @cri_command(cri, "update")
-@cli.argument("ids", nargs=-1, required=True, metavar="CONTAINER-ID...")
 @cli.option("--cpu-period", type=int, default=0, metavar="USEC", help="CPU CFS period; 0: the system's default.")
 @cli.option("--cpu-quota", type=int, default=0, metavar="USEC", help="CPU time allowed in a period.")
-@cli.option("--cpu-share", type=int, default=0, help="CPU shares, relative to other containers.")
-@cli.option("--memory", type=int, default=0, metavar="BYTES", help="Memory limit.")
 @cli.option("--oom-score-adj", type=int, default=0, help="OOM score adjustment; 0: unchanged.")
 @cli.option("--cpuset-cpus", default="", metavar="CPUS", help="CPUs to use.")
 @cli.option("--cpuset-mems", default="", metavar="NODES", help="Memory nodes to use.")
-async def update(cri: Cri, ids: tuple[str, ...], cpu_share: int, memory: int, **limits: Any) -> None:
+async def update(
+    cri: Cri,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="CONTAINER-ID..."),
+    cpu_share: int = cli.option("--cpu-share", default=0, help="CPU shares, relative to other containers."),
+    memory: int = cli.option("--memory", default=0, metavar="BYTES", help="Memory limit."),
+    **limits: Any,
+) -> None:
     """Change the resource limits of one or more running containers."""
     from protos.cri import runtime_pb2 as pb
 

@@ -23,9 +23,8 @@ TOP_COLUMNS = ("POD", "CONTAINER", "CPU %", "MEM", "LIMIT", "SWAP", "PIDS", "ID"
 
 
 @cri_command(cri, "diff")
-@cli.argument("container_id", metavar="CONTAINER-ID")
 @options.output(formats=("table", "json", "yaml"))
-async def diff(cri: Cri, container_id: str, form: str) -> None:
+async def diff(cri: Cri, form: str, container_id: str = cli.argument(metavar="CONTAINER-ID")) -> None:
     """List the files that a container added (A), changed (C) and deleted (D) in its root file system."""
     from knarr.linux.layer_diff import changes_in
 
@@ -57,10 +56,14 @@ def _layers(info: dict[str, Any], status: Any) -> tuple[str, Sequence[str], list
 
 
 @cri_command(cri, "top")
-@cli.option("-d", "--delay", type=float, default=2.0, metavar="SECONDS", help="Seconds between updates.")
-@cli.option("--once", is_flag=True, help="Print once, and exit.")
-@cli.option("--sort-by", type=cli.choice("cpu", "memory"), default="cpu", help="Sort by this, largest first.")
-async def top(cri: Cri, delay: float, once: bool, sort_by: str) -> None:
+async def top(
+    cri: Cri,
+    delay: float = cli.option("-d", "--delay", default=2.0, metavar="SECONDS", help="Seconds between updates."),
+    once: bool = cli.option("--once", help="Print once, and exit."),
+    sort_by: str = cli.option(
+        "--sort-by", type=cli.choice("cpu", "memory"), default="cpu", help="Sort by this, largest first."
+    ),
+) -> None:
     """Display live resource usage of containers, until Ctrl-C."""
     before = await _sample(cri)
     while True:
@@ -114,8 +117,7 @@ class Branch:
 
 
 @cri_command(cri, "tree")
-@cli.argument("ids", nargs=-1, metavar="[POD-ID...]")
-async def tree(cri: Cri, ids: tuple[str, ...]) -> None:
+async def tree(cri: Cri, ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="[POD-ID...]")) -> None:
     """Show a tree of pods with their namespaces, cgroups, containers, mounts and processes."""
     selected = ids or [pod.id for pod in await find_pods(cri)]
     for pod_id in selected:

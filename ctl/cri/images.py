@@ -22,24 +22,21 @@ by_condition = cli.option(
 
 
 @cri_command(cri, "images")
-@cli.argument("repository", default="", metavar="[REPOSITORY[:TAG]]")
 @options.verbose
 @options.quiet_ids
-@cli.option("--digests", is_flag=True, help="Show digests.")
 @options.no_trunc
-@cli.option("--pinned", is_flag=True, help="Show whether the image is pinned or not.")
 @by_condition
 @options.output()
 async def images(
     cri: Cri,
-    repository: str,
     form: str,
     verbose: bool,
     quiet: bool,
-    digests: bool,
     no_trunc: bool,
-    pinned: bool,
     conditions: tuple[str, ...],
+    repository: str = cli.argument(default="", metavar="[REPOSITORY[:TAG]]"),
+    digests: bool = cli.option("--digests", help="Show digests."),
+    pinned: bool = cli.option("--pinned", help="Show whether the image is pinned or not."),
 ) -> None:
     """List images."""
     options.warn_ignored_list_flags(form, quiet, verbose)
@@ -89,13 +86,16 @@ def _fields(image: Any) -> list[tuple[str, object]]:
 
 
 @cri_command(cri, "inspecti")
-@cli.argument("ids", nargs=-1, metavar="IMAGE-ID...")
-@cli.option("--name", default="", metavar="NAME", help="Filter by image name.")
 @by_condition
 @options.quiet_info
 @options.document()
 async def inspecti(
-    cri: Cri, ids: tuple[str, ...], name: str, conditions: tuple[str, ...], form: str, quiet: bool
+    cri: Cri,
+    conditions: tuple[str, ...],
+    form: str,
+    quiet: bool,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="IMAGE-ID..."),
+    name: str = cli.option("--name", default="", metavar="NAME", help="Filter by image name."),
 ) -> None:
     """Return the status of one or more images."""
     options.warn_ignored_filters(ids, {"name": name, "conditions": conditions})
@@ -133,20 +133,19 @@ async def image_status(cri: Cri, reference: str, verbose: bool = False) -> Any:
 
 
 @cri_command(cri, "pull")
-@cli.argument("image", metavar="NAME[:TAG|@DIGEST]")
 @options.registry_credentials
-@cli.option("--pod-config", type=cli.PATH, metavar="FILE", help="Pod config of the pod to pull for.")
-@cli.option(
-    "-a",
-    "--annotation",
-    "annotations",
-    multiple=True,
-    metavar="KEY=VALUE",
-    help="Annotation for the image spec; repeatable.",
-)
 @options.pull_timeout
 async def pull(
-    cri: Cri, image: str, pod_config: Path | None, annotations: tuple[str, ...], pull_timeout: float, **auth: str
+    cri: Cri,
+    pull_timeout: float,
+    image: str = cli.argument(metavar="NAME[:TAG|@DIGEST]"),
+    pod_config: Path | None = cli.option(
+        "--pod-config", type=cli.PATH, metavar="FILE", help="Pod config of the pod to pull for."
+    ),
+    annotations: tuple[str, ...] = cli.option(
+        "-a", "--annotation", multiple=True, metavar="KEY=VALUE", help="Annotation for the image spec; repeatable."
+    ),
+    **auth: str,
 ) -> None:
     """Pull an image from a registry."""
     from ctl.cri.config import labels_of
@@ -194,10 +193,12 @@ async def pull_image(
 
 
 @cri_command(cri, "rmi")
-@cli.argument("ids", nargs=-1, metavar="IMAGE-ID...")
-@cli.option("-a", "--all", "every", is_flag=True, help="Remove all images.")
-@cli.option("-q", "--prune", is_flag=True, help="Remove all unused images that are not pinned.")
-async def rmi(cri: Cri, ids: tuple[str, ...], every: bool, prune: bool) -> None:
+async def rmi(
+    cri: Cri,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="IMAGE-ID..."),
+    every: bool = cli.option("-a", "--all", help="Remove all images."),
+    prune: bool = cli.option("-q", "--prune", help="Remove all unused images that are not pinned."),
+) -> None:
     """Remove one or more images, with all their tags."""
     selected = list(ids)
     if every or prune:

@@ -20,28 +20,23 @@ FOLLOW_S = 0.2
 
 
 @cri_command(cri, "logs")
-@cli.argument("container_id", metavar="CONTAINER-ID")
-@cli.option("-f", "--follow", is_flag=True, help="Follow log output.")
-@cli.option("-p", "--previous", is_flag=True, help="Print the log of the previous attempt.")
-@cli.option("-r", "--reopen", is_flag=True, help="Make the runtime reopen the log file first.")
-@cli.option("--tail", type=int, default=-1, metavar="N", help="Show only the last N lines; -1 is all.")
-@cli.option("--limit-bytes", type=int, default=-1, metavar="N", help="Show at most N bytes; -1 means no limit.")
-@cli.option(
-    "--since", default="", metavar="TIME", help="Show logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
-)
-@cli.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
-@cli.option("-s", "--stream", type=cli.choice("stdout", "stderr"), help="Show only this stream.")
 async def logs(
     cri: Cri,
-    container_id: str,
-    follow: bool,
-    previous: bool,
-    reopen: bool,
-    tail: int,
-    limit_bytes: int,
-    since: str,
-    timestamps: bool,
-    stream: str | None,
+    container_id: str = cli.argument(metavar="CONTAINER-ID"),
+    follow: bool = cli.option("-f", "--follow", help="Follow log output."),
+    previous: bool = cli.option("-p", "--previous", help="Print the log of the previous attempt."),
+    reopen: bool = cli.option("-r", "--reopen", help="Make the runtime reopen the log file first."),
+    tail: int = cli.option("--tail", default=-1, metavar="N", help="Show only the last N lines; -1 is all."),
+    limit_bytes: int = cli.option(
+        "--limit-bytes", default=-1, metavar="N", help="Show at most N bytes; -1 means no limit."
+    ),
+    since: str = cli.option(
+        "--since", default="", metavar="TIME", help="Show logs since a time (2026-01-31T12:00:00Z) or duration (42m)."
+    ),
+    timestamps: bool = cli.option("-t", "--timestamps", help="Show timestamps."),
+    stream: str | None = cli.option(
+        "-s", "--stream", type=cli.choice("stdout", "stderr"), help="Show only this stream."
+    ),
 ) -> None:
     """Fetch the logs of a container."""
     if reopen:

@@ -77,11 +77,12 @@ def _fields(pod: Any) -> list[tuple[str, object]]:
 
 
 @cri_command(cri, "inspectp")
-@cli.argument("ids", nargs=-1, metavar="POD-ID...")
 @filters
 @options.quiet_info
 @options.document()
-async def inspectp(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **filters: Any) -> None:
+async def inspectp(
+    cri: Cri, form: str, quiet: bool, ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="POD-ID..."), **filters: Any
+) -> None:
     """Display the status of one or more pods."""
     from protos.cri import runtime_pb2 as pb
 
@@ -120,10 +121,11 @@ def _print_status(response: Any) -> None:
 
 
 @cri_command(cri, "runp")
-@cli.argument("config", type=cli.PATH, metavar="POD-CONFIG")
 @options.runtime_handler
 @options.cancel_timeout
-async def runp(cri: Cri, config: Path, runtime: str, cancel_timeout: float) -> None:
+async def runp(
+    cri: Cri, runtime: str, cancel_timeout: float, config: Path = cli.argument(type=cli.PATH, metavar="POD-CONFIG")
+) -> None:
     """Run a new pod from a config (JSON or YAML) and print its id."""
     cli.echo(await run_pod(cri, load_pod_config(config), runtime, cancel_timeout))
 
@@ -138,8 +140,7 @@ async def run_pod(cri: Cri, config: Any, runtime: str, timeout_s: float = 0.0) -
 
 
 @cri_command(cri, "stopp")
-@cli.argument("ids", nargs=-1, required=True, metavar="POD-ID...")
-async def stopp(cri: Cri, ids: tuple[str, ...]) -> None:
+async def stopp(cri: Cri, ids: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="POD-ID...")) -> None:
     """Stop one or more running pods."""
     for pod_id in ids:
         await _stop(cri, pod_id)
@@ -147,10 +148,12 @@ async def stopp(cri: Cri, ids: tuple[str, ...]) -> None:
 
 
 @cri_command(cri, "rmp")
-@cli.argument("ids", nargs=-1, metavar="POD-ID...")
-@cli.option("-f", "--force", is_flag=True, help="Stop running pods first.")
-@cli.option("-a", "--all", "every", is_flag=True, help="Remove all pods.")
-async def rmp(cri: Cri, ids: tuple[str, ...], force: bool, every: bool) -> None:
+async def rmp(
+    cri: Cri,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, metavar="POD-ID..."),
+    force: bool = cli.option("-f", "--force", help="Stop running pods first."),
+    every: bool = cli.option("-a", "--all", help="Remove all pods."),
+) -> None:
     """Remove one or more pods."""
     refuse_with("IDs", {"--all": every and ids})
     selected = [pod.id for pod in await find_pods(cri)] if every else ids

@@ -56,8 +56,10 @@ async def runtime_config(cri: Cri, form: str) -> None:
 
 
 @cri_command(cri, "update-runtime-config")
-@cli.option("-p", "--pod-cidr", required=True, metavar="CIDR", help="Range of pod addresses.")
-async def update_runtime_config(cri: Cri, pod_cidr: str) -> None:
+async def update_runtime_config(
+    cri: Cri,
+    pod_cidr: str = cli.option("-p", "--pod-cidr", required=True, metavar="CIDR", help="Range of pod addresses."),
+) -> None:
     """Update the runtime configuration."""
     from protos.cri import runtime_pb2 as pb
 
@@ -107,9 +109,11 @@ async def events(cri: Cri, form: str) -> None:
 
 
 @cri_command(cri, "checkpoint")
-@cli.argument("ids", nargs=-1, required=True, metavar="CONTAINER-ID...")
-@cli.option("-e", "--export", default="", metavar="FILE", help="Archive file to write.")
-async def checkpoint(cri: Cri, ids: tuple[str, ...], export: str) -> None:
+async def checkpoint(
+    cri: Cri,
+    ids: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="CONTAINER-ID..."),
+    export: str = cli.option("-e", "--export", default="", metavar="FILE", help="Archive file to write."),
+) -> None:
     """Checkpoint one or more running containers."""
     from protos.cri import runtime_pb2 as pb
 

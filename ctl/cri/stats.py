@@ -19,24 +19,22 @@ WATCH_S = 0.5
 
 
 @cri_command(cri, "stats")
-@cli.argument("container", default="", metavar="[ID]")
 @options.by_id
 @options.by_pod
 @options.by_label
-@cli.option("-a", "--all", "every", is_flag=True, help="Also show containers without any usage.")
 @options.seconds
 @options.watch
 @options.output()
 async def stats(
     cri: Cri,
-    container: str,
     by_id: str,
     pod: str,
     labels: tuple[str, ...],
-    every: bool,
     seconds: float,
     watch: bool,
     form: str,
+    container: str = cli.argument(default="", metavar="[ID]"),
+    every: bool = cli.option("-a", "--all", help="Also show containers without any usage."),
 ) -> None:
     """List container(s) resource usage statistics."""
     from protos.cri import runtime_pb2 as pb
@@ -58,14 +56,19 @@ async def stats(
 
 
 @cri_command(cri, "statsp")
-@cli.argument("pod", default="", metavar="[ID]")
 @options.by_id
 @options.by_label
 @options.seconds
 @options.watch
 @options.output()
 async def statsp(
-    cri: Cri, pod: str, by_id: str, labels: tuple[str, ...], seconds: float, watch: bool, form: str
+    cri: Cri,
+    by_id: str,
+    labels: tuple[str, ...],
+    seconds: float,
+    watch: bool,
+    form: str,
+    pod: str = cli.argument(default="", metavar="[ID]"),
 ) -> None:
     """List pod statistics."""
     from protos.cri import runtime_pb2 as pb

@@ -30,11 +30,7 @@ tty_flag = cli.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY."
 
 
 @cri_command(cri, "exec", options_first=True)
-@cli.argument("words", nargs=-1, required=True, metavar="[CONTAINER-ID] COMMAND [ARG...]")
-@cli.option("-s", "--sync", is_flag=True, help="Run the command synchronously.")
-@cli.option("--timeout", type=int, default=0, metavar="SECONDS", help="Timeout for --sync; 0: none.")
 @tty_flag
-@cli.option("-i", "--interactive", is_flag=True, help="Keep STDIN open.")
 @transport
 @options.by_name
 @options.by_pod
@@ -43,25 +39,22 @@ tty_flag = cli.option("-t", "--tty", is_flag=True, help="Allocate a pseudo-TTY."
 @options.by_label
 @options.latest
 @options.last
-@cli.option("-q", "--quiet", is_flag=True, help="Do not print the IDs of selected containers.")
-@cli.option("-x", "--parallel", is_flag=True, help="With --sync: run in all containers at once.")
-@cli.option("-e", "--ignore-errors", is_flag=True, help="Continue if the command fails in one container.")
 @tls_flags
 async def exec_(
     cri: Cri,
-    words: tuple[str, ...],
-    sync: bool,
-    timeout: int,
     tty: bool,
-    interactive: bool,
-    quiet: bool,
-    parallel: bool,
-    ignore_errors: bool,
     tls_sni: str,
     tls_ca: str,
     tls_cert: str,
     tls_key: str,
     transport: object,
+    words: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="[CONTAINER-ID] COMMAND [ARG...]"),
+    sync: bool = cli.option("-s", "--sync", help="Run the command synchronously."),
+    timeout: int = cli.option("--timeout", default=0, metavar="SECONDS", help="Timeout for --sync; 0: none."),
+    interactive: bool = cli.option("-i", "--interactive", help="Keep STDIN open."),
+    quiet: bool = cli.option("-q", "--quiet", help="Do not print the IDs of selected containers."),
+    parallel: bool = cli.option("-x", "--parallel", help="With --sync: run in all containers at once."),
+    ignore_errors: bool = cli.option("-e", "--ignore-errors", help="Continue if the command fails in one container."),
     **filters: Any,
 ) -> None:
     """Run a command in a running container, or in all that match the filters, and exit with its exit code."""
@@ -130,12 +123,17 @@ def _require_terminal(stdin: bool, tty: bool) -> None:
 
 
 @cri_command(cri, "attach")
-@cli.argument("container_id", metavar="CONTAINER-ID")
 @tty_flag
-@cli.option("-i", "--stdin", is_flag=True, help="Keep STDIN open.")
 @transport
 @tls_flags
-async def attach(cri: Cri, container_id: str, tty: bool, stdin: bool, transport: object, **tls: str) -> None:
+async def attach(
+    cri: Cri,
+    tty: bool,
+    transport: object,
+    container_id: str = cli.argument(metavar="CONTAINER-ID"),
+    stdin: bool = cli.option("-i", "--stdin", help="Keep STDIN open."),
+    **tls: str,
+) -> None:
     """Attach to a running container."""
     from protos.cri import runtime_pb2 as pb
 
@@ -148,11 +146,15 @@ async def attach(cri: Cri, container_id: str, tty: bool, stdin: bool, transport:
 
 
 @cri_command(cri, "port-forward")
-@cli.argument("pod_id", metavar="POD-ID")
-@cli.argument("ports", nargs=-1, required=True, metavar="[LOCAL_PORT:]REMOTE_PORT...")
 @transport
 @tls_flags
-async def port_forward(cri: Cri, pod_id: str, ports: tuple[str, ...], transport: object, **tls: str) -> None:
+async def port_forward(
+    cri: Cri,
+    transport: object,
+    pod_id: str = cli.argument(metavar="POD-ID"),
+    ports: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="[LOCAL_PORT:]REMOTE_PORT..."),
+    **tls: str,
+) -> None:
     """Forward local ports to a pod, until Ctrl-C."""
     from protos.cri import runtime_pb2 as pb
 

@@ -21,10 +21,14 @@ DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
 
 
 @cli.command()
-@cli.option("--port-offset", type=int, metavar="N", help="Add N to every port; default the first N that is free.")
-@cli.option("--strict", is_flag=True, help="Report every new resource on the host as a leak.")
-@cli.option("--keep", is_flag=True, help="Keep the state directory (images, logs) afterwards.")
-def demo(context: Context, port_offset: int | None, strict: bool, keep: bool) -> None:
+def demo(
+    context: Context,
+    port_offset: int | None = cli.option(
+        "--port-offset", metavar="N", help="Add N to every port; default the first N that is free."
+    ),
+    strict: bool = cli.option("--strict", help="Report every new resource on the host as a leak."),
+    keep: bool = cli.option("--keep", help="Keep the state directory (images, logs) afterwards."),
+) -> None:
     """Run a demo, from a Dockerfile to a load-balanced, self-healing service, and check each step.
 
     The demo creates its own cluster in a separate state directory (knarr-demo next to the default one, or

@@ -17,29 +17,22 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 @cli.command()
-@cli.option(
-    "-f",
-    "--filename",
-    "files",
-    multiple=True,
-    metavar="FILE",
-    help="A manifest, a directory of them, or a Compose file.",
-)
-@cli.option("-k", "--kustomize", "kustomization", default="", metavar="DIRECTORY", help="Deploy a kustomization.")
-@cli.option(
-    "--image", "images", multiple=True, metavar="NAME[=DIR]", help="Build this image of the manifests from DIR [.]."
-)
-@cli.option("--profile", "profiles", multiple=True, metavar="NAME", help="Activate a Compose profile; repeatable.")
-@cli.option("--down", is_flag=True, help="Delete the objects that 'ctl dev' created from this directory, and exit.")
-@cli.option("--volumes", is_flag=True, help="With --down: also delete their volume claims, and the data in them.")
 def dev(
     context: Context,
-    files: Sequence[str],
-    kustomization: str,
-    images: Sequence[str],
-    profiles: Sequence[str],
-    down: bool,
-    volumes: bool,
+    files: Sequence[str] = cli.option(
+        "-f", "--filename", multiple=True, metavar="FILE", help="A manifest, a directory of them, or a Compose file."
+    ),
+    kustomization: str = cli.option(
+        "-k", "--kustomize", default="", metavar="DIRECTORY", help="Deploy a kustomization."
+    ),
+    images: Sequence[str] = cli.option(
+        "--image", multiple=True, metavar="NAME[=DIR]", help="Build this image of the manifests from DIR [.]."
+    ),
+    profiles: Sequence[str] = cli.option(
+        "--profile", multiple=True, metavar="NAME", help="Activate a Compose profile; repeatable."
+    ),
+    down: bool = cli.option("--down", help="Delete the objects that 'ctl dev' created from this directory, and exit."),
+    volumes: bool = cli.option("--volumes", help="With --down: also delete their volume claims, and the data in them."),
 ) -> None:
     """Build the application in this directory, run it in the local cluster, and update it when you save a file.
 

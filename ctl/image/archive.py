@@ -21,17 +21,18 @@ if TYPE_CHECKING:
 
 
 @image_command("save", short_help="Write images to an archive.")
-@cli.argument("names", nargs=-1, required=True, metavar="IMAGE...")
-@cli.option("-o", "--output", metavar="FILE", help="File to write to [stdout].")
-@cli.option(
-    "--format",
-    "form",
-    type=cli.choice("docker", "oci", "oci-dir"),
-    default="docker",
-    help="docker also has a manifest.json; oci-dir is an OCI layout, a directory.",
-)
-@cli.option("--referrers", is_flag=True, help="Include referrers, such as signatures; not in a docker archive.")
-async def save(images: "ImagesStub", names: tuple[str, ...], output: str | None, form: str, referrers: bool) -> None:
+async def save(
+    images: "ImagesStub",
+    names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
+    output: str | None = cli.option("-o", "--output", metavar="FILE", help="File to write to [stdout]."),
+    form: str = cli.option(
+        "--format",
+        type=cli.choice("docker", "oci", "oci-dir"),
+        default="docker",
+        help="docker also has a manifest.json; oci-dir is an OCI layout, a directory.",
+    ),
+    referrers: bool = cli.option("--referrers", help="Include referrers, such as signatures; not in a docker archive."),
+) -> None:
     """Write images to a tar archive that docker, podman and skopeo read, or to an OCI layout directory."""
     if form == "oci-dir" and (output is None or Path(output).exists()):
         raise CtlError("an OCI layout directory needs -o DIR, which must not exist yet")
@@ -44,9 +45,13 @@ async def save(images: "ImagesStub", names: tuple[str, ...], output: str | None,
 
 
 @image_command("load", short_help="Read images from an archive.")
-@cli.option("-i", "--input", "source", metavar="FILE|DIR", help="Archive or OCI layout directory to read [stdin].")
-@cli.option("-q", "--quiet", is_flag=True, help="Suppress output.")
-async def load(images: "ImagesStub", source: str | None, quiet: bool) -> list[str]:
+async def load(
+    images: "ImagesStub",
+    source: str | None = cli.option(
+        "-i", "--input", metavar="FILE|DIR", help="Archive or OCI layout directory to read [stdin]."
+    ),
+    quiet: bool = cli.option("-q", "--quiet", help="Suppress output."),
+) -> list[str]:
     """Read images from a tar archive of docker, podman, skopeo or ``ctl image save``."""
     if source is None and sys.stdin.isatty():
         raise CtlError("refusing to read an archive from a terminal: use -i FILE, or redirect")

@@ -42,24 +42,20 @@ def short(digest: str, full: bool = False) -> str:
 
 
 @image_command("ls", is_listing=True, short_help="List images.")
-@cli.argument("reference", default="", metavar="[REPOSITORY[:TAG]]")
-@cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
-@cli.option("--digests", is_flag=True, help="Show digests.")
 @cli.Implied("-a", "--all", "every", is_flag=True, help="Accepted for compatibility; all images are listed.")
-@cli.option("--artifacts", is_flag=True, help="List only OCI artifacts other than images.")
 @filter_option("-f", "--filter")
 @_format
 @_no_trunc
 async def ls(
     images: "ImagesStub",
-    reference: str,
-    quiet: bool,
-    digests: bool,
     every: bool,
-    artifacts: bool,
     filters: tuple[str, ...],
     form: str,
     no_trunc: bool,
+    reference: str = cli.argument(default="", metavar="[REPOSITORY[:TAG]]"),
+    quiet: bool = cli.option("-q", "--quiet", help="Show only IDs."),
+    digests: bool = cli.option("--digests", help="Show digests."),
+    artifacts: bool = cli.option("--artifacts", help="List only OCI artifacts other than images."),
 ) -> None:
     """List images, newest first, then artifacts."""
     if any(char in reference for char in "*?["):
@@ -121,9 +117,11 @@ def format_time(created_s: int) -> str:
 
 
 @image_command("inspect", short_help="Display details of images, as JSON.")
-@cli.argument("names", nargs=-1, required=True, metavar="IMAGE...")
-@cli.option("-f", "--format", "form", default="", metavar="TEMPLATE", help="json, or a Go template.")
-async def inspect(images: "ImagesStub", names: tuple[str, ...], form: str) -> None:
+async def inspect(
+    images: "ImagesStub",
+    names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
+    form: str = cli.option("-f", "--format", default="", metavar="TEMPLATE", help="json, or a Go template."),
+) -> None:
     """Display details of images as JSON: docker's fields, and the OCI manifest."""
     responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
     documents = [_document(response) for response in responses]
@@ -153,12 +151,16 @@ def _artifact_document(response: Any) -> dict[str, Any]:
 
 
 @image_command("history", short_help="Show the history of an image.")
-@cli.argument("name", metavar="IMAGE")
-@cli.option("-q", "--quiet", is_flag=True, help="Show only IDs.")
-@cli.option("-H", "--human", is_flag=True, default=True, help="Print sizes and dates in a readable format [true].")
 @_format
 @_no_trunc
-async def history(images: "ImagesStub", name: str, quiet: bool, human: bool, form: str, no_trunc: bool) -> None:
+async def history(
+    images: "ImagesStub",
+    form: str,
+    no_trunc: bool,
+    name: str = cli.argument(metavar="IMAGE"),
+    quiet: bool = cli.option("-q", "--quiet", help="Show only IDs."),
+    human: bool = cli.option("-H", "--human", default=True, help="Print sizes and dates in a readable format [true]."),
+) -> None:
     """Show the history of an image's layers, newest first."""
     entries = (await images.History(pb.HistoryRequest(image=name))).entries
     if quiet:

@@ -15,11 +15,15 @@ if TYPE_CHECKING:
 
 
 @image_command("login", short_help="Log in to a registry.")
-@cli.argument("server", default="docker.io", metavar="[REGISTRY]")
-@cli.option("-u", "--username", default="", metavar="NAME", help="User name; prompted for by default.")
-@cli.option("--password-stdin", is_flag=True, help="Read the password or token from standard input.")
-@cli.option("-p", "--password", default="", hidden=True)
-async def login(images: "ImagesStub", server: str, username: str, password_stdin: bool, password: str) -> None:
+async def login(
+    images: "ImagesStub",
+    server: str = cli.argument(default="docker.io", metavar="[REGISTRY]"),
+    username: str = cli.option(
+        "-u", "--username", default="", metavar="NAME", help="User name; prompted for by default."
+    ),
+    password_stdin: bool = cli.option("--password-stdin", help="Read the password or token from standard input."),
+    password: str = cli.option("-p", "--password", default="", hidden=True),
+) -> None:
     """Log in to a registry (docker.io by default), for pull, push, build and 'ctl container run'.
 
     Once the registry has accepted the login, it is stored in docker's config or in $REGISTRY_AUTH_FILE.
@@ -63,8 +67,7 @@ def _resolve_login(scope: str, username: str, from_stdin: bool) -> Login:
 
 
 @cli.command("logout", short_help="Log out of a registry.")
-@cli.argument("server", default="docker.io", metavar="[REGISTRY]")
-def logout(context: object, server: str) -> None:
+def logout(context: object, server: str = cli.argument(default="docker.io", metavar="[REGISTRY]")) -> None:
     """Log out of a registry (docker.io by default)."""
     scope = registry_scope(server)
     was_known, remaining = remove_login(scope)

@@ -18,13 +18,14 @@ if TYPE_CHECKING:
 
 
 @image_command("import", short_help="Create an image from a tar archive.")
-@cli.argument("source", metavar="FILE|URL|-")
-@cli.argument("tag", default="", metavar="[NAME[:TAG]]")
 @changes_option
-@cli.option("-m", "--message", default="", help="Comment for the history of the image.")
-@cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's].")
 async def import_(
-    images: "ImagesStub", source: str, tag: str, changes: tuple[str, ...], message: str, platform: str
+    images: "ImagesStub",
+    changes: tuple[str, ...],
+    source: str = cli.argument(metavar="FILE|URL|-"),
+    tag: str = cli.argument(default="", metavar="[NAME[:TAG]]"),
+    message: str = cli.option("-m", "--message", default="", help="Comment for the history of the image."),
+    platform: str = cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's]."),
 ) -> tuple[str, ...]:
     """Create an image from a tar archive of a file system, and print its ID.
 

@@ -18,19 +18,22 @@ _PRUNE_WARNING = "WARNING! This will remove all {}.\nAre you sure you want to co
 
 
 @image_command("tag", short_help="Add a tag to an image.")
-@cli.argument("source", metavar="IMAGE")
-@cli.argument("target", metavar="NAME[:TAG]")
-async def tag(images: "ImagesStub", source: str, target: str) -> tuple[str, ...]:
+async def tag(
+    images: "ImagesStub", source: str = cli.argument(metavar="IMAGE"), target: str = cli.argument(metavar="NAME[:TAG]")
+) -> tuple[str, ...]:
     """Add a tag to an image."""
     await images.Tag(pb.TagRequest(source=source, target=target))
     return (target,)
 
 
 @image_command("rm", short_help="Remove images.")
-@cli.argument("names", nargs=-1, required=True, metavar="IMAGE...")
-@cli.option("-f", "--force", is_flag=True, help="Remove the image even if it has several tags or is in use.")
 @cli.Implied("--no-prune", is_flag=True, help="Accepted for compatibility; parent images are never removed.")
-async def rm(images: "ImagesStub", names: tuple[str, ...], force: bool, no_prune: bool) -> None:
+async def rm(
+    images: "ImagesStub",
+    no_prune: bool,
+    names: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="IMAGE..."),
+    force: bool = cli.option("-f", "--force", help="Remove the image even if it has several tags or is in use."),
+) -> None:
     """Remove images or their tags. An image is deleted with its last tag, or when it is specified by ID.
 
     With --force, an image that does not exist is reported, but is not an error.
@@ -55,10 +58,13 @@ async def rm(images: "ImagesStub", names: tuple[str, ...], force: bool, no_prune
 
 
 @image_command("prune", short_help="Remove unused images.")
-@cli.option("-a", "--all", "every", is_flag=True, help="Remove all unused images, not only dangling ones.")
 @filter_option("--filter")
-@cli.option("-f", "--force", is_flag=True, help="Do not ask for confirmation.")
-async def prune(images: "ImagesStub", every: bool, filters: tuple[str, ...], force: bool) -> None:
+async def prune(
+    images: "ImagesStub",
+    filters: tuple[str, ...],
+    every: bool = cli.option("-a", "--all", help="Remove all unused images, not only dangling ones."),
+    force: bool = cli.option("-f", "--force", help="Do not ask for confirmation."),
+) -> None:
     """Remove dangling images and, without a filter, the build cache."""
     what = "images not used by any container or workload" if every else "dangling images, and the build cache"
     if not force:

@@ -54,14 +54,17 @@ async def _follow(stream: Any, quiet: bool) -> str:
 
 
 @image_command("pull", short_help="Download an image from a registry.")
-@cli.argument("name", metavar="NAME[:TAG|@DIGEST]")
-@cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's].")
-@cli.option("--all-platforms", is_flag=True, help="Pull all platforms of the image.")
 @_referrers
 @_credentials
 @_quiet
 async def pull(
-    images: ImagesStub, name: str, platform: str, all_platforms: bool, referrers: bool, creds: str, quiet: bool
+    images: ImagesStub,
+    referrers: bool,
+    creds: str,
+    quiet: bool,
+    name: str = cli.argument(metavar="NAME[:TAG|@DIGEST]"),
+    platform: str = cli.option("--platform", default="", metavar="OS/ARCH", help="Platform of the image [the host's]."),
+    all_platforms: bool = cli.option("--all-platforms", help="Pull all platforms of the image."),
 ) -> None:
     """Download an image or artifact from the registry in its name (docker.io by default)."""
     request = pb.PullRequest(
@@ -80,14 +83,17 @@ async def pull(
 
 
 @image_command("push", short_help="Upload an image to a registry.")
-@cli.argument("name", metavar="NAME[:TAG]")
-@cli.argument("target", default="", metavar="[TARGET]")
-@cli.option("-a", "--all-tags", is_flag=True, help="Push all local tags of the repository NAME.")
 @_referrers
 @_credentials
 @_quiet
 async def push(
-    images: ImagesStub, name: str, target: str, all_tags: bool, referrers: bool, creds: str, quiet: bool
+    images: ImagesStub,
+    referrers: bool,
+    creds: str,
+    quiet: bool,
+    name: str = cli.argument(metavar="NAME[:TAG]"),
+    target: str = cli.argument(default="", metavar="[TARGET]"),
+    all_tags: bool = cli.option("-a", "--all-tags", help="Push all local tags of the repository NAME."),
 ) -> None:
     """Upload an image or artifact to the registry in its name, or to TARGET. Existing layers are skipped."""
     names = await _list_tags(images, name, target) if all_tags else [name]
@@ -110,12 +116,15 @@ async def _list_tags(images: ImagesStub, name: str, target: str) -> list[str]:
 
 
 @image_command("referrers", short_help="List signatures, SBOMs and other artifacts of an image.")
-@cli.argument("name", metavar="IMAGE")
-@cli.option("--artifact-type", default="", metavar="TYPE", help="Only this artifact type.")
-@cli.option("--remote", is_flag=True, help="List those in the registry instead of the local ones.")
-@cli.option("--format", "form", type=cli.choice("table", "json"), default="table", help="Output format.")
 @_credentials
-async def referrers(images: ImagesStub, name: str, artifact_type: str, remote: bool, form: str, creds: str) -> None:
+async def referrers(
+    images: ImagesStub,
+    creds: str,
+    name: str = cli.argument(metavar="IMAGE"),
+    artifact_type: str = cli.option("--artifact-type", default="", metavar="TYPE", help="Only this artifact type."),
+    remote: bool = cli.option("--remote", help="List those in the registry instead of the local ones."),
+    form: str = cli.option("--format", type=cli.choice("table", "json"), default="table", help="Output format."),
+) -> None:
     """List the referrers of an image or artifact: signatures, SBOMs, attestations."""
     import json
 

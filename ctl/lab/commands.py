@@ -39,17 +39,20 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @cli.command()
-@cli.option("--machines", type=cli.at_least(1), default=3, metavar="N", help="Number of machines; default 3.")
-@cli.option(
-    "--control-planes",
-    "planes",
-    type=cli.at_least(0),
-    metavar="N",
-    help="How many of them are control planes; default 3, or 1 if there are fewer machines. 0: no cluster.",
-)
 @with_lab
 @spinner("Starting the machines")
-def up(lab: Lab, machines: int, planes: int | None) -> None:
+def up(
+    lab: Lab,
+    machines: int = cli.option(
+        "--machines", type=cli.at_least(1), default=3, metavar="N", help="Number of machines; default 3."
+    ),
+    planes: int | None = cli.option(
+        "--control-planes",
+        type=cli.at_least(0),
+        metavar="N",
+        help="How many of them are control planes; default 3, or 1 if there are fewer machines. 0: no cluster.",
+    ),
+) -> None:
     """Start machines named a, b, c and so on, and form one cluster from them.
 
     The machines share one link, and each has its own network, processes and state directory. Run it again to start
@@ -97,10 +100,12 @@ def list_(lab: Lab) -> None:
 
 
 @cli.command(options_first=True)
-@cli.argument("name", metavar="MACHINE")
-@cli.argument("words", nargs=-1, metavar="[-- COMMAND [ARG...]]")
 @with_lab
-def run(lab: Lab, name: str, words: Sequence[str]) -> None:
+def run(
+    lab: Lab,
+    name: str = cli.argument(metavar="MACHINE"),
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="[-- COMMAND [ARG...]]"),
+) -> None:
     """Run a command on a machine, or a shell: 'ctl lab run b -- ctl status', 'ctl lab run b'.
 
     Exits with the command's exit code. 'ctl' and 'kubectl' use that machine's cluster. Files are shared with the host.
@@ -112,19 +117,22 @@ def run(lab: Lab, name: str, words: Sequence[str]) -> None:
 
 
 @cli.command()
-@cli.argument("name", metavar="MACHINE")
-@cli.argument("others", nargs=-1, metavar="[OTHER...]")
-@cli.option("--one-way", is_flag=True, help="Drop only the packets that the first machine sends, not those sent to it.")
 @with_lab
-def cut(lab: Lab, name: str, others: Sequence[str], one_way: bool) -> None:
+def cut(
+    lab: Lab,
+    name: str = cli.argument(metavar="MACHINE"),
+    others: Sequence[str] = cli.argument(nargs=-1, metavar="[OTHER...]"),
+    one_way: bool = cli.option(
+        "--one-way", help="Drop only the packets that the first machine sends, not those sent to it."
+    ),
+) -> None:
     """Cut the link between a machine and others, by default all others. Packets are dropped silently."""
     cli.echo(lab.cut(name, *others, one_way=one_way))
 
 
 @cli.command()
-@cli.argument("names", nargs=-1, metavar="[MACHINE [OTHER...]]")
 @with_lab
-def heal(lab: Lab, names: Sequence[str]) -> None:
+def heal(lab: Lab, names: Sequence[str] = cli.argument(nargs=-1, metavar="[MACHINE [OTHER...]]")) -> None:
     """Remove all cuts, those of one machine, or those between it and others."""
     cli.echo(lab.heal(*names))
 
@@ -132,9 +140,8 @@ def heal(lab: Lab, names: Sequence[str]) -> None:
 def _per_machine_command(name: str, text: str, act: Callable[[Lab, str], str]) -> cli.Command:
     """Build a command that applies one action to each named machine."""
 
-    @cli.argument("names", nargs=-1, required=True, metavar="MACHINE...")
     @with_lab
-    def command(lab: Lab, names: Sequence[str]) -> None:
+    def command(lab: Lab, names: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="MACHINE...")) -> None:
         for machine_name in names:
             lab.status_of(machine_name)  # validate all names before changing anything
         for machine_name in names:
@@ -174,9 +181,8 @@ def events(lab: Lab) -> None:
 
 
 @cli.command()
-@cli.argument("name", default="", metavar="[MACHINE]")
 @with_lab
-def ui(lab: Lab, name: str) -> None:
+def ui(lab: Lab, name: str = cli.argument(default="", metavar="[MACHINE]")) -> None:
     """Open the cluster's web UI to this host's browser, until Ctrl-C. Default: the first control plane."""
     planes = [lab.machine(name)] if name else lab.planes()
     if not planes:

@@ -17,10 +17,12 @@ TIMEOUT_S = 10.0
 
 
 @cli.command()
-@cli.argument("component", default="")
-@cli.option("--prometheus", is_flag=True, help="Print a Prometheus configuration that scrapes them.")
-@cli.option("--grafana", is_flag=True, help="Print a dashboard that shows them in Grafana.")
-def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -> None:
+def metrics(
+    context: Context,
+    component: str = cli.argument(default=""),
+    prometheus: bool = cli.option("--prometheus", help="Print a Prometheus configuration that scrapes them."),
+    grafana: bool = cli.option("--grafana", help="Print a dashboard that shows them in Grafana."),
+) -> None:
     """Print the metrics of all components of this host, or of one, in Prometheus' text format."""
     if component:
         refuse_with("a component", {"--prometheus": prometheus, "--grafana": grafana})

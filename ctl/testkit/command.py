@@ -14,10 +14,16 @@ from ctl.testkit.environment import apply_variables
 
 
 @cli.command("test-cluster", options_first=True)
-@cli.option("--no-containers", is_flag=True, help="Simulate pods on hollow nodes, which needs no privileges.")
-@cli.option("--nodes", type=cli.at_least(1), default=1, metavar="N", help="Number of nodes; default 1.")
-@cli.argument("words", nargs=-1, metavar="[-- COMMAND [ARG...]]")
-def test_cluster(context: Context, no_containers: bool, nodes: int, words: Sequence[str]) -> int:
+def test_cluster(
+    context: Context,
+    no_containers: bool = cli.option(
+        "--no-containers", help="Simulate pods on hollow nodes, which needs no privileges."
+    ),
+    nodes: int = cli.option(
+        "--nodes", type=cli.at_least(1), default=1, metavar="N", help="Number of nodes; default 1."
+    ),
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="[-- COMMAND [ARG...]]"),
+) -> int:
     """Run a command with a temporary cluster: 'ctl test-cluster --no-containers -- go test ./...'.
 
     The command gets KUBECONFIG, DOCKER_HOST and envtest's USE_EXISTING_CLUSTER, and its exit code is returned. Without

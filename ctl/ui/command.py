@@ -16,10 +16,14 @@ from knarr.process import boot_id
 
 
 @cluster_command()
-@cli.option("--text", is_flag=True, help="Show the cluster in the terminal instead, until Ctrl-C.")
-@cli.option("--no-browser", is_flag=True, help="Only print the address.")
 @all_namespaces
-async def ui(context: Context, client: Client, text: bool, no_browser: bool, all_namespaces: bool) -> None:
+async def ui(
+    context: Context,
+    client: Client,
+    all_namespaces: bool,
+    text: bool = cli.option("--text", help="Show the cluster in the terminal instead, until Ctrl-C."),
+    no_browser: bool = cli.option("--no-browser", help="Only print the address."),
+) -> None:
     """Open the cluster's web UI in the browser: nodes and their pods, services, logs, terminals, and why a pod waits.
 
     You are signed in as yourself, and the web UI has your permissions. It shows all namespaces unless -n names one.

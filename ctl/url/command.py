@@ -10,10 +10,14 @@ from knarr.rpc.blocking_client import run_blocking
 
 
 @cli.command()
-@cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
-@cli.option("--all", "every", is_flag=True, help="Print the URLs of all listeners, hostnames, paths and ports.")
-@cli.option("--timeout", default="15s", metavar="TIME", help="How long to wait until it is ready; default 15s.")
-def url(context: Context, words: Sequence[str], every: bool, timeout: str) -> None:
+def url(
+    context: Context,
+    words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="TYPE/NAME"),
+    every: bool = cli.option("--all", help="Print the URLs of all listeners, hostnames, paths and ports."),
+    timeout: str = cli.option(
+        "--timeout", default="15s", metavar="TIME", help="How long to wait until it is ready; default 15s."
+    ),
+) -> None:
     """Print a URL that works from this shell: 'ctl url httproute/shop', 'ctl url service/web', 'ctl url container/db'.
 
     TYPE is httproute, grpcroute, gateway, ingress, service or container. The command waits until the address accepts a

@@ -6,9 +6,11 @@ from ctl.lib.parsing import cli
 
 
 @cli.command()
-@cli.argument("name", default="kubia", metavar="[NAME[/FILE]]")
-@cli.option("--list", "lists", is_flag=True, help="Print the names of all examples.")
-def example(context: Context, name: str, lists: bool) -> None:
+def example(
+    context: Context,
+    name: str = cli.argument(default="kubia", metavar="[NAME[/FILE]]"),
+    lists: bool = cli.option("--list", help="Print the names of all examples."),
+) -> None:
     """Print the path of an example that is installed with knarr. The default is kubia, a small web server.
 
     An upgrade replaces these files, so copy an example before you edit it.

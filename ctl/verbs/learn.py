@@ -86,8 +86,7 @@ TASKS: dict[str, Callable[[Client, str], Findings]] = {
 
 
 @cluster_command()
-@cli.argument("lesson", type=cli.choice(*TASKS))
-async def check(context: Context, client: Client, lesson: str) -> None:
+async def check(context: Context, client: Client, lesson: str = cli.argument(type=cli.choice(*TASKS))) -> None:
     """Check your solution to the task of a lesson: 'ctl learn check 11'. This changes nothing.
 
     Exit code 1 until the task is solved.

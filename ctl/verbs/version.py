@@ -7,9 +7,11 @@ from ctl.lib.parsing import cli
 
 
 @cli.command()
-@cli.option("--client", "client_only", is_flag=True, help="Print only the version of ctl.")
-@cli.option("-o", "--output", "output_format", type=cli.choice("json", "yaml"), help="Output format.")
-def version(context: Context, client_only: bool, output_format: str | None) -> None:
+def version(
+    context: Context,
+    client_only: bool = cli.option("--client", help="Print only the version of ctl."),
+    output_format: str | None = cli.option("-o", "--output", type=cli.choice("json", "yaml"), help="Output format."),
+) -> None:
     """Print the client and server versions."""
     from knarr.release import release
 

@@ -35,29 +35,10 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
 
 
 @image_command("build", with_cluster=True, short_help="Build an image from a Dockerfile.")
-@cli.argument("context", metavar="DIR|TAR|URL|-")
-@cli.option("-t", "--tag", "tags", multiple=True, metavar="NAME[:TAG]", help="Name and tag of the image; repeatable.")
-@cli.option("-f", "--file", "dockerfile", metavar="FILE", help="The Dockerfile [DIR/Dockerfile]; - is stdin.")
-@cli.option("--build-arg", "build_args", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG.")
-@cli.option("--label", "labels", multiple=True, metavar="NAME[=VALUE]", help="A label for the image.")
 @cli.option("--target", default="", metavar="STAGE", help="Build only up to this stage.")
 @cli.option("--platform", default="", metavar="OS/ARCH[,...]", help="Platforms to build for [the host's].")
 @cli.option("--no-cache", is_flag=True, help="Do not use the cache.")
 @cli.option("--pull", is_flag=True, help="Always pull newer versions of base images.")
-@cli.option(
-    "--secret",
-    "secrets",
-    multiple=True,
-    metavar="id=NAME[,src=FILE|,env=VARIABLE]",
-    help="A secret for RUN --mount=type=secret; repeatable.",
-)
-@cli.option(
-    "--ssh",
-    "agents",
-    multiple=True,
-    metavar="default|ID[=SOCKET]",
-    help="An ssh agent for RUN --mount=type=ssh [$SSH_AUTH_SOCK]; repeatable.",
-)
 @cli.option(
     "--network",
     type=cli.choice("default", "none", "host"),
@@ -65,72 +46,83 @@ _PROXY_KEYS = ("httpProxy", "httpsProxy", "ftpProxy", "noProxy", "allProxy")
     help="Network mode of RUN [an isolated pod network]; host also allows RUN --network=host.",
 )
 @cli.option("--add-host", "hosts", multiple=True, metavar="NAME=ADDRESS", help="Add to /etc/hosts of RUN; repeatable.")
-@cli.option(
-    "-o",
-    "--output",
-    "outputs",
-    multiple=True,
-    metavar="DIR|-|type=TYPE[,dest=PATH]",
-    help="Also write the result: local (a directory), tar, oci or docker (archives); - is stdout; repeatable.",
-)
-@cli.option(
-    "--on-error",
-    type=cli.choice("fail", "shell"),
-    default="fail",
-    help="When a RUN fails: exit, or open a shell in the failed step, with its environment and directory.",
-)
-@cli.option(
-    "--progress",
-    "style",
-    type=cli.choice("auto", "plain", "tty"),
-    default="auto",
-    help="Progress output: tty updates lines in place, plain appends them [auto: tty on a terminal].",
-)
-@cli.option("--explain", is_flag=True, help="Explain for each step that runs why it was not cached.")
-@cli.option("--iidfile", type=cli.PATH, metavar="FILE", help="Write the image ID to FILE.")
-@cli.option("--metadata-file", type=cli.PATH, metavar="FILE", help="Write digests and names of the image as JSON.")
 @cli.Implied("--load", is_flag=True, help="Accepted for compatibility; the image is always loaded.")
-@cli.option("--push", is_flag=True, help="Push the image after the build.")
 @cli.Implied("--rm", "--force-rm", "rm", is_flag=True, help="Accepted for compatibility; no containers remain.")
-@cli.option(
-    "--build-context",
-    "contexts",
-    multiple=True,
-    metavar="NAME=DIR|URL|IMAGE",
-    help="Additional build context for FROM, COPY --from and RUN --mount=from; repeatable.",
-)
-@cli.option(
-    "--cache-from", multiple=True, metavar="SOURCE", help="Accepted for compatibility; only the local cache is used."
-)
-@cli.option("--cache-to", multiple=True, metavar="PLACE", help="Accepted for compatibility, like --cache-from.")
 @cli.Implied("--provenance", type=cli.choice("false"), help="Accepted for compatibility; images get no attestations.")
 @cli.Implied("--sbom", type=cli.choice("false"), help="Accepted for compatibility; images get no SBOM.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
 async def build(
     images: "ImagesStub",
     cluster: "Context",
-    context: str,
-    dockerfile: str | None,
-    tags: tuple[str, ...],
-    build_args: tuple[str, ...],
-    labels: tuple[str, ...],
-    secrets: tuple[str, ...],
-    agents: tuple[str, ...],
-    outputs: tuple[str, ...],
-    on_error: str,
-    style: str,
-    explain: bool,
-    iidfile: Path | None,
-    metadata_file: Path | None,
     load: bool,
-    push: bool,
     rm: bool,
-    contexts: tuple[str, ...],
-    cache_from: tuple[str, ...],
-    cache_to: tuple[str, ...],
     provenance: str | None,
     sbom: str | None,
-    quiet: bool,
+    context: str = cli.argument(metavar="DIR|TAR|URL|-"),
+    tags: tuple[str, ...] = cli.option(
+        "-t", "--tag", multiple=True, metavar="NAME[:TAG]", help="Name and tag of the image; repeatable."
+    ),
+    dockerfile: str | None = cli.option(
+        "-f", "--file", metavar="FILE", help="The Dockerfile [DIR/Dockerfile]; - is stdin."
+    ),
+    build_args: tuple[str, ...] = cli.option(
+        "--build-arg", multiple=True, metavar="NAME[=VALUE]", help="Value of an ARG."
+    ),
+    labels: tuple[str, ...] = cli.option(
+        "--label", multiple=True, metavar="NAME[=VALUE]", help="A label for the image."
+    ),
+    secrets: tuple[str, ...] = cli.option(
+        "--secret",
+        multiple=True,
+        metavar="id=NAME[,src=FILE|,env=VARIABLE]",
+        help="A secret for RUN --mount=type=secret; repeatable.",
+    ),
+    agents: tuple[str, ...] = cli.option(
+        "--ssh",
+        multiple=True,
+        metavar="default|ID[=SOCKET]",
+        help="An ssh agent for RUN --mount=type=ssh [$SSH_AUTH_SOCK]; repeatable.",
+    ),
+    outputs: tuple[str, ...] = cli.option(
+        "-o",
+        "--output",
+        multiple=True,
+        metavar="DIR|-|type=TYPE[,dest=PATH]",
+        help="Also write the result: local (a directory), tar, oci or docker (archives); - is stdout; repeatable.",
+    ),
+    on_error: str = cli.option(
+        "--on-error",
+        type=cli.choice("fail", "shell"),
+        default="fail",
+        help="When a RUN fails: exit, or open a shell in the failed step, with its environment and directory.",
+    ),
+    style: str = cli.option(
+        "--progress",
+        type=cli.choice("auto", "plain", "tty"),
+        default="auto",
+        help="Progress output: tty updates lines in place, plain appends them [auto: tty on a terminal].",
+    ),
+    explain: bool = cli.option("--explain", help="Explain for each step that runs why it was not cached."),
+    iidfile: Path | None = cli.option("--iidfile", type=cli.PATH, metavar="FILE", help="Write the image ID to FILE."),
+    metadata_file: Path | None = cli.option(
+        "--metadata-file", type=cli.PATH, metavar="FILE", help="Write digests and names of the image as JSON."
+    ),
+    push: bool = cli.option("--push", help="Push the image after the build."),
+    contexts: tuple[str, ...] = cli.option(
+        "--build-context",
+        multiple=True,
+        metavar="NAME=DIR|URL|IMAGE",
+        help="Additional build context for FROM, COPY --from and RUN --mount=from; repeatable.",
+    ),
+    cache_from: tuple[str, ...] = cli.option(
+        "--cache-from",
+        multiple=True,
+        metavar="SOURCE",
+        help="Accepted for compatibility; only the local cache is used.",
+    ),
+    cache_to: tuple[str, ...] = cli.option(
+        "--cache-to", multiple=True, metavar="PLACE", help="Accepted for compatibility, like --cache-from."
+    ),
+    quiet: bool = cli.option("-q", "--quiet", help="Print only the image ID."),
     **options: Any,
 ) -> tuple[str, ...]:
     """Build an image from the Dockerfile and the files of DIR.
@@ -378,12 +370,14 @@ def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRe
 
 
 @image_command("from-host", short_help="Create an image from programs on this host.")
-@cli.argument("programs", nargs=-1, required=True, metavar="PROGRAM...")
-@cli.option("-t", "--tag", required=True, metavar="NAME[:TAG]", help="Name and tag of the image.")
-@cli.option("--include", multiple=True, metavar="PATH", help="Additional file or directory to copy; repeatable.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only the image ID.")
 async def from_host(
-    images: "ImagesStub", programs: tuple[str, ...], tag: str, include: tuple[str, ...], quiet: bool
+    images: "ImagesStub",
+    programs: tuple[str, ...] = cli.argument(nargs=-1, required=True, metavar="PROGRAM..."),
+    tag: str = cli.option("-t", "--tag", required=True, metavar="NAME[:TAG]", help="Name and tag of the image."),
+    include: tuple[str, ...] = cli.option(
+        "--include", multiple=True, metavar="PATH", help="Additional file or directory to copy; repeatable."
+    ),
+    quiet: bool = cli.option("-q", "--quiet", help="Print only the image ID."),
 ) -> tuple[str, ...]:
     """Create an image from programs on this host, without a registry.
 

@@ -1,7 +1,20 @@
 """Declares commands: their functions, options and help texts, as data.
 
+An option or argument is declared in the parameter that receives it::
+
+    @cli.command()
+    def logs(
+        context: Context,
+        name: str = cli.argument(metavar="POD"),
+        follow: bool = cli.option("-f", "--follow", help="Follow the log."),
+        tail: int = cli.option("--tail", default=-1, help="Show only the last N lines."),
+    ) -> None: ...
+
+The annotation ``bool`` makes an option a flag, and ``int`` and ``float`` convert its value. An option that several
+commands share, or that goes to ``**values``, is a decorator instead; help pages list these last.
+
 ``parser.py`` parses command lines with the declarations, and ``helptext.py`` formats them as help pages. The
-decorators are used like click's, but click is imported only for help: it takes longer to load than most commands run.
+attributes are click's, but click is imported only for help: it takes longer to load than most commands run.
 """
 
 from __future__ import annotations
@@ -16,6 +29,9 @@ if TYPE_CHECKING:
     from typing import Any
 
     Function = Callable[..., Any]
+
+
+NUMBERS = {"int": int, "float": float}
 
 
 def PATH(text: str) -> Any:
@@ -65,13 +81,23 @@ class Parameter:
     def __init__(self, kind: str, names: tuple[str, ...], attributes: Mapping[str, Any]) -> None:
         self.kind, self.names, self.attributes = kind, names, attributes
         bare, long = [name for name in names if name[0] != "-"], [name for name in names if name.startswith("--")]
-        self.name = (bare or long or names)[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
+        self.name = (bare or long or names or [""])[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
         """The function's name for it: the name without dashes if there is one, else the first long option."""
 
     def __call__(self, function: Function) -> Function:
         """Prepend this parameter to the function's parameters."""
         function.__dict__["parameters"] = [self, *function.__dict__.get("parameters", ())]
         return function
+
+    def bind(self, name: str, annotation: object) -> Parameter:
+        """The declaration for the function's parameter ``name``, of which this is the default."""
+        attributes = dict(self.attributes)
+        kind = str(getattr(annotation, "__name__", annotation)).removesuffix(" | None")  # it may be a string already
+        if kind in NUMBERS:
+            attributes.setdefault("type", NUMBERS[kind])
+        elif kind == "bool" and not self.is_flag and "type" not in attributes:
+            attributes["is_flag"] = True
+        return Parameter(self.kind, self.names if name == self.name else (*self.names, name), attributes)
 
     @property
     def is_flag(self) -> bool:
@@ -109,8 +135,8 @@ class Implied(Parameter):
         super().__init__("option", names, attributes)
 
 
-def option(*names: str, **attributes: Any) -> Parameter:
-    """An option, declared as with ``click.option``."""
+def option(*names: str, **attributes: Any) -> Any:
+    """An option: the default of a parameter of any type, or a decorator."""
     return Parameter("option", names, attributes)
 
 
@@ -125,9 +151,24 @@ def options(*decorators: Function) -> Callable[[Function], Function]:
     return add
 
 
-def argument(name: str, **attributes: Any) -> Parameter:
-    """An argument, declared as with ``click.argument``."""
-    return Parameter("argument", (name,), attributes)
+def argument(*name: str, **attributes: Any) -> Any:
+    """An argument: the default of a parameter of any type, or a decorator, which needs a ``name``."""
+    return Parameter("argument", name, attributes)
+
+
+def parameters_of(function: Any) -> list[Parameter]:
+    """The parameters that a function declares: those in its signature, then those of its decorators."""
+    decorators = function.__dict__.get("parameters", ())
+    while hasattr(function, "__wrapped__"):
+        function = function.__wrapped__
+    code, defaults = function.__code__, function.__defaults__ or ()  # inspect takes too long to load
+    names = code.co_varnames[code.co_argcount - len(defaults) : code.co_argcount]
+    declared = [
+        default.bind(name, function.__annotations__.get(name))
+        for name, default in zip(names, defaults, strict=True)
+        if isinstance(default, Parameter)
+    ]
+    return [*declared, *decorators]
 
 
 class Command:
@@ -151,7 +192,7 @@ class Command:
         self.usage_code = usage_code
         self.name = name or function.__name__.replace("_", "-")
         self.text = function.__doc__
-        self.parameters: Sequence[Parameter] = function.__dict__.get("parameters", ())
+        self.parameters: Sequence[Parameter] = parameters_of(function)
 
 
 def command(name: str = "", **attributes: Any) -> Callable[[Function], Command]:

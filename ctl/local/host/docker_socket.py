@@ -66,8 +66,7 @@ def unlink(layout: Layout) -> None:
 
 
 @cli.command("socket")
-@cli.option("--remove", "is_removed", is_flag=True, help="Remove the units again.")
-def service(context: Any, is_removed: bool) -> None:
+def service(context: Any, is_removed: bool = cli.option("--remove", help="Remove the units again.")) -> None:
     """Have systemd listen on Docker's socket, so that the first docker command starts the node runtime.
 
     The socket is /var/run/docker.sock, and without root $XDG_RUNTIME_DIR/docker.sock. Anyone who can open it has the

@@ -31,21 +31,17 @@ async def whoami(context: Context, client: Client, output_format: str) -> None:
 
 
 @cluster_command("can-i")
-@cli.argument("words", nargs=-1, metavar="VERB TYPE[/NAME]|/PATH")
-@cli.option("-A", "--all-namespaces", is_flag=True, help="Check the action in all namespaces.")
-@cli.option("--list", "lists", is_flag=True, help="List all allowed actions.")
-@cli.option("--no-headers", is_flag=True, help="With --list: do not print column headers.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print nothing; exit with 0 for yes, 1 for no.")
-@cli.option("--subresource", default="", metavar="NAME", help="Subresource, such as log or scale.")
 async def can_i(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    all_namespaces: bool,
-    lists: bool,
-    no_headers: bool,
-    quiet: bool,
-    subresource: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="VERB TYPE[/NAME]|/PATH"),
+    all_namespaces: bool = cli.option("-A", "--all-namespaces", help="Check the action in all namespaces."),
+    lists: bool = cli.option("--list", help="List all allowed actions."),
+    no_headers: bool = cli.option("--no-headers", help="With --list: do not print column headers."),
+    quiet: bool = cli.option("-q", "--quiet", help="Print nothing; exit with 0 for yes, 1 for no."),
+    subresource: str = cli.option(
+        "--subresource", default="", metavar="NAME", help="Subresource, such as log or scale."
+    ),
 ) -> None:
     """Check whether an action is allowed: 'ctl auth can-i delete pods', 'ctl auth can-i list secrets --as=ann'."""
     namespace = "" if all_namespaces else context.current_namespace()

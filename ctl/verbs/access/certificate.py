@@ -22,15 +22,15 @@ OPPOSITE = {"Approved": "Denied", "Denied": "Approved"}
 
 
 @cluster_command()
-@cli.argument("names", nargs=-1, required=True)
-async def approve(context: Context, client: Client, names: Sequence[str]) -> None:
+async def approve(
+    context: Context, client: Client, names: Sequence[str] = cli.argument(nargs=-1, required=True)
+) -> None:
     """Approve certificate signing requests. Their signer then issues the certificates."""
     await _decide(client, names, "Approved")
 
 
 @cluster_command()
-@cli.argument("names", nargs=-1, required=True)
-async def deny(context: Context, client: Client, names: Sequence[str]) -> None:
+async def deny(context: Context, client: Client, names: Sequence[str] = cli.argument(nargs=-1, required=True)) -> None:
     """Deny certificate signing requests. This cannot be undone."""
     await _decide(client, names, "Denied")
 
@@ -49,8 +49,9 @@ async def _decide(client: Client, names: Sequence[str], decision: str) -> None:
 
 
 @cluster_command()
-@cli.argument("names", nargs=-1, required=True)
-async def revoke(context: Context, client: Client, names: Sequence[str]) -> None:
+async def revoke(
+    context: Context, client: Client, names: Sequence[str] = cli.argument(nargs=-1, required=True)
+) -> None:
     """Revoke all certificates issued so far to these users or nodes (node/NAME).
 
     Certificates issued later are valid. For the group system:masters and for control plane nodes, use 'ctl recover

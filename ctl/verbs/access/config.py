@@ -50,12 +50,15 @@ def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
 
 
 @cli.command()
-@cli.option("--raw", is_flag=True, help="Show tokens, passwords and keys.")
-@cli.option("--minify", is_flag=True, help="Show only the current context, its cluster and its user.")
-@cli.option("--flatten", is_flag=True, help="Embed the keys and certificates that the config refers to.")
-@cli.option("--merge", is_flag=True, default=True, hidden=True)
 @output("yaml|kyaml|json|jsonpath=...")
-def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, output_format: str) -> None:
+def view(
+    context: Context,
+    output_format: str,
+    raw: bool = cli.option("--raw", help="Show tokens, passwords and keys."),
+    minify: bool = cli.option("--minify", help="Show only the current context, its cluster and its user."),
+    flatten: bool = cli.option("--flatten", help="Embed the keys and certificates that the config refers to."),
+    merge: bool = cli.option("--merge", default=True, hidden=True),
+) -> None:
     """Print the config; keys and certificates stay in their files."""
     warn_ignored("in ctl", {"--merge=false": not merge})
     source = config_source(context)
@@ -112,10 +115,12 @@ def current_context(context: Context) -> None:
 
 
 @cli.command()
-@cli.argument("name", default="")
-@cli.option("-o", "--output", "output_format", type=cli.choice("name"), help="Print only the names.")
-@cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
-def get_contexts(context: Context, name: str, output_format: str | None, no_headers: bool) -> None:
+def get_contexts(
+    context: Context,
+    name: str = cli.argument(default=""),
+    output_format: str | None = cli.option("-o", "--output", type=cli.choice("name"), help="Print only the names."),
+    no_headers: bool = cli.option("--no-headers", help="Do not print column headers."),
+) -> None:
     """List all contexts, or the named one."""
     config = config_source(context).config
     selected = {name: _require(config, name)} if name else dict(sorted(entries(config, "contexts").items()))
@@ -130,8 +135,7 @@ def get_contexts(context: Context, name: str, output_format: str | None, no_head
 
 
 @cli.command()
-@cli.argument("name")
-def use_context(context: Context, name: str) -> None:
+def use_context(context: Context, name: str = cli.argument()) -> None:
     """Set the current context."""
 
     def change(config: dict[str, Any]) -> None:
@@ -143,12 +147,15 @@ def use_context(context: Context, name: str) -> None:
 
 
 @cli.command()
-@cli.argument("name", default="")
-@cli.option("--current", is_flag=True, help="Modify the current context.")
 @cli.option("--cluster", default="", metavar="NAME", help="Cluster of the context.")
 @cli.option("--user", default="", metavar="NAME", help="User of the context.")
 @cli.option("-n", "--namespace", default="", metavar="NAME", help="Default namespace of the context.")
-def set_context(context: Context, name: str, current: bool, **fields: str) -> None:
+def set_context(
+    context: Context,
+    name: str = cli.argument(default=""),
+    current: bool = cli.option("--current", help="Modify the current context."),
+    **fields: str,
+) -> None:
     """Create or modify a context: 'ctl config set-context --current --namespace=team'."""
     if bool(name) == current:
         raise CtlError("specify either a context name or --current")
@@ -167,8 +174,7 @@ def set_context(context: Context, name: str, current: bool, **fields: str) -> No
 
 
 @cli.command()
-@cli.argument("name")
-def delete_context(context: Context, name: str) -> None:
+def delete_context(context: Context, name: str = cli.argument()) -> None:
     """Remove a context."""
 
     def change(config: dict[str, Any]) -> None:
@@ -180,9 +186,11 @@ def delete_context(context: Context, name: str) -> None:
 
 
 @cli.command()
-@cli.argument("name")
-@cli.option("--group", default="", metavar="NAME", help="Group of the user.")
-def add_user(context: Context, name: str, group: str) -> None:
+def add_user(
+    context: Context,
+    name: str = cli.argument(),
+    group: str = cli.option("--group", default="", metavar="NAME", help="Group of the user."),
+) -> None:
     """Create a certificate and a context for a new user: 'ctl config add-user ann --group=staff'.
 
     Grant permissions with roles: 'ctl create rolebinding ann --clusterrole=view --user=ann'. The context is also added

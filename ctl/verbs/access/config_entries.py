@@ -46,23 +46,19 @@ def _delete(context: Context, section: str, name: str) -> None:
 
 
 @cli.command()
-@cli.argument("name")
-def delete_cluster(context: Context, name: str) -> None:
+def delete_cluster(context: Context, name: str = cli.argument()) -> None:
     """Remove a cluster."""
     _delete(context, "clusters", name)
 
 
 @cli.command()
-@cli.argument("name")
-def delete_user(context: Context, name: str) -> None:
+def delete_user(context: Context, name: str = cli.argument()) -> None:
     """Remove a user."""
     _delete(context, "users", name)
 
 
 @cli.command()
-@cli.argument("old")
-@cli.argument("new")
-def rename_context(context: Context, old: str, new: str) -> None:
+def rename_context(context: Context, old: str = cli.argument(), new: str = cli.argument()) -> None:
     """Rename a context."""
     source = config_source(context)
     present = entries(source.config, "contexts")
@@ -96,10 +92,12 @@ def _parse_property(config: dict[str, Any], text: str) -> tuple[str, str, str]:
 
 
 @cli.command("set")
-@cli.argument("path", metavar="PROPERTY")
-@cli.argument("value")
-@cli.option("--set-raw-bytes", "is_raw", is_flag=True, help="Base64-encode the value of a -data field.")
-def set_(context: Context, path: str, value: str, is_raw: bool) -> None:
+def set_(
+    context: Context,
+    path: str = cli.argument(metavar="PROPERTY"),
+    value: str = cli.argument(),
+    is_raw: bool = cli.option("--set-raw-bytes", help="Base64-encode the value of a -data field."),
+) -> None:
     """Set a field: 'ctl config set contexts.dev.namespace team'."""
 
     def change(config: dict[str, Any]) -> None:
@@ -135,8 +133,7 @@ def _convert_value(field: str, text: str, is_raw: bool) -> Any:
 
 
 @cli.command()
-@cli.argument("path", metavar="PROPERTY")
-def unset(context: Context, path: str) -> None:
+def unset(context: Context, path: str = cli.argument(metavar="PROPERTY")) -> None:
     """Remove a field, or a whole entry: 'ctl config unset users.ann'."""
 
     def change(config: dict[str, Any]) -> None:
@@ -178,22 +175,22 @@ EMBED = cli.option("--embed-certs", "embeds", is_flag=True, help="Embed the cont
 
 
 @cli.command()
-@cli.argument("name")
-@cli.option("--server", default="", metavar="URL", help="Address of the cluster's HTTP API.")
-@cli.option("--certificate-authority", "ca", default="", metavar="FILE", help="Certificate of the cluster's CA.")
 @EMBED
-@cli.option("--insecure-skip-tls-verify", "insecure", type=bool, flag_value="true", help="Trust any server.")
-@cli.option("--tls-server-name", "server_name", default="", metavar="NAME", help="Name in the server's certificate.")
-@cli.option("--proxy-url", "proxy", default="", metavar="URL", help="Proxy for requests to the cluster.")
 def set_cluster(
     context: Context,
-    name: str,
-    server: str,
-    ca: str,
     embeds: bool,
-    insecure: bool | None,
-    server_name: str,
-    proxy: str,
+    name: str = cli.argument(),
+    server: str = cli.option("--server", default="", metavar="URL", help="Address of the cluster's HTTP API."),
+    ca: str = cli.option(
+        "--certificate-authority", default="", metavar="FILE", help="Certificate of the cluster's CA."
+    ),
+    insecure: bool | None = cli.option(
+        "--insecure-skip-tls-verify", type=bool, flag_value="true", help="Trust any server."
+    ),
+    server_name: str = cli.option(
+        "--tls-server-name", default="", metavar="NAME", help="Name in the server's certificate."
+    ),
+    proxy: str = cli.option("--proxy-url", default="", metavar="URL", help="Proxy for requests to the cluster."),
 ) -> None:
     """Add or modify a cluster: 'ctl config set-cluster dev --server=https://10.0.0.1:6443'."""
     texts = {"server": server, "tls-server-name": server_name, "proxy-url": proxy}
@@ -206,30 +203,26 @@ def set_cluster(
 
 
 @cli.command()
-@cli.argument("name")
-@cli.option("--client-certificate", "cert", default="", metavar="FILE", help="The user's certificate.")
-@cli.option("--client-key", "key", default="", metavar="FILE", help="The key of the certificate.")
 @EMBED
-@cli.option("--token", default="", metavar="TOKEN", help="The user's bearer token.")
-@cli.option("--username", default="", metavar="NAME", help="User name for basic authentication.")
-@cli.option("--password", default="", metavar="TEXT", help="Password for basic authentication.")
-@cli.option("--exec-command", "program", default="", metavar="PROGRAM", help="Command of the credential plugin.")
-@cli.option("--exec-api-version", "version", default="", metavar="VERSION", help="API version of the plugin.")
-@cli.option("--exec-arg", "arguments", multiple=True, metavar="TEXT", help="Argument for the plugin; repeatable.")
-@cli.option("--exec-env", "variables", multiple=True, metavar="KEY=VALUE", help="Variable for the plugin; repeatable.")
 def set_credentials(
     context: Context,
-    name: str,
-    cert: str,
-    key: str,
     embeds: bool,
-    token: str,
-    username: str,
-    password: str,
-    program: str,
-    version: str,
-    arguments: tuple[str, ...],
-    variables: tuple[str, ...],
+    name: str = cli.argument(),
+    cert: str = cli.option("--client-certificate", default="", metavar="FILE", help="The user's certificate."),
+    key: str = cli.option("--client-key", default="", metavar="FILE", help="The key of the certificate."),
+    token: str = cli.option("--token", default="", metavar="TOKEN", help="The user's bearer token."),
+    username: str = cli.option("--username", default="", metavar="NAME", help="User name for basic authentication."),
+    password: str = cli.option("--password", default="", metavar="TEXT", help="Password for basic authentication."),
+    program: str = cli.option(
+        "--exec-command", default="", metavar="PROGRAM", help="Command of the credential plugin."
+    ),
+    version: str = cli.option("--exec-api-version", default="", metavar="VERSION", help="API version of the plugin."),
+    arguments: tuple[str, ...] = cli.option(
+        "--exec-arg", multiple=True, metavar="TEXT", help="Argument for the plugin; repeatable."
+    ),
+    variables: tuple[str, ...] = cli.option(
+        "--exec-env", multiple=True, metavar="KEY=VALUE", help="Variable for the plugin; repeatable."
+    ),
 ) -> None:
     """Add or modify a user: 'ctl config set-credentials ann --token=...'."""
     from ctl.client.objects.generators import parse_pairs

@@ -10,13 +10,16 @@ from ctl.verbs.common.pods import container_of, resolve_pod
 
 
 @cluster_command(in_loop=True)
-@cli.argument("pod_name", metavar="POD|TYPE/NAME")
-@cli.option("-i", "--stdin", is_flag=True, help="Pass stdin to the command.")
-@cli.option("-t", "--tty", is_flag=True, help="Allocate a TTY.")
-@cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
 async def attach(
-    context: Context, client: Client, pod_name: str, stdin: bool, tty: bool, container: str, quiet: bool
+    context: Context,
+    client: Client,
+    pod_name: str = cli.argument(metavar="POD|TYPE/NAME"),
+    stdin: bool = cli.option("-i", "--stdin", help="Pass stdin to the command."),
+    tty: bool = cli.option("-t", "--tty", help="Allocate a TTY."),
+    container: str = cli.option(
+        "-c", "--container", default="", help="Container name; default the pod's default or first container."
+    ),
+    quiet: bool = cli.option("-q", "--quiet", help="Print only the container's output."),
 ) -> None:
     """Attach to the output of a running container, and with -i to its input."""
     pod = await resolve_pod(client, pod_name, context.current_namespace(), quiet=quiet)

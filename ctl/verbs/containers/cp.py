@@ -42,20 +42,20 @@ def parse_file_spec(text: str) -> FileSpec:
 
 
 @cluster_command(in_loop=True)
-@cli.argument("source")
-@cli.argument("target")
-@cli.option(
-    "-c",
-    "--container",
-    "name",
-    default="",
-    metavar="NAME",
-    help="Container name; default the pod's default or first container.",
-)
-@cli.option("--no-preserve", "forgets", is_flag=True, help="Do not preserve ownership and modes in the container.")
-@cli.option("--retries", type=int, default=0, metavar="N", help="Number of times to retry a failed download.")
 async def cp(
-    context: Context, client: Client, source: str, target: str, name: str, forgets: bool, retries: int
+    context: Context,
+    client: Client,
+    source: str = cli.argument(),
+    target: str = cli.argument(),
+    name: str = cli.option(
+        "-c",
+        "--container",
+        default="",
+        metavar="NAME",
+        help="Container name; default the pod's default or first container.",
+    ),
+    forgets: bool = cli.option("--no-preserve", help="Do not preserve ownership and modes in the container."),
+    retries: int = cli.option("--retries", default=0, metavar="N", help="Number of times to retry a failed download."),
 ) -> None:
     """Copy files and directories: 'ctl cp app.conf web:/etc/', 'ctl cp team/web:/var/log logs'."""
     specs = parse_file_spec(source), parse_file_spec(target)

@@ -20,37 +20,34 @@ LETTERS = "bcdfghjklmnpqrstvwxz2456789"
 
 
 @cluster_command(in_loop=True)
-@cli.argument("name", metavar="POD|node/NODE")
-@cli.argument("arguments", nargs=-1, metavar="[-- COMMAND...]")
-@cli.option("--image", default="", metavar="IMAGE", help="Image of the debugging container.")
-@cli.option("-c", "--container", "container_name", default="", metavar="NAME", help="Name of the debugging container.")
-@cli.option("--target", default="", metavar="CONTAINER", help="Container whose processes to share.")
-@cli.option("--copy-to", default="", metavar="NAME", help="Debug a copy of the pod with this name.")
-@cli.option(
-    "--share-processes/--no-share-processes", default=True, help="With --copy-to: share processes between containers."
-)
-@cli.option("--env", multiple=True, metavar="KEY=VALUE", help="Environment variable, as NAME=VALUE; repeatable.")
-@cli.option("--image-pull-policy", "pull_policy", type=cli.choice("Always", "IfNotPresent", "Never"))
-@cli.option("--profile", type=cli.choice(*PROFILES), default="general", help="sysadmin: the container is privileged.")
-@cli.option("-i", "--stdin", is_flag=True, help="Keep stdin open, and attach to the container.")
-@cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the container.")
-@cli.option("--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i).")
 async def debug(
     context: Context,
     client: Client,
-    name: str,
-    arguments: Sequence[str],
-    image: str,
-    container_name: str,
-    target: str,
-    copy_to: str,
-    share_processes: bool,
-    env: Sequence[str],
-    pull_policy: str | None,
-    profile: str,
-    stdin: bool,
-    tty: bool,
-    attach: bool | None,
+    name: str = cli.argument(metavar="POD|node/NODE"),
+    arguments: Sequence[str] = cli.argument(nargs=-1, metavar="[-- COMMAND...]"),
+    image: str = cli.option("--image", default="", metavar="IMAGE", help="Image of the debugging container."),
+    container_name: str = cli.option(
+        "-c", "--container", default="", metavar="NAME", help="Name of the debugging container."
+    ),
+    target: str = cli.option("--target", default="", metavar="CONTAINER", help="Container whose processes to share."),
+    copy_to: str = cli.option("--copy-to", default="", metavar="NAME", help="Debug a copy of the pod with this name."),
+    share_processes: bool = cli.option(
+        "--share-processes/--no-share-processes",
+        default=True,
+        help="With --copy-to: share processes between containers.",
+    ),
+    env: Sequence[str] = cli.option(
+        "--env", multiple=True, metavar="KEY=VALUE", help="Environment variable, as NAME=VALUE; repeatable."
+    ),
+    pull_policy: str | None = cli.option("--image-pull-policy", type=cli.choice("Always", "IfNotPresent", "Never")),
+    profile: str = cli.option(
+        "--profile", type=cli.choice(*PROFILES), default="general", help="sysadmin: the container is privileged."
+    ),
+    stdin: bool = cli.option("-i", "--stdin", help="Keep stdin open, and attach to the container."),
+    tty: bool = cli.option("-t", "--tty", help="Allocate a terminal for the container."),
+    attach: bool | None = cli.option(
+        "--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i)."
+    ),
 ) -> None:
     """Add a debugging container to a running pod: 'ctl debug POD -it --image=busybox'. With --copy-to, add it to a copy
     of the pod. To debug a node: 'ctl debug node/NODE -it --image=busybox'."""

@@ -12,21 +12,17 @@ from ctl.verbs.common.pods import container_of, resolve_pod
 
 
 @cluster_command("exec", in_loop=True)
-@cli.option("-i", "--stdin", is_flag=True, help="Pass stdin to the command.")
-@cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the command.")
-@cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only the command's output.")
-@cli.argument("pod_name", metavar="POD|TYPE/NAME")
-@cli.argument("words", nargs=-1, metavar="-- COMMAND [ARG...]")
 async def exec_(
     context: Context,
     client: Client,
-    pod_name: str,
-    words: Sequence[str],
-    stdin: bool,
-    tty: bool,
-    container: str,
-    quiet: bool,
+    stdin: bool = cli.option("-i", "--stdin", help="Pass stdin to the command."),
+    tty: bool = cli.option("-t", "--tty", help="Allocate a terminal for the command."),
+    container: str = cli.option(
+        "-c", "--container", default="", help="Container name; default the pod's default or first container."
+    ),
+    quiet: bool = cli.option("-q", "--quiet", help="Print only the command's output."),
+    pod_name: str = cli.argument(metavar="POD|TYPE/NAME"),
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="-- COMMAND [ARG...]"),
 ) -> None:
     """Run a command in a container: 'ctl exec POD -- ls /', 'ctl exec -it POD -- sh'. Exit code: the command's."""
     if not words:

@@ -44,10 +44,13 @@ def parse_forward(text: str) -> Forward:
 
 
 @cluster_command(in_loop=True)
-@cli.argument("name", metavar="POD|TYPE/NAME")
-@cli.argument("ports", nargs=-1, required=True, metavar="[LOCAL:]REMOTE...")
-@cli.option("--address", default="127.0.0.1", show_default=True, help="Local address to listen on.")
-async def port_forward(context: Context, client: Client, name: str, ports: Sequence[str], address: str) -> None:
+async def port_forward(
+    context: Context,
+    client: Client,
+    name: str = cli.argument(metavar="POD|TYPE/NAME"),
+    ports: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="[LOCAL:]REMOTE..."),
+    address: str = cli.option("--address", default="127.0.0.1", show_default=True, help="Local address to listen on."),
+) -> None:
     """Forward local ports to a pod: 'ctl port-forward POD 8080', 'ctl port-forward svc/web 8000:80'.
 
     Each connection is a separate stream, so a pod that terminates closes its connections but does not stop the command.

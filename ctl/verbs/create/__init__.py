@@ -18,8 +18,6 @@ from ctl.verbs.create.common import create_objects
 @output()
 @validation
 @save_config
-@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
-@cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
 def from_files(
     context: Context,
     files: Sequence[str],
@@ -29,8 +27,12 @@ def from_files(
     output_format: str,
     validate: str,
     saves: bool,
-    selector: str,
-    raw: str,
+    selector: str = cli.option(
+        "-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web."
+    ),
+    raw: str = cli.option(
+        "--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API."
+    ),
 ) -> None:
     """Create objects: 'ctl create -f FILE', or a kind, its name and flags: 'ctl create deployment web --image=web'."""
     files = resolve_files(files, kustomization)

@@ -26,7 +26,7 @@ def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
                 create_objects(context, [function(**flags)], dry_run, output_format, saves)
 
         command.__doc__ = function.__doc__
-        command.__dict__["parameters"] = function.__dict__.get("parameters", ())
+        command.__dict__["parameters"] = cli.parameters_of(function)
         return cli.Command(dry_run(output()(save_config(implied_validation(command)))), name)
 
     return decorate

@@ -29,25 +29,24 @@ ENV_FILE = cli.option(
 
 
 @generator("namespace")
-@cli.argument("name")
-def namespace(name: str) -> core.Namespace:
+def namespace(name: str = cli.argument()) -> core.Namespace:
     """Create a namespace."""
     return core.Namespace(metadata={"name": name})
 
 
 @generator("serviceaccount")
-@cli.argument("name")
-def service_account(name: str) -> core.ServiceAccount:
+def service_account(name: str = cli.argument()) -> core.ServiceAccount:
     """Create a service account."""
     return core.ServiceAccount(metadata={"name": name})
 
 
 @generator("configmap")
-@cli.argument("name")
 @LITERAL
 @FILE
 @ENV_FILE
-def config_map(name: str, literals: Sequence[str], files: Sequence[str], env_files: Sequence[str]) -> core.ConfigMap:
+def config_map(
+    literals: Sequence[str], files: Sequence[str], env_files: Sequence[str], name: str = cli.argument()
+) -> core.ConfigMap:
     """Create a config map: 'ctl create configmap app --from-literal=level=debug --from-file=app.conf'."""
     obj = core.ConfigMap(metadata={"name": name})
     for key, value in entries(literals, files, env_files).items():

@@ -15,21 +15,19 @@ RULE = re.compile(
 
 
 @generator("ingress")
-@cli.argument("name")
-@cli.option(
-    "--rule",
-    "rules",
-    multiple=True,
-    metavar="HOST/PATH=SERVICE:PORT[,tls[=SECRET]]",
-    help="Rule as HOST/PATH=SERVICE:PORT; PATH* is a prefix; repeatable.",
-)
-@cli.option(
-    "--default-backend", "default", default="", metavar="SERVICE:PORT", help="Service for requests that match no rule."
-)
-@cli.option("--class", "class_name", default="", metavar="NAME", help="Ingress class.")
-@cli.option("--annotation", "annotations", multiple=True, metavar="KEY=VALUE")
 def ingress(
-    name: str, rules: Sequence[str], default: str, class_name: str, annotations: Sequence[str]
+    name: str = cli.argument(),
+    rules: Sequence[str] = cli.option(
+        "--rule",
+        multiple=True,
+        metavar="HOST/PATH=SERVICE:PORT[,tls[=SECRET]]",
+        help="Rule as HOST/PATH=SERVICE:PORT; PATH* is a prefix; repeatable.",
+    ),
+    default: str = cli.option(
+        "--default-backend", default="", metavar="SERVICE:PORT", help="Service for requests that match no rule."
+    ),
+    class_name: str = cli.option("--class", default="", metavar="NAME", help="Ingress class."),
+    annotations: Sequence[str] = cli.option("--annotation", multiple=True, metavar="KEY=VALUE"),
 ) -> networking.Ingress:
     """Create an ingress: 'ctl create ingress web --rule="example.com/*=web:80"'."""
     if not rules and not default:

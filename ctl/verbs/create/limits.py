@@ -12,15 +12,18 @@ from protos.k8s.resource_pb2 import Quantity
 
 
 @generator("quota")
-@cli.argument("name")
-@cli.option(
-    "--hard",
-    default="",
-    metavar="RESOURCE=AMOUNT,...",
-    help="Limits of the namespace, as RESOURCE=AMOUNT, comma-separated.",
-)
-@cli.option("--scopes", default="", metavar="SCOPE,...", help="Scopes of the quota, such as BestEffort.")
-def quota(name: str, hard: str, scopes: str) -> core.ResourceQuota:
+def quota(
+    name: str = cli.argument(),
+    hard: str = cli.option(
+        "--hard",
+        default="",
+        metavar="RESOURCE=AMOUNT,...",
+        help="Limits of the namespace, as RESOURCE=AMOUNT, comma-separated.",
+    ),
+    scopes: str = cli.option(
+        "--scopes", default="", metavar="SCOPE,...", help="Scopes of the quota, such as BestEffort."
+    ),
+) -> core.ResourceQuota:
     """Create a resource quota: 'ctl create quota team --hard=pods=10,requests.cpu=4'."""
     obj = core.ResourceQuota(metadata={"name": name})
     for resource, amount in parse_pairs([hard], "--hard").items():
@@ -30,13 +33,16 @@ def quota(name: str, hard: str, scopes: str) -> core.ResourceQuota:
 
 
 @generator("priorityclass")
-@cli.argument("name")
-@cli.option("--value", type=int, default=0, metavar="N", help="Priority of the pods; higher values go first.")
-@cli.option("--global-default", is_flag=True, help="Make it the default for pods without a class.")
-@cli.option("--description", default="", metavar="TEXT", help="Description of when to use the class.")
-@cli.option("--preemption-policy", type=cli.choice("PreemptLowerPriority", "Never"), default="PreemptLowerPriority")
 def priority_class(
-    name: str, value: int, global_default: bool, description: str, preemption_policy: str
+    name: str = cli.argument(),
+    value: int = cli.option("--value", default=0, metavar="N", help="Priority of the pods; higher values go first."),
+    global_default: bool = cli.option("--global-default", help="Make it the default for pods without a class."),
+    description: str = cli.option(
+        "--description", default="", metavar="TEXT", help="Description of when to use the class."
+    ),
+    preemption_policy: str = cli.option(
+        "--preemption-policy", type=cli.choice("PreemptLowerPriority", "Never"), default="PreemptLowerPriority"
+    ),
 ) -> scheduling.PriorityClass:
     """Create a priority class: 'ctl create priorityclass high --value=1000'."""
     obj = scheduling.PriorityClass(metadata={"name": name}, value=value, description=description)
@@ -45,18 +51,24 @@ def priority_class(
 
 
 @generator("poddisruptionbudget")
-@cli.argument("name")
-@cli.option("--selector", required=True, metavar="KEY=VALUE,...", help="Label selector of the pods.")
-@cli.option(
-    "--min-available", default="", metavar="N|N%", help="Minimum number or percentage of pods that must be available."
-)
-@cli.option(
-    "--max-unavailable",
-    default="",
-    metavar="N|N%",
-    help="Maximum number or percentage of pods that may be unavailable.",
-)
-def disruption_budget(name: str, selector: str, min_available: str, max_unavailable: str) -> policy.PodDisruptionBudget:
+def disruption_budget(
+    name: str = cli.argument(),
+    selector: str = cli.option(
+        "--selector", required=True, metavar="KEY=VALUE,...", help="Label selector of the pods."
+    ),
+    min_available: str = cli.option(
+        "--min-available",
+        default="",
+        metavar="N|N%",
+        help="Minimum number or percentage of pods that must be available.",
+    ),
+    max_unavailable: str = cli.option(
+        "--max-unavailable",
+        default="",
+        metavar="N|N%",
+        help="Maximum number or percentage of pods that may be unavailable.",
+    ),
+) -> policy.PodDisruptionBudget:
     """Create a disruption budget: 'ctl create pdb web --selector=app=web --min-available=1'."""
     if bool(min_available) == bool(max_unavailable):
         raise CtlError("one of --min-available and --max-unavailable must be specified")

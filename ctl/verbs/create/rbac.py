@@ -60,29 +60,29 @@ def _resource(word: str) -> tuple[str, str]:
 
 
 @generator("role")
-@cli.argument("name")
 @VERBS
 @RESOURCES
 @NAMES
-def role(name: str, verbs: Sequence[str], resources: Sequence[str], names: Sequence[str]) -> rbac.Role:
+def role(verbs: Sequence[str], resources: Sequence[str], names: Sequence[str], name: str = cli.argument()) -> rbac.Role:
     """Create a role: 'ctl create role reader --verb=get,list,watch --resource=pods,deployments.apps'."""
     return rbac.Role(metadata={"name": name}, rules=_rules(verbs, resources, names))
 
 
 @generator("clusterrole")
-@cli.argument("name")
 @VERBS
 @RESOURCES
 @NAMES
-@cli.option(
-    "--non-resource-url",
-    "urls",
-    multiple=True,
-    metavar="PATH,...",
-    help="URL path that the rule applies to, such as /metrics; repeatable.",
-)
 def cluster_role(
-    name: str, verbs: Sequence[str], resources: Sequence[str], names: Sequence[str], urls: Sequence[str]
+    verbs: Sequence[str],
+    resources: Sequence[str],
+    names: Sequence[str],
+    name: str = cli.argument(),
+    urls: Sequence[str] = cli.option(
+        "--non-resource-url",
+        multiple=True,
+        metavar="PATH,...",
+        help="URL path that the rule applies to, such as /metrics; repeatable.",
+    ),
 ) -> rbac.ClusterRole:
     """Create a cluster role, which can apply to all namespaces and to cluster-scoped resources."""
     role = rbac.ClusterRole(metadata={"name": name})
@@ -131,19 +131,16 @@ def subjects_of(users: Sequence[str], groups: Sequence[str], accounts: Sequence[
 
 
 @generator("rolebinding")
-@cli.argument("name")
-@cli.option("--role", "role_name", default="", metavar="NAME", help="Role to bind.")
-@cli.option("--clusterrole", "cluster_role_name", default="", metavar="NAME", help="ClusterRole to bind.")
 @SUBJECTS[0]
 @SUBJECTS[1]
 @SUBJECTS[2]
 def role_binding(
-    name: str,
-    role_name: str,
-    cluster_role_name: str,
     users: Sequence[str],
     groups: Sequence[str],
     accounts: Sequence[str],
+    name: str = cli.argument(),
+    role_name: str = cli.option("--role", default="", metavar="NAME", help="Role to bind."),
+    cluster_role_name: str = cli.option("--clusterrole", default="", metavar="NAME", help="ClusterRole to bind."),
 ) -> rbac.RoleBinding:
     """Grant a role to users, groups or service accounts in this namespace."""
     roles = {"ClusterRole": cluster_role_name, "Role": role_name}
@@ -151,13 +148,15 @@ def role_binding(
 
 
 @generator("clusterrolebinding")
-@cli.argument("name")
-@cli.option("--clusterrole", "cluster_role_name", default="", metavar="NAME", help="ClusterRole to bind.")
 @SUBJECTS[0]
 @SUBJECTS[1]
 @SUBJECTS[2]
 def cluster_role_binding(
-    name: str, cluster_role_name: str, users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
+    users: Sequence[str],
+    groups: Sequence[str],
+    accounts: Sequence[str],
+    name: str = cli.argument(),
+    cluster_role_name: str = cli.option("--clusterrole", default="", metavar="NAME", help="ClusterRole to bind."),
 ) -> rbac.ClusterRoleBinding:
     """Grant a cluster role to users, groups or service accounts, cluster-wide."""
     binding = rbac.ClusterRoleBinding(metadata={"name": name})

@@ -13,23 +13,26 @@ from protos.k8s import core_v1_pb2 as core
 
 
 @generator("generic")
-@cli.argument("name")
 @LITERAL
 @FILE
 @ENV_FILE
-@cli.option("--type", "type_", default="", metavar="TYPE", help="Type of the secret; default Opaque.")
 def generic(
-    name: str, literals: Sequence[str], files: Sequence[str], env_files: Sequence[str], type_: str
+    literals: Sequence[str],
+    files: Sequence[str],
+    env_files: Sequence[str],
+    name: str = cli.argument(),
+    type_: str = cli.option("--type", default="", metavar="TYPE", help="Type of the secret; default Opaque."),
 ) -> core.Secret:
     """Create a secret from literals and files: 'ctl create secret generic db --from-literal=password=...'."""
     return core.Secret(metadata={"name": name}, type=type_, data=entries(literals, files, env_files))
 
 
 @generator("tls")
-@cli.argument("name")
-@cli.option("--cert", required=True, metavar="FILE", help="Certificate file, PEM.")
-@cli.option("--key", required=True, metavar="FILE", help="Private key file, PEM.")
-def tls(name: str, cert: str, key: str) -> core.Secret:
+def tls(
+    name: str = cli.argument(),
+    cert: str = cli.option("--cert", required=True, metavar="FILE", help="Certificate file, PEM."),
+    key: str = cli.option("--key", required=True, metavar="FILE", help="Private key file, PEM."),
+) -> core.Secret:
     """Create a TLS secret from a certificate and its key."""
     data = entries((), [f"tls.crt={cert}", f"tls.key={key}"], ())
     _check_pair(data["tls.crt"], data["tls.key"])
@@ -51,20 +54,18 @@ def _check_pair(cert: bytes, key: bytes) -> None:
 
 
 @generator("docker-registry")
-@cli.argument("name")
-@cli.option(
-    "--docker-server",
-    "server",
-    default=HUB_LOGIN_KEY,
-    show_default=True,
-    metavar="URL",
-    help="Address of the registry.",
-)
-@cli.option("--docker-username", "username", default="", metavar="NAME")
-@cli.option("--docker-password", "password", default="", metavar="PASSWORD")
-@cli.option("--docker-email", "email", default="", metavar="ADDRESS")
-@cli.option("--from-file", "file", default="", metavar="FILE", help="Docker's config.json, instead of the other flags.")
-def docker_registry(name: str, server: str, username: str, password: str, email: str, file: str) -> core.Secret:
+def docker_registry(
+    name: str = cli.argument(),
+    server: str = cli.option(
+        "--docker-server", default=HUB_LOGIN_KEY, show_default=True, metavar="URL", help="Address of the registry."
+    ),
+    username: str = cli.option("--docker-username", default="", metavar="NAME"),
+    password: str = cli.option("--docker-password", default="", metavar="PASSWORD"),
+    email: str = cli.option("--docker-email", default="", metavar="ADDRESS"),
+    file: str = cli.option(
+        "--from-file", default="", metavar="FILE", help="Docker's config.json, instead of the other flags."
+    ),
+) -> core.Secret:
     """Create a secret for pulling images, to be listed in a pod's imagePullSecrets."""
     if file:
         config = entries((), [f"x={Path(file)}"], ())["x"]

@@ -27,10 +27,14 @@ def _service(name: str, type_: str, ports: Sequence[str]) -> core.Service:
 
 
 @generator("clusterip")
-@cli.argument("name")
 @PORTS
-@cli.option("--clusterip", "cluster_ip", default="", metavar="IP", help="Cluster IP; None for a headless service.")
-def clusterip(name: str, ports: Sequence[str], cluster_ip: str) -> core.Service:
+def clusterip(
+    ports: Sequence[str],
+    name: str = cli.argument(),
+    cluster_ip: str = cli.option(
+        "--clusterip", default="", metavar="IP", help="Cluster IP; None for a headless service."
+    ),
+) -> core.Service:
     """Create a ClusterIP service, which is reachable inside the cluster."""
     obj = _service(name, "ClusterIP", ports)
     if not ports and cluster_ip != "None":
@@ -41,10 +45,12 @@ def clusterip(name: str, ports: Sequence[str], cluster_ip: str) -> core.Service:
 
 
 @generator("nodeport")
-@cli.argument("name")
 @PORTS
-@cli.option("--node-port", type=int, metavar="N", help="Port on all nodes; default a free one.")
-def nodeport(name: str, ports: Sequence[str], node_port: int | None) -> core.Service:
+def nodeport(
+    ports: Sequence[str],
+    name: str = cli.argument(),
+    node_port: int | None = cli.option("--node-port", metavar="N", help="Port on all nodes; default a free one."),
+) -> core.Service:
     """Create a NodePort service, which is reachable on a port of every node."""
     obj = _service(name, "NodePort", ports)
     if not ports:
@@ -56,9 +62,8 @@ def nodeport(name: str, ports: Sequence[str], node_port: int | None) -> core.Ser
 
 
 @generator("loadbalancer")
-@cli.argument("name")
 @PORTS
-def loadbalancer(name: str, ports: Sequence[str]) -> core.Service:
+def loadbalancer(ports: Sequence[str], name: str = cli.argument()) -> core.Service:
     """Create a LoadBalancer service, which has an external address."""
     if not ports:
         raise CtlError("at least one --tcp port must be specified")
@@ -66,10 +71,14 @@ def loadbalancer(name: str, ports: Sequence[str]) -> core.Service:
 
 
 @generator("externalname")
-@cli.argument("name")
 @PORTS
-@cli.option("--external-name", required=True, metavar="HOST", help="DNS name that the service refers to.")
-def externalname(name: str, ports: Sequence[str], external_name: str) -> core.Service:
+def externalname(
+    ports: Sequence[str],
+    name: str = cli.argument(),
+    external_name: str = cli.option(
+        "--external-name", required=True, metavar="HOST", help="DNS name that the service refers to."
+    ),
+) -> core.Service:
     """Create an ExternalName service, which is a DNS alias for a host."""
     obj = _service(name, "ExternalName", ports)
     obj.spec.externalName = external_name

@@ -16,24 +16,24 @@ BOUND = ("Pod", "Secret", "Node")
 
 
 @cli.command("token")
-@cli.argument("name")
-@cli.option(
-    "--audience", "audiences", multiple=True, metavar="NAME", help="Audience of the token; default: this cluster."
-)
-@cli.option("--duration", default="0", metavar="TIME", help="Lifetime of the token, such as 10m or 24h; default 1h.")
-@cli.option("--bound-object-kind", "kind", type=cli.choice(*BOUND), help="Bind the token to an object of this kind.")
-@cli.option("--bound-object-name", "bound", default="", metavar="NAME", help="Name of the bound object.")
-@cli.option("--bound-object-uid", "uid", default="", metavar="UID", help="UID of the bound object; default its own.")
 @output()
 def token(
     context: Context,
-    name: str,
-    audiences: Sequence[str],
-    duration: str,
-    kind: str | None,
-    bound: str,
-    uid: str,
     output_format: str,
+    name: str = cli.argument(),
+    audiences: Sequence[str] = cli.option(
+        "--audience", multiple=True, metavar="NAME", help="Audience of the token; default: this cluster."
+    ),
+    duration: str = cli.option(
+        "--duration", default="0", metavar="TIME", help="Lifetime of the token, such as 10m or 24h; default 1h."
+    ),
+    kind: str | None = cli.option(
+        "--bound-object-kind", type=cli.choice(*BOUND), help="Bind the token to an object of this kind."
+    ),
+    bound: str = cli.option("--bound-object-name", default="", metavar="NAME", help="Name of the bound object."),
+    uid: str = cli.option(
+        "--bound-object-uid", default="", metavar="UID", help="UID of the bound object; default its own."
+    ),
 ) -> None:
     """Request a service account token: 'ctl create token default'."""
     request = TokenRequest()

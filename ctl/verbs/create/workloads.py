@@ -26,15 +26,17 @@ words_after_dashes = cli.argument("command", nargs=-1, metavar="[-- COMMAND...]"
 
 
 @generator("deployment")
-@cli.argument("name")
 @words_after_dashes
-@cli.option(
-    "--image", "images", multiple=True, required=True, metavar="IMAGE", help="Image of a container; repeatable."
-)
-@cli.option("-r", "--replicas", type=int, default=1, show_default=True, metavar="N", help="Number of replicas.")
-@cli.option("--port", type=int, metavar="N", help="Port that the first container exposes.")
 def deployment(
-    name: str, command: Sequence[str], images: Sequence[str], replicas: int, port: int | None
+    command: Sequence[str],
+    name: str = cli.argument(),
+    images: Sequence[str] = cli.option(
+        "--image", multiple=True, required=True, metavar="IMAGE", help="Image of a container; repeatable."
+    ),
+    replicas: int = cli.option(
+        "-r", "--replicas", default=1, show_default=True, metavar="N", help="Number of replicas."
+    ),
+    port: int | None = cli.option("--port", metavar="N", help="Port that the first container exposes."),
 ) -> apps.Deployment:
     """Create a deployment: 'ctl create deployment web --image=web --replicas=3 --port=8080'."""
     if len(images) > 1 and command:
@@ -64,24 +66,21 @@ def _template(template: core.PodTemplateSpec, name: str, image: str, command: Se
 
 
 @cli.command("job")
-@cli.argument("name")
 @words_after_dashes
-@cli.option("--image", default="", metavar="IMAGE", help="Image to run.")
-@cli.option("--from", "source", default="", metavar="cronjob/NAME", help="CronJob to create the job from.")
 @dry_run
 @output()
 @implied_validation
 @save_config
 def job(
     context: Context,
-    name: str,
     command: Sequence[str],
-    image: str,
-    source: str,
     dry_run: str,
     output_format: str,
     validate: str | None,
     saves: bool,
+    name: str = cli.argument(),
+    image: str = cli.option("--image", default="", metavar="IMAGE", help="Image to run."),
+    source: str = cli.option("--from", default="", metavar="cronjob/NAME", help="CronJob to create the job from."),
 ) -> None:
     """Create a job: 'ctl create job pi --image=pi -- pi 100', 'ctl create job now --from=cronjob/pi'."""
     if bool(image) == bool(source):
@@ -113,12 +112,18 @@ async def _instantiate(context: Context, source: str, target: Any) -> None:
 
 
 @generator("cronjob")
-@cli.argument("name")
 @words_after_dashes
-@cli.option("--image", required=True, metavar="IMAGE", help="Image to run.")
-@cli.option("--schedule", required=True, metavar="CRON", help="Schedule in cron format, such as '*/5 * * * *'.")
-@cli.option("--restart", type=cli.choice("OnFailure", "Never"), default="OnFailure", show_default=True)
-def cron_job(name: str, command: Sequence[str], image: str, schedule: str, restart: str) -> batch.CronJob:
+def cron_job(
+    command: Sequence[str],
+    name: str = cli.argument(),
+    image: str = cli.option("--image", required=True, metavar="IMAGE", help="Image to run."),
+    schedule: str = cli.option(
+        "--schedule", required=True, metavar="CRON", help="Schedule in cron format, such as '*/5 * * * *'."
+    ),
+    restart: str = cli.option(
+        "--restart", type=cli.choice("OnFailure", "Never"), default="OnFailure", show_default=True
+    ),
+) -> batch.CronJob:
     """Create a cron job: 'ctl create cronjob tick --image=busybox --schedule="*/1 * * * *" -- date'."""
     obj = batch.CronJob(metadata={"name": check_name(name, "cronjob")})
     obj.spec.schedule = schedule

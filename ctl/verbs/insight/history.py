@@ -32,19 +32,17 @@ CHANGES_PER_LINE = 4
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
 @all_namespaces
-@cli.option("--limit", type=cli.at_least(1), default=20, metavar="N", help="Maximum number of lines; default 20.")
-@cli.option("--all", "with_components", is_flag=True, help="Also show changes made by cluster components.")
-@cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
 async def history(
     context: Context,
     client: Client,
-    words: Sequence[str],
     all_namespaces: bool,
-    limit: int,
-    with_components: bool,
-    output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="[TYPE/NAME]"),
+    limit: int = cli.option(
+        "--limit", type=cli.at_least(1), default=20, metavar="N", help="Maximum number of lines; default 20."
+    ),
+    with_components: bool = cli.option("--all", help="Also show changes made by cluster components."),
+    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="One of: json."),
 ) -> None:
     """Show who changed an object, when and how, even if it was deleted: 'ctl history deployment/web'.
 

@@ -22,9 +22,14 @@ POST_S = 5.0
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
-@cli.option("-o", "--output", "output_format", type=cli.choice("json", "otlp"), default="", help="One of: json|otlp.")
-async def trace(context: Context, client: Client, words: Sequence[str], output_format: str) -> None:
+async def trace(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="TYPE/NAME"),
+    output_format: str = cli.option(
+        "-o", "--output", type=cli.choice("json", "otlp"), default="", help="One of: json|otlp."
+    ),
+) -> None:
     """Show the timeline of a pod, even if it was deleted: 'ctl trace pod/web-1'.
 
     For a workload, the newest pod is shown. With $OTEL_EXPORTER_OTLP_ENDPOINT, the trace is also sent to a collector.

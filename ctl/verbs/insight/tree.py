@@ -12,9 +12,12 @@ from protos.knarr import insight_pb2 as pb
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
-@cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
-async def tree(context: Context, client: Client, words: Sequence[str], output_format: str) -> None:
+async def tree(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="TYPE/NAME"),
+    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="One of: json."),
+) -> None:
     """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
     ref = reference(context, words)
     if client.is_http:

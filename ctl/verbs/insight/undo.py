@@ -57,9 +57,12 @@ class UndoPlan:
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
-@cli.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
-async def undo(context: Context, client: Client, words: Sequence[str], yes: bool) -> None:
+async def undo(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="[TYPE/NAME]"),
+    yes: bool = cli.option("-y", "--yes", help="Do not ask for confirmation."),
+) -> None:
     """Revert the last change to an object or, without a name, all changes of your last command.
 
     Later changes by others are kept. Undoing twice restores the change.

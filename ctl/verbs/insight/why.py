@@ -26,19 +26,19 @@ WIDTH_MAX = 100
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="[NAME|TYPE|TYPE/NAME]")
 @all_namespaces
-@cli.option("--verb", default="", metavar="VERB", help="Explain whether you, or the user of --as, may do this.")
-@cli.option("--subresource", default="", metavar="NAME", help="With --verb: the subresource, such as log or scale.")
-@cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
 async def why(
     context: Context,
     client: Client,
-    words: Sequence[str],
     all_namespaces: bool,
-    verb: str,
-    subresource: str,
-    output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="[NAME|TYPE|TYPE/NAME]"),
+    verb: str = cli.option(
+        "--verb", default="", metavar="VERB", help="Explain whether you, or the user of --as, may do this."
+    ),
+    subresource: str = cli.option(
+        "--subresource", default="", metavar="NAME", help="With --verb: the subresource, such as log or scale."
+    ),
+    output_format: str = cli.option("-o", "--output", type=cli.choice("json"), default="", help="One of: json."),
 ) -> None:
     """Explain an object's state, even if it was deleted, and what to try next: 'ctl why pod/web-1', 'ctl why web'.
 

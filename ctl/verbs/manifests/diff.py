@@ -24,26 +24,25 @@ FAILED = 2
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
 @filenames
-@cli.option("--from", "start", default="", metavar="TIME", help="With TYPE/NAME: the earlier time, as for 'get --at'.")
-@cli.option("--to", "end", default="", metavar="TIME", help="With TYPE/NAME: the later time; default now.")
-@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
-@cli.option("--server-side", is_flag=True, help="Compare with the result of server-side apply.")
-@cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that other managers own.")
-@cli.option("--show-managed-fields", is_flag=True, help="Include managedFields in the diff.")
 async def diff(
     context: Context,
     client: Client,
-    words: Sequence[str],
     files: Sequence[str],
     recursive: bool,
-    start: str,
-    end: str,
-    selector: str,
-    server_side: bool,
-    force_conflicts: bool,
-    show_managed_fields: bool,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="[TYPE/NAME]"),
+    start: str = cli.option(
+        "--from", default="", metavar="TIME", help="With TYPE/NAME: the earlier time, as for 'get --at'."
+    ),
+    end: str = cli.option("--to", default="", metavar="TIME", help="With TYPE/NAME: the later time; default now."),
+    selector: str = cli.option(
+        "-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web."
+    ),
+    server_side: bool = cli.option("--server-side", help="Compare with the result of server-side apply."),
+    force_conflicts: bool = cli.option(
+        "--force-conflicts", help="With --server-side: take over fields that other managers own."
+    ),
+    show_managed_fields: bool = cli.option("--show-managed-fields", help="Include managedFields in the diff."),
 ) -> None:
     """Show what 'ctl apply' would change, or what has changed: 'ctl diff deployment/web --from 10m'.
 

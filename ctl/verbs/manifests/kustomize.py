@@ -7,9 +7,11 @@ from ctl.lib.parsing import cli
 
 
 @cli.command()
-@cli.argument("directory", default=".", metavar="[DIRECTORY]")
-@cli.option("-o", "--output", "file", default="", metavar="FILE", help="File to write the manifests to.")
-def kustomize(context: Context, directory: str, file: str) -> None:
+def kustomize(
+    context: Context,
+    directory: str = cli.argument(default=".", metavar="[DIRECTORY]"),
+    file: str = cli.option("-o", "--output", default="", metavar="FILE", help="File to write the manifests to."),
+) -> None:
     """Build the kustomization in a directory and print its manifests; 'ctl apply -k DIRECTORY' applies them."""
     from ctl.lib.kustomize.build import build
 

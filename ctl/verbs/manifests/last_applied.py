@@ -34,10 +34,14 @@ async def _set_annotation(client: Client, target: Target, text: str, is_dry: boo
 
 
 @cluster_command("view-last-applied")
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @selection
-@cli.option("-o", "--output", "form", type=cli.choice("yaml", "json"), default="yaml", help="Output format.")
-async def view(context: Context, client: Client, words: Sequence[str], form: str, **which: Any) -> None:
+async def view(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    form: str = cli.option("-o", "--output", type=cli.choice("yaml", "json"), default="yaml", help="Output format."),
+    **which: Any,
+) -> None:
     """Print the last-applied-configuration annotation of an object."""
     for target in await find_targets(context, client, words, **which):
         manifest = json.loads(await _text(client, target))
@@ -47,7 +51,6 @@ async def view(context: Context, client: Client, words: Sequence[str], form: str
 
 @cluster_command("set-last-applied")
 @filenames
-@cli.option("--create-annotation", "creates", is_flag=True, help="Create the annotation if it does not exist.")
 @dry_run
 @output()
 async def set_(
@@ -55,9 +58,9 @@ async def set_(
     client: Client,
     files: Sequence[str],
     recursive: bool,
-    creates: bool,
     dry_run: str,
     output_format: str,
+    creates: bool = cli.option("--create-annotation", help="Create the annotation if it does not exist."),
 ) -> None:
     """Set the last-applied-configuration annotation of objects from files, without applying the files."""
     if not files:
@@ -78,9 +81,10 @@ async def set_(
 
 
 @cluster_command("edit-last-applied")
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @filenames
-async def edit(context: Context, client: Client, words: Sequence[str], **which: Any) -> None:
+async def edit(
+    context: Context, client: Client, words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"), **which: Any
+) -> None:
     """Edit the last-applied-configuration annotation of an object."""
     for target in await find_targets(context, client, words, **which):
         before = json.loads(await _text(client, target))

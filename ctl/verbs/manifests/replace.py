@@ -24,9 +24,6 @@ from protos.k8s.autoscaling_v1_pb2 import Scale
 @output()
 @validation
 @save_config
-@cli.option("--force", is_flag=True, help="Delete and recreate the object, for fields that are immutable.")
-@cli.option("--subresource", type=cli.choice("status", "scale"), help="Replace only this subresource.")
-@cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
 @deletion
 async def replace(
     context: Context,
@@ -37,9 +34,13 @@ async def replace(
     output_format: str,
     validate: str,
     saves: bool,
-    force: bool,
-    subresource: str | None,
-    raw: str,
+    force: bool = cli.option("--force", help="Delete and recreate the object, for fields that are immutable."),
+    subresource: str | None = cli.option(
+        "--subresource", type=cli.choice("status", "scale"), help="Replace only this subresource."
+    ),
+    raw: str = cli.option(
+        "--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API."
+    ),
     **deletion: Any,
 ) -> None:
     """Replace objects with those in a file. Fields that the file omits are removed or reset to their defaults."""

@@ -31,10 +31,14 @@ HEADER = """# Please edit the object below. Lines beginning with a '#' will be i
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME...")
 @filenames
-@cli.option("--subresource", type=cli.choice("status"), help="Edit this subresource.")
-async def edit(context: Context, client: Client, words: Sequence[str], subresource: str | None, **which: Any) -> None:
+async def edit(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME..."),
+    subresource: str | None = cli.option("--subresource", type=cli.choice("status"), help="Edit this subresource."),
+    **which: Any,
+) -> None:
     """Edit objects in $KUBE_EDITOR, $EDITOR or vi, one at a time."""
     for target in await find_targets(context, client, words, **which):
         await _edit(client, target.kind, target.name, target.namespace, subresource or "")

@@ -17,31 +17,27 @@ from ctl.verbs.common.local_patch import apply_patch, parse_patch
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME...")
 @filenames
-@cli.option("-p", "--patch", "text", metavar="JSON|YAML", help="The patch, in JSON or YAML.")
-@cli.option("--patch-file", type=cli.PATH, metavar="FILE", help="File with the patch.")
-@cli.option(
-    "--type",
-    "patch_type",
-    type=cli.choice("strategic", "merge", "json"),
-    help="Default strategic; merge for custom kinds, whose lists have no keys.",
-)
-@cli.option("--subresource", type=cli.choice("status", "scale", "resize"), help="Subresource to patch, such as status.")
 @dry_run
 @output()
 @local
 async def patch(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    text: str | None,
-    patch_file: Path | None,
-    patch_type: str | None,
-    subresource: str | None,
     dry_run: str,
     output_format: str,
     local: bool,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME..."),
+    text: str | None = cli.option("-p", "--patch", metavar="JSON|YAML", help="The patch, in JSON or YAML."),
+    patch_file: Path | None = cli.option("--patch-file", type=cli.PATH, metavar="FILE", help="File with the patch."),
+    patch_type: str | None = cli.option(
+        "--type",
+        type=cli.choice("strategic", "merge", "json"),
+        help="Default strategic; merge for custom kinds, whose lists have no keys.",
+    ),
+    subresource: str | None = cli.option(
+        "--subresource", type=cli.choice("status", "scale", "resize"), help="Subresource to patch, such as status."
+    ),
     **which: Any,
 ) -> None:
     """Change fields of an object: ctl patch rc kubia -p '{"spec":{"replicas":2}}'."""

@@ -78,9 +78,13 @@ async def _update_each(
 
 
 @cluster_command("image")
-@cli.argument("words", nargs=-1, metavar="TYPE/NAME... CONTAINER=IMAGE...")
 @target_options
-async def image(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
+async def image(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE/NAME... CONTAINER=IMAGE..."),
+    **how: Any,
+) -> None:
     """Update container images: 'ctl set image deployment/web web=web:v2'; '*=web:v2' updates all containers."""
     objects, changes = split_changes(words, has_files=bool(how["files"]))
     if unset := [name for name, value in changes.items() if not value]:
@@ -95,28 +99,29 @@ async def image(context: Context, client: Client, words: Sequence[str], **how: A
 
 
 @cluster_command("env")
-@cli.argument("words", nargs=-1, metavar="TYPE/NAME... KEY=VALUE... KEY-...")
-@cli.option("-c", "--containers", "name", default="*", metavar="NAME", help="Container name; default all.")
-@cli.option("--from", "source", default="", metavar="TYPE/NAME", help="ConfigMap or secret to take variables from.")
-@cli.option("--keys", default="", metavar="KEY,...", help="With --from: keys to take, comma-separated; default all.")
-@cli.option("--prefix", default="", metavar="TEXT", help="Prefix for the names of the variables that are set.")
-@cli.option("--list", "shows", is_flag=True, help="List the variables.")
-@cli.option("--resolve", is_flag=True, help="With --list: resolve references to config maps and secrets.")
-@cli.option("-e", "--env", "more", multiple=True, metavar="KEY=VALUE", help="Variable to set; repeatable.")
-@cli.option("--overwrite/--no-overwrite", default=True, help="Overwrite existing variables (default).")
 @target_options
 async def env(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    name: str,
-    source: str,
-    keys: str,
-    prefix: str,
-    shows: bool,
-    resolve: bool,
-    more: Sequence[str],
-    overwrite: bool,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE/NAME... KEY=VALUE... KEY-..."),
+    name: str = cli.option("-c", "--containers", default="*", metavar="NAME", help="Container name; default all."),
+    source: str = cli.option(
+        "--from", default="", metavar="TYPE/NAME", help="ConfigMap or secret to take variables from."
+    ),
+    keys: str = cli.option(
+        "--keys", default="", metavar="KEY,...", help="With --from: keys to take, comma-separated; default all."
+    ),
+    prefix: str = cli.option(
+        "--prefix", default="", metavar="TEXT", help="Prefix for the names of the variables that are set."
+    ),
+    shows: bool = cli.option("--list", help="List the variables."),
+    resolve: bool = cli.option("--resolve", help="With --list: resolve references to config maps and secrets."),
+    more: Sequence[str] = cli.option(
+        "-e", "--env", multiple=True, metavar="KEY=VALUE", help="Variable to set; repeatable."
+    ),
+    overwrite: bool = cli.option(
+        "--overwrite/--no-overwrite", default=True, help="Overwrite existing variables (default)."
+    ),
     **how: Any,
 ) -> None:
     """Set variables (KEY=VALUE) or remove them (KEY-): 'ctl set env deployment/web LEVEL=debug OLD-'."""
@@ -200,23 +205,25 @@ def _describe_variable(variable: core.EnvVar) -> str:
 
 
 @cluster_command("resources")
-@cli.argument("words", nargs=-1, metavar="TYPE/NAME...")
-@cli.option("-c", "--containers", "name", default="*", metavar="NAME", help="Container name; default all.")
-@cli.option(
-    "--limits",
-    default="",
-    metavar="cpu=200m,memory=512Mi",
-    help="Resource limits, such as cpu=1,memory=1Gi; 0 removes a limit.",
-)
-@cli.option(
-    "--requests",
-    default="",
-    metavar="cpu=200m,memory=512Mi",
-    help="Resource requests, such as cpu=100m; 0 removes a request.",
-)
 @target_options
 async def resources(
-    context: Context, client: Client, words: Sequence[str], name: str, limits: str, requests: str, **how: Any
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE/NAME..."),
+    name: str = cli.option("-c", "--containers", default="*", metavar="NAME", help="Container name; default all."),
+    limits: str = cli.option(
+        "--limits",
+        default="",
+        metavar="cpu=200m,memory=512Mi",
+        help="Resource limits, such as cpu=1,memory=1Gi; 0 removes a limit.",
+    ),
+    requests: str = cli.option(
+        "--requests",
+        default="",
+        metavar="cpu=200m,memory=512Mi",
+        help="Resource requests, such as cpu=100m; 0 removes a request.",
+    ),
+    **how: Any,
 ) -> None:
     """Change limits and requests: 'ctl set resources deployment/web --limits=memory=512Mi'."""
     if not (limits or requests):
@@ -237,9 +244,13 @@ async def resources(
 
 
 @cluster_command("serviceaccount")
-@cli.argument("words", nargs=-1, metavar="TYPE/NAME... ACCOUNT")
 @target_options
-async def service_account(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
+async def service_account(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE/NAME... ACCOUNT"),
+    **how: Any,
+) -> None:
     """Update the service account of pods: 'ctl set serviceaccount deployment/web robot'."""
     objects, account = _last(words, "a service account")
 
@@ -251,9 +262,13 @@ async def service_account(context: Context, client: Client, words: Sequence[str]
 
 
 @cluster_command("selector")
-@cli.argument("words", nargs=-1, metavar="service/NAME... KEY=VALUE,...")
 @target_options
-async def selector(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
+async def selector(
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="service/NAME... KEY=VALUE,..."),
+    **how: Any,
+) -> None:
     """Update the selector of a service: 'ctl set selector service/web app=web,tier=front'."""
     objects, text = _last(words, "a selector")
     labels = parse_pairs(text.split(","), "selector")
@@ -268,7 +283,6 @@ async def selector(context: Context, client: Client, words: Sequence[str], **how
 
 
 @cluster_command("subject")
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @SUBJECTS[0]
 @SUBJECTS[1]
 @SUBJECTS[2]
@@ -276,10 +290,10 @@ async def selector(context: Context, client: Client, words: Sequence[str], **how
 async def subject(
     context: Context,
     client: Client,
-    words: Sequence[str],
     users: Sequence[str],
     groups: Sequence[str],
     accounts: Sequence[str],
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
     **how: Any,
 ) -> None:
     """Add subjects to a role binding: 'ctl set subject rolebinding/read --user=ann --group=staff'."""

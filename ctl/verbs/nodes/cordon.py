@@ -24,18 +24,28 @@ SELECTOR = cli.option("-l", "--selector", default="", metavar="LABELS", help="La
 
 
 @cluster_command()
-@cli.argument("nodes", nargs=-1, metavar="NODE...")
 @SELECTOR
 @dry_run
-async def cordon(context: Context, client: Client, nodes: Sequence[str], selector: str, dry_run: str) -> None:
+async def cordon(
+    context: Context,
+    client: Client,
+    selector: str,
+    dry_run: str,
+    nodes: Sequence[str] = cli.argument(nargs=-1, metavar="NODE..."),
+) -> None:
     """Mark nodes as unschedulable. Pods that are already on them keep running."""
     await set_unschedulable(client, await select_nodes(client, nodes, selector), True, dry_run)
 
 
 @cluster_command()
-@cli.argument("nodes", nargs=-1, metavar="NODE...")
 @SELECTOR
 @dry_run
-async def uncordon(context: Context, client: Client, nodes: Sequence[str], selector: str, dry_run: str) -> None:
+async def uncordon(
+    context: Context,
+    client: Client,
+    selector: str,
+    dry_run: str,
+    nodes: Sequence[str] = cli.argument(nargs=-1, metavar="NODE..."),
+) -> None:
     """Mark nodes as schedulable again."""
     await set_unschedulable(client, await select_nodes(client, nodes, selector), False, dry_run)

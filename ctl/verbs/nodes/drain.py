@@ -20,44 +20,33 @@ from ctl.verbs.nodes.cordon import SELECTOR, select_nodes
 
 
 @cluster_command(in_loop=True)
-@cli.argument("nodes", nargs=-1, metavar="NODE...")
 @SELECTOR
-@cli.option("--force", is_flag=True, help="Also evict pods without a controller.")
-@cli.option("--ignore-daemonsets", is_flag=True, help="Ignore the pods of DaemonSets.")
-@cli.option("--delete-emptydir-data", is_flag=True, help="Also evict pods with emptyDir volumes, whose data is lost.")
-@cli.option(
-    "--grace-period",
-    type=int,
-    default=-1,
-    metavar="S",
-    help="Seconds that pods get to terminate; default each pod's own.",
-)
-@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
-@cli.option("--pod-selector", default="", metavar="LABELS", help="Label selector of the pods to evict.")
-@cli.option("--disable-eviction", is_flag=True, help="Delete pods, ignoring disruption budgets.")
-@cli.option(
-    "--skip-wait-for-delete-timeout",
-    "patience_s",
-    type=int,
-    default=0,
-    metavar="S",
-    help="Do not wait for pods that have been terminating for longer than this; 0: wait for all.",
-)
 @dry_run
 async def drain(
     context: Context,
     client: Client,
-    nodes: Sequence[str],
     selector: str,
-    force: bool,
-    ignore_daemonsets: bool,
-    delete_emptydir_data: bool,
-    grace_period: int,
-    timeout: str,
-    pod_selector: str,
-    disable_eviction: bool,
-    patience_s: int,
     dry_run: str,
+    nodes: Sequence[str] = cli.argument(nargs=-1, metavar="NODE..."),
+    force: bool = cli.option("--force", help="Also evict pods without a controller."),
+    ignore_daemonsets: bool = cli.option("--ignore-daemonsets", help="Ignore the pods of DaemonSets."),
+    delete_emptydir_data: bool = cli.option(
+        "--delete-emptydir-data", help="Also evict pods with emptyDir volumes, whose data is lost."
+    ),
+    grace_period: int = cli.option(
+        "--grace-period", default=-1, metavar="S", help="Seconds that pods get to terminate; default each pod's own."
+    ),
+    timeout: str = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit."),
+    pod_selector: str = cli.option(
+        "--pod-selector", default="", metavar="LABELS", help="Label selector of the pods to evict."
+    ),
+    disable_eviction: bool = cli.option("--disable-eviction", help="Delete pods, ignoring disruption budgets."),
+    patience_s: int = cli.option(
+        "--skip-wait-for-delete-timeout",
+        default=0,
+        metavar="S",
+        help="Do not wait for pods that have been terminating for longer than this; 0: wait for all.",
+    ),
 ) -> None:
     """Drain nodes for maintenance: cordon them and evict their pods. 'ctl uncordon' makes them schedulable again."""
     names = await select_nodes(client, nodes, selector)

@@ -55,23 +55,19 @@ def apply_taints(node: core.Node, changes: Sequence[tuple[core.Taint, bool]], ov
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, required=True, metavar="nodes NAME... KEY=VALUE:EFFECT... KEY-...")
-@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector of the nodes.")
-@cli.option("--all", "everything", is_flag=True, help="Select all nodes.")
-@cli.option("--overwrite", is_flag=True, help="Overwrite existing taints.")
 @dry_run
 @output()
 @implied_validation
 async def taint(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    selector: str,
-    everything: bool,
-    overwrite: bool,
     dry_run: str,
     output_format: str,
     validate: str | None,
+    words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="nodes NAME... KEY=VALUE:EFFECT... KEY-..."),
+    selector: str = cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector of the nodes."),
+    everything: bool = cli.option("--all", help="Select all nodes."),
+    overwrite: bool = cli.option("--overwrite", help="Overwrite existing taints."),
 ) -> None:
     """Add or remove node taints: 'ctl taint nodes a gpu=yes:NoSchedule', 'ctl taint nodes a gpu-'."""
     kind = by_name("nodes")

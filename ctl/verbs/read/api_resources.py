@@ -24,30 +24,33 @@ def _group(resource: Resource) -> str:
 
 
 @cluster_command("api-resources")
-@cli.option(
-    "--namespaced",
-    type=bool,
-    default=None,
-    flag_value="true",
-    metavar="BOOL",
-    help="List only namespaced resources, or only others.",
-)
-@cli.option("--api-group", "group", default=None, metavar="GROUP", help="List only resources of this API group.")
-@cli.option("--verbs", default="", metavar="VERB,...", help="List only resources that have all of these verbs.")
-@cli.option("--categories", default="", metavar="NAME,...", help="List only resources of all these categories.")
-@cli.option("--sort-by", "order", type=cli.choice("name", "kind"), help="Sort by name or kind; default by group.")
-@cli.option("-o", "--output", "output_format", type=cli.choice("wide", "name"), help="wide adds VERBS and CATEGORIES.")
-@cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
 async def api_resources(
     context: Context,
     client: Client,
-    namespaced: bool | None,
-    group: str | None,
-    verbs: str,
-    categories: str,
-    order: str | None,
-    output_format: str | None,
-    no_headers: bool,
+    namespaced: bool | None = cli.option(
+        "--namespaced",
+        type=bool,
+        default=None,
+        flag_value="true",
+        metavar="BOOL",
+        help="List only namespaced resources, or only others.",
+    ),
+    group: str | None = cli.option(
+        "--api-group", default=None, metavar="GROUP", help="List only resources of this API group."
+    ),
+    verbs: str = cli.option(
+        "--verbs", default="", metavar="VERB,...", help="List only resources that have all of these verbs."
+    ),
+    categories: str = cli.option(
+        "--categories", default="", metavar="NAME,...", help="List only resources of all these categories."
+    ),
+    order: str | None = cli.option(
+        "--sort-by", type=cli.choice("name", "kind"), help="Sort by name or kind; default by group."
+    ),
+    output_format: str | None = cli.option(
+        "-o", "--output", type=cli.choice("wide", "name"), help="wide adds VERBS and CATEGORIES."
+    ),
+    no_headers: bool = cli.option("--no-headers", help="Do not print column headers."),
 ) -> None:
     """List the API resources that the server supports, with their short names."""
     preferred: dict[tuple[str, str], Resource] = {}  # the server lists the preferred version of a kind first

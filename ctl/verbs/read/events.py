@@ -25,20 +25,16 @@ HEADER = ("LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE")
 
 @cluster_command()
 @all_namespaces
-@cli.option("--for", "about", default="", metavar="TYPE/NAME", help="Show only events of this object.")
-@cli.option("--types", default="", metavar="TYPES", help="Show only these types: Normal, Warning.")
-@cli.option("-w", "--watch", is_flag=True, help="Watch for new events.")
-@cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
 @output()
 async def events(
     context: Context,
     client: Client,
     all_namespaces: bool,
-    about: str,
-    types: str,
-    watch: bool,
-    no_headers: bool,
     output_format: str,
+    about: str = cli.option("--for", default="", metavar="TYPE/NAME", help="Show only events of this object."),
+    types: str = cli.option("--types", default="", metavar="TYPES", help="Show only these types: Normal, Warning."),
+    watch: bool = cli.option("-w", "--watch", help="Watch for new events."),
+    no_headers: bool = cli.option("--no-headers", help="Do not print column headers."),
 ) -> None:
     """List events in chronological order."""
     namespace = "" if all_namespaces else context.current_namespace()

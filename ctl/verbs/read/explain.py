@@ -19,11 +19,15 @@ Definitions = Mapping[str, Schema]
 
 
 @cli.command()
-@cli.argument("path", metavar="TYPE[.FIELD...]")
-@cli.option("--recursive", is_flag=True, help="Also show nested fields, without descriptions.")
-@cli.option("--api-version", "version", default="", metavar="GROUP/VERSION", help="Version of the kind to explain.")
-@cli.option("-o", "--output", type=cli.choice("plaintext", "plaintext-openapiv2"), hidden=True)
-def explain(context: Context, path: str, recursive: bool, version: str, output: str | None) -> None:
+def explain(
+    context: Context,
+    path: str = cli.argument(metavar="TYPE[.FIELD...]"),
+    recursive: bool = cli.option("--recursive", help="Also show nested fields, without descriptions."),
+    version: str = cli.option(
+        "--api-version", default="", metavar="GROUP/VERSION", help="Version of the kind to explain."
+    ),
+    output: str | None = cli.option("-o", "--output", type=cli.choice("plaintext", "plaintext-openapiv2"), hidden=True),
+) -> None:
     """Show the fields of a kind: 'ctl explain pod', 'ctl explain pod.spec.containers'."""
     warn_ignored("in ctl", {f"--output={output}": output == "plaintext-openapiv2"})
     word, *steps = path.split(".")

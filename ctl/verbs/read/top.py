@@ -59,25 +59,21 @@ def sort_rows(rows: Sequence[Row], by: str | None) -> list[Row]:
 
 
 @cluster_command()
-@cli.argument("name", default="")
 @all_namespaces
 @selector
-@cli.option("--containers", is_flag=True, help="Show usage per container.")
-@cli.option("--sum", "sums", is_flag=True, help="Show the sum in the last line.")
-@cli.option("--field-selector", "fields", default="", metavar="FIELDS", help="Field selector of the pods.")
 @sort_by
 @no_headers
 async def pods(
     context: Context,
     client: Client,
-    name: str,
     all_namespaces: bool,
     labels: str,
-    containers: bool,
-    sums: bool,
-    fields: str,
     sort_by: str | None,
     no_headers: bool,
+    name: str = cli.argument(default=""),
+    containers: bool = cli.option("--containers", help="Show usage per container."),
+    sums: bool = cli.option("--sum", help="Show the sum in the last line."),
+    fields: str = cli.option("--field-selector", default="", metavar="FIELDS", help="Field selector of the pods."),
 ) -> None:
     """Display the CPU and memory usage of pods."""
     namespace = "" if all_namespaces else context.current_namespace()
@@ -109,13 +105,17 @@ def _rows(pod: PodMetrics, by_container: bool) -> list[Row]:
 
 
 @cluster_command()
-@cli.argument("name", default="")
 @selector
 @sort_by
 @no_headers
-@cli.option("--show-capacity", "whole", is_flag=True, help="Show percentages of capacity instead of allocatable.")
 async def nodes(
-    context: Context, client: Client, name: str, labels: str, sort_by: str | None, no_headers: bool, whole: bool
+    context: Context,
+    client: Client,
+    labels: str,
+    sort_by: str | None,
+    no_headers: bool,
+    name: str = cli.argument(default=""),
+    whole: bool = cli.option("--show-capacity", help="Show percentages of capacity instead of allocatable."),
 ) -> None:
     """Display the CPU and memory usage of nodes, also as a percentage of allocatable."""
     if name:

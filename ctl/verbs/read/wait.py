@@ -62,25 +62,26 @@ def _field(obj: Any, path: str, value: str | None) -> bool:
 
 
 @cluster_command(in_loop=True)
-@cli.argument("words", nargs=-1, metavar="TYPE[/NAME] [NAME...]")
 @selection
 @all_namespaces
-@cli.option(
-    "--for",
-    "goal_text",
-    required=True,
-    metavar="GOAL",
-    help="Condition to wait for: ready, delete, create, condition=NAME, jsonpath=...",
-)
-@cli.option(
-    "--timeout",
-    default="30s",
-    show_default=True,
-    metavar="DURATION",
-    help="Maximum time to wait; 0: check once, negative: a week.",
-)
 async def wait(
-    context: Context, client: Client, words: Sequence[str], goal_text: str, timeout: str, **which: Any
+    context: Context,
+    client: Client,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE[/NAME] [NAME...]"),
+    goal_text: str = cli.option(
+        "--for",
+        required=True,
+        metavar="GOAL",
+        help="Condition to wait for: ready, delete, create, condition=NAME, jsonpath=...",
+    ),
+    timeout: str = cli.option(
+        "--timeout",
+        default="30s",
+        show_default=True,
+        metavar="DURATION",
+        help="Maximum time to wait; 0: check once, negative: a week.",
+    ),
+    **which: Any,
 ) -> None:
     """Wait for a condition on objects: 'ctl wait pod/x --for=condition=Ready'.
 

@@ -15,23 +15,6 @@ from ctl.lib.parsing import cli
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
-@cli.option("--min", "least", type=int, metavar="N", help="Minimum number of replicas; default 1.")
-@cli.option("--max", "most", type=int, required=True, metavar="N", help="Maximum number of replicas.")
-@cli.option(
-    "--cpu",
-    default="",
-    metavar="TARGET",
-    help="Target CPU usage per pod: a percentage of the request (default 80%), or an amount such as 500m.",
-)
-@cli.option("--cpu-percent", type=int, metavar="N", help="Same as --cpu=N%.")
-@cli.option(
-    "--memory",
-    default="",
-    metavar="TARGET",
-    help="Target memory usage per pod: a percentage of the request, or an amount such as 200Mi.",
-)
-@cli.option("--name", default="", help="Name of the autoscaler; default the workload's.")
 @filenames
 @save_config
 @dry_run
@@ -39,18 +22,28 @@ from ctl.lib.parsing import cli
 async def autoscale(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    least: int | None,
-    most: int,
-    cpu: str,
-    cpu_percent: int | None,
-    memory: str,
-    name: str,
     dry_run: str,
     output_format: str,
     files: Sequence[str],
     recursive: bool,
     saves: bool,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    least: int | None = cli.option("--min", metavar="N", help="Minimum number of replicas; default 1."),
+    most: int = cli.option("--max", required=True, metavar="N", help="Maximum number of replicas."),
+    cpu: str = cli.option(
+        "--cpu",
+        default="",
+        metavar="TARGET",
+        help="Target CPU usage per pod: a percentage of the request (default 80%), or an amount such as 500m.",
+    ),
+    cpu_percent: int | None = cli.option("--cpu-percent", metavar="N", help="Same as --cpu=N%."),
+    memory: str = cli.option(
+        "--memory",
+        default="",
+        metavar="TARGET",
+        help="Target memory usage per pod: a percentage of the request, or an amount such as 200Mi.",
+    ),
+    name: str = cli.option("--name", default="", help="Name of the autoscaler; default the workload's."),
 ) -> None:
     """Create an autoscaler for a workload: 'ctl autoscale deployment kubia --min=2 --max=5 --cpu=80%'."""
     if cpu and cpu_percent is not None:

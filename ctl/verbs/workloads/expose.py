@@ -16,26 +16,6 @@ from ctl.verbs.workloads.run import apply_patch, override_options
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
-@cli.option("--name", default="", help="Name of the service; default the object's.")
-@cli.option("--type", "type_", type=cli.choice(*SERVICE_TYPES), help="Type of the service; default ClusterIP.")
-@cli.option("--port", "ports", type=int, multiple=True, metavar="N", help="Port of the service; default the object's.")
-@cli.option(
-    "--target-port", default="", metavar="PORT", help="Port of the pods, by number or name; default the same port."
-)
-@cli.option("--protocol", type=cli.choice("TCP", "UDP", "SCTP"), help="Protocol; default TCP.")
-@cli.option(
-    "--selector",
-    "selector",
-    default="",
-    metavar="KEY=VALUE,...",
-    help="Label selector of the pods; default the object's.",
-)
-@cli.option("-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the service; default the object's.")
-@cli.option("--cluster-ip", default="", metavar="IP", help="Cluster IP; None for a headless service.")
-@cli.option("--external-ip", default="", metavar="IP", help="Additional service address that is routed to a node.")
-@cli.option("--load-balancer-ip", default="", metavar="IP", help="Address of the load balancer.")
-@cli.option("--session-affinity", type=cli.choice("None", "ClientIP"), help="ClientIP sends a client to the same pod.")
 @override_options
 @filenames
 @save_config
@@ -44,25 +24,45 @@ from ctl.verbs.workloads.run import apply_patch, override_options
 async def expose(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    name: str,
-    type_: str | None,
-    ports: Sequence[int],
-    target_port: str,
-    protocol: str | None,
-    selector: str,
-    labels: Sequence[str],
     dry_run: str,
     output_format: str,
-    cluster_ip: str,
-    external_ip: str,
-    load_balancer_ip: str,
-    session_affinity: str | None,
     overrides: str,
     override_type: str,
     files: Sequence[str],
     recursive: bool,
     saves: bool,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    name: str = cli.option("--name", default="", help="Name of the service; default the object's."),
+    type_: str | None = cli.option(
+        "--type", type=cli.choice(*SERVICE_TYPES), help="Type of the service; default ClusterIP."
+    ),
+    ports: Sequence[int] = cli.option(
+        "--port", type=int, multiple=True, metavar="N", help="Port of the service; default the object's."
+    ),
+    target_port: str = cli.option(
+        "--target-port", default="", metavar="PORT", help="Port of the pods, by number or name; default the same port."
+    ),
+    protocol: str | None = cli.option(
+        "--protocol", type=cli.choice("TCP", "UDP", "SCTP"), help="Protocol; default TCP."
+    ),
+    selector: str = cli.option(
+        "--selector", default="", metavar="KEY=VALUE,...", help="Label selector of the pods; default the object's."
+    ),
+    labels: Sequence[str] = cli.option(
+        "-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the service; default the object's."
+    ),
+    cluster_ip: str = cli.option(
+        "--cluster-ip", default="", metavar="IP", help="Cluster IP; None for a headless service."
+    ),
+    external_ip: str = cli.option(
+        "--external-ip", default="", metavar="IP", help="Additional service address that is routed to a node."
+    ),
+    load_balancer_ip: str = cli.option(
+        "--load-balancer-ip", default="", metavar="IP", help="Address of the load balancer."
+    ),
+    session_affinity: str | None = cli.option(
+        "--session-affinity", type=cli.choice("None", "ClientIP"), help="ClientIP sends a client to the same pod."
+    ),
 ) -> None:
     """Expose an object as a new service: 'ctl expose rc kubia --type=LoadBalancer --name=kubia-http'."""
     namespace = context.current_namespace()

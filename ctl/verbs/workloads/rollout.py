@@ -86,19 +86,17 @@ async def _patch_each(
 
 
 @cli.command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @selection
-@cli.option("-w", "--watch/--no-watch", default=True, help="Wait until the rollout is complete (default).")
-@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
-@cli.option("--revision", type=int, default=0, metavar="N", help="Fail if the workload has another revision.")
 def status(
     context: Context,
-    words: Sequence[str],
-    watch: bool,
-    timeout: str,
-    revision: int,
     files: Sequence[str],
     kustomization: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    watch: bool = cli.option(
+        "-w", "--watch/--no-watch", default=True, help="Wait until the rollout is complete (default)."
+    ),
+    timeout: str = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit."),
+    revision: int = cli.option("--revision", default=0, metavar="N", help="Fail if the workload has another revision."),
     **which: Any,
 ) -> None:
     """Show the status of a rollout, and wait until it completes."""
@@ -150,10 +148,14 @@ async def _follow(client: Client, obj: Any, watch: bool) -> None:
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE [NAME...]")
 @_write_options
 async def restart(
-    context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
+    context: Context,
+    client: Client,
+    dry_run: str,
+    output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE [NAME...]"),
+    **which: Any,
 ) -> None:
     """Restart the pods of workloads with a rolling update. A TYPE without names selects all in the namespace."""
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
@@ -170,10 +172,14 @@ async def restart(
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @_write_options
 async def pause(
-    context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
+    context: Context,
+    client: Client,
+    dry_run: str,
+    output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    **which: Any,
 ) -> None:
     """Pause a rollout. Changes to the pod template take effect after 'ctl rollout resume'."""
 
@@ -187,10 +193,14 @@ async def pause(
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @_write_options
 async def resume(
-    context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
+    context: Context,
+    client: Client,
+    dry_run: str,
+    output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    **which: Any,
 ) -> None:
     """Resume a paused rollout."""
 
@@ -242,12 +252,15 @@ async def _revisions(client: Client, obj: Any) -> dict[int, Any]:
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @selection
-@cli.option("--revision", type=int, default=0, metavar="N", help="Show the pod template of this revision.")
 @output()
 async def history(
-    context: Context, client: Client, words: Sequence[str], revision: int, output_format: str, **which: Any
+    context: Context,
+    client: Client,
+    output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    revision: int = cli.option("--revision", default=0, metavar="N", help="Show the pod template of this revision."),
+    **which: Any,
 ) -> None:
     """List a workload's revisions."""
     form = parse_output(output_format)
@@ -278,16 +291,16 @@ def _list(name: str, revisions: dict[int, Any]) -> None:
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @_write_options
-@cli.option("--to-revision", type=int, default=0, metavar="N", help="Revision to return to; default the previous one.")
 async def undo(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    to_revision: int,
     dry_run: str,
     output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
+    to_revision: int = cli.option(
+        "--to-revision", default=0, metavar="N", help="Revision to return to; default the previous one."
+    ),
     **which: Any,
 ) -> None:
     """Roll back to an earlier revision."""

@@ -24,58 +24,47 @@ def override_options(function: Any) -> Any:
 
 
 @cli.command()
-@cli.argument("name")
-@cli.argument("arguments", nargs=-1, metavar="[-- ARGUMENT...]")
-@cli.option("--image", required=True, metavar="IMAGE", help="Image to run.")
-@cli.option("--port", type=int, metavar="N", help="Port that the container exposes.")
-@cli.option("--replicas", type=int, default=1, show_default=True, metavar="N", help="Number of replicas.")
-@cli.option("--restart", type=cli.choice("Always", "OnFailure", "Never"), default="Always", show_default=True)
-@cli.option("--env", multiple=True, metavar="KEY=VALUE", help="Environment variable, as NAME=VALUE; repeatable.")
-@cli.option("-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the pods; default run=NAME.")
-@cli.option(
-    "--command",
-    "as_command",
-    is_flag=True,
-    help="Use the arguments as the command, instead of the image's entrypoint.",
-)
-@cli.option("--image-pull-policy", "pull_policy", type=cli.choice("Always", "IfNotPresent", "Never"))
-@cli.option("-i", "--stdin", "interactive", is_flag=True, help="Keep stdin open, and attach to the container.")
-@cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the container.")
 @override_options
-@cli.option("--rm", "remove", is_flag=True, help="With -i: delete the pod afterwards, and exit with its code.")
-@cli.option("--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i).")
-@cli.option("--annotations", multiple=True, metavar="KEY=VALUE", help="Annotation of the object; repeatable.")
-@cli.option("--privileged", is_flag=True, help="Run the container in privileged mode.")
-@cli.option("--expose", "exposes", is_flag=True, help="Also create a service for --port.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
 @save_config
 @dry_run
 @output()
 def run(
     context: Context,
-    name: str,
-    arguments: Sequence[str],
-    image: str,
-    port: int | None,
-    replicas: int,
-    restart: str,
-    env: Sequence[str],
-    labels: Sequence[str],
-    as_command: bool,
-    pull_policy: str | None,
-    interactive: bool,
-    tty: bool,
     overrides: str,
     override_type: str,
-    remove: bool,
     dry_run: str,
     output_format: str,
-    attach: bool | None,
-    annotations: Sequence[str],
-    privileged: bool,
-    exposes: bool,
-    quiet: bool,
     saves: bool,
+    name: str = cli.argument(),
+    arguments: Sequence[str] = cli.argument(nargs=-1, metavar="[-- ARGUMENT...]"),
+    image: str = cli.option("--image", required=True, metavar="IMAGE", help="Image to run."),
+    port: int | None = cli.option("--port", metavar="N", help="Port that the container exposes."),
+    replicas: int = cli.option("--replicas", default=1, show_default=True, metavar="N", help="Number of replicas."),
+    restart: str = cli.option(
+        "--restart", type=cli.choice("Always", "OnFailure", "Never"), default="Always", show_default=True
+    ),
+    env: Sequence[str] = cli.option(
+        "--env", multiple=True, metavar="KEY=VALUE", help="Environment variable, as NAME=VALUE; repeatable."
+    ),
+    labels: Sequence[str] = cli.option(
+        "-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the pods; default run=NAME."
+    ),
+    as_command: bool = cli.option(
+        "--command", help="Use the arguments as the command, instead of the image's entrypoint."
+    ),
+    pull_policy: str | None = cli.option("--image-pull-policy", type=cli.choice("Always", "IfNotPresent", "Never")),
+    interactive: bool = cli.option("-i", "--stdin", help="Keep stdin open, and attach to the container."),
+    tty: bool = cli.option("-t", "--tty", help="Allocate a terminal for the container."),
+    remove: bool = cli.option("--rm", help="With -i: delete the pod afterwards, and exit with its code."),
+    attach: bool | None = cli.option(
+        "--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i)."
+    ),
+    annotations: Sequence[str] = cli.option(
+        "--annotations", multiple=True, metavar="KEY=VALUE", help="Annotation of the object; repeatable."
+    ),
+    privileged: bool = cli.option("--privileged", help="Run the container in privileged mode."),
+    exposes: bool = cli.option("--expose", help="Also create a service for --port."),
+    quiet: bool = cli.option("-q", "--quiet", help="Print only the container's output."),
 ) -> None:
     """Run IMAGE as a ReplicationController with --replicas pods, or as a single pod with --restart=Never, OnFailure or
     -i. Arguments after -- are passed to the container."""

@@ -20,30 +20,24 @@ POLL_S = 0.2
 
 
 @cluster_command()
-@cli.argument("words", nargs=-1, metavar="TYPE NAME...")
 @selection
-@cli.option("--replicas", type=int, required=True, metavar="N", help="New number of replicas.")
-@cli.option(
-    "--current-replicas",
-    type=int,
-    default=-1,
-    metavar="N",
-    help="Scale only if this is the current number of replicas.",
-)
-@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait for the replicas; 0: no wait.")
 @expected_version
 @dry_run
 @output()
 async def scale(
     context: Context,
     client: Client,
-    words: Sequence[str],
-    replicas: int,
-    current_replicas: int,
-    timeout: str,
     version: str,
     dry_run: str,
     output_format: str,
+    words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME..."),
+    replicas: int = cli.option("--replicas", required=True, metavar="N", help="New number of replicas."),
+    current_replicas: int = cli.option(
+        "--current-replicas", default=-1, metavar="N", help="Scale only if this is the current number of replicas."
+    ),
+    timeout: str = cli.option(
+        "--timeout", default="0s", metavar="DURATION", help="Maximum time to wait for the replicas; 0: no wait."
+    ),
     **which: Any,
 ) -> None:
     """Set the number of replicas: 'ctl scale rc kubia --replicas=5'."""
