@@ -17,6 +17,7 @@ from waiting import until_async
 CONNECTIONS = 32
 PROBE_PAUSE_S = 0.1
 RENEW_S = 15
+SETTLE_S = 0.5
 NAMESPACE = "/api/v1/namespaces/bench"
 PODS = f"{NAMESPACE}/pods"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases"
@@ -61,7 +62,7 @@ async def bind_pods(endpoint: Endpoint, nodes: int, pods: int, cpu_s: Callable[[
         await _for_each(nodes, lambda number: _register(client, number))
         background = [asyncio.create_task(_renew_leases(client, nodes))]
         try:
-            await until_async(lambda: _are_schedulable(client), "nodes without taints")
+            await _wait_for_node_controllers(client)
             # The first pod is not timed: it shows that the scheduler has started.
             await _create_pod(client, pods)
             await until_async(lambda: _are_bound(client), "the first binding")
@@ -120,9 +121,17 @@ async def _create_pod(client: Client, number: int) -> None:
     await client.call("POST", PODS, {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
 
 
-async def _are_schedulable(client: Client) -> bool:
-    nodes = await client.call("GET", "/api/v1/nodes?labelSelector=type%3Dbench")
-    return not any(node.get("spec", {}).get("taints") for node in nodes["items"])
+async def _wait_for_node_controllers(client: Client) -> None:
+    """Wait until no node has a taint, and none has changed for SETTLE_S."""
+    first_seen: dict[int, float] = {}
+
+    async def are_settled() -> bool:
+        nodes = (await client.call("GET", "/api/v1/nodes?labelSelector=type%3Dbench"))["items"]
+        newest = max(int(node["metadata"]["resourceVersion"]) for node in nodes)
+        unchanged_s = time.monotonic() - first_seen.setdefault(newest, time.monotonic())
+        return unchanged_s > SETTLE_S and not any(node.get("spec", {}).get("taints") for node in nodes)
+
+    await until_async(are_settled, "the node controllers", 120)
 
 
 async def _are_bound(client: Client) -> bool:

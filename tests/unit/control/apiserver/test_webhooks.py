@@ -7,6 +7,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+import aiohttp
 import pytest
 from aiohttp import web
 
@@ -310,3 +311,22 @@ async def test_a_webhook_owns_no_fields_and_cannot_corrupt_managed_fields(server
         ("Update", ["f:status"]),
     ]
     assert any("managedFields" in text for text in warnings)
+
+
+async def test_a_webhook_cannot_add_a_value_that_json_cannot_express(
+    store: Any, make_server: Any, free_port: int, hook: Hook
+) -> None:
+    """A body of the HTTP API is checked when it is decoded, which is before webhooks change it."""
+    server = make_server(store.url, rest_listen=f"127.0.0.1:{free_port}")
+    await server.start()
+    rule = {"operations": ["CREATE"], "apiGroups": ["apps"], "apiVersions": ["v1"], "resources": ["*"]}
+    add_nan = patch_with({"op": "add", "path": "/data/b", "value": float("nan")})
+    webhooks = to_json(configuration("Mutating", hook.at("/nan", add_nan, rules=[rule])))
+    revision = {"metadata": {"name": "a"}, "revision": 1, "data": {"a": 1}}
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as http:
+        await http.post(
+            "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations", json=webhooks, raise_for_status=True
+        )
+        response = await http.post("/apis/apps/v1/namespaces/default/controllerrevisions", json=revision)
+        assert "a value that JSON cannot express" in await response.text()
+    await server.stop()
