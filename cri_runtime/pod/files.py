@@ -1,10 +1,8 @@
 """The small files that a pod's containers get: hostname, hosts, resolv.conf."""
 
-import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from knarr.files import write_all
 from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
 
@@ -35,13 +33,3 @@ def read(path: str) -> str:
         return Path(path).read_text()
     except FileNotFoundError:
         return ""
-
-
-def write(path: Path, text: str) -> None:
-    """Write a small file. It takes a third of the time of ``Path.write_text``, and every start of a pod waits for six
-    files. Raises OSError."""
-    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644)
-    try:
-        write_all(fd, text.encode())
-    finally:
-        os.close(fd)

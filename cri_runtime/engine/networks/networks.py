@@ -18,7 +18,8 @@ from cri_runtime.engine.errors import (
     Unsupported,
 )
 from cri_runtime.engine.events import Events
-from cri_runtime.engine.json_schema import conform
+from cri_runtime.engine.json_schema import decode, zero_value
+from cri_runtime.engine.model.docker_types import Endpoint
 from cri_runtime.engine.model.record import Container, Document
 from cri_runtime.engine.model.translate import SandboxConnections
 from cri_runtime.engine.networks import endpoints, files, ports
@@ -26,7 +27,7 @@ from cri_runtime.engine.networks.catalog import Catalog, translate_network_error
 from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, HOST_BINDING, NONE, POD_NETWORKS, Network
 from cri_runtime.engine.networks.member import Member
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.pod.files import LOCALHOST, write
+from cri_runtime.pod.files import LOCALHOST
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access, resolver
 from knarr.linux.addresses import source_address
@@ -75,16 +76,16 @@ class Networks:
             warnings.append(f"{missing}, or use --dns")
         return warnings
 
-    def _by_name(self, requested: dict[str, Document]) -> dict[str, Document]:
+    def _by_name(self, requested: dict[str, Endpoint]) -> dict[str, Endpoint]:
         """Key the endpoints by network name. A request may identify a network by its ID."""
-        named: dict[str, Document] = {}
+        named: dict[str, Endpoint] = {}
         for name, endpoint in requested.items():
             with suppress(NotFound):  # the network needs to exist only when the container starts
                 name = self.catalog.find(name).name
             named[name] = {field: value or named.get(name, endpoint)[field] for field, value in endpoint.items()}
         return named
 
-    def _check(self, endpoint: Document, name: str) -> None:
+    def _check(self, endpoint: Endpoint, name: str) -> None:
         endpoints.check(endpoint, self.catalog.get(name))
         is_customized = (
             endpoint["MacAddress"] or endpoints.sysctls(endpoint) or any((endpoint["IPAMConfig"] or {}).values())
@@ -109,9 +110,8 @@ class Networks:
             return SandboxConnections(target.sandbox_id, files=_etc_mounts(target))
         for name in files.NAMES:
             (container.directory / name).touch(0o644)
-        write(
-            container.directory / "hostname", f"{container.config['Hostname']}\n"
-        )  # programs find their id in its path
+        hostname = container.directory / "hostname"  # programs find their id in its path
+        hostname.write_text(f"{container.config['Hostname']}\n", "utf-8")
         network = HOST if HOST in container.endpoints else "" if container.endpoints.keys() & POD_NETWORKS else NONE
         env = [
             line
@@ -153,9 +153,7 @@ class Networks:
         """Adopt the running containers, and release the resources of those that have exited in the meantime."""
         await self.catalog.load()
         for container in self._table.values():
-            container.endpoints = {
-                name: conform(endpoint, endpoints.ENDPOINT) for name, endpoint in container.endpoints.items()
-            }
+            container.endpoints = {name: decode(endpoint, Endpoint) for name, endpoint in container.endpoints.items()}
         running = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
         response = await self._runtime.cri.ListContainers(cri.ListContainersRequest(filter=running))
         ids = {container.id for container in response.containers}
@@ -299,8 +297,8 @@ class Networks:
         container = client.container
 
         def hosts(network: Network) -> Iterator[dns.Host]:
-            endpoint = container.endpoints.get(network.name) or {}
-            links = endpoints.links([*(endpoint.get("Links") or ()), *(container.host["Links"] or ())])
+            endpoint = container.endpoints.get(network.name) or zero_value(Endpoint)
+            links = endpoints.links([*(endpoint["Links"] or ()), *(container.host["Links"] or ())])
             for member in self.members(network):
                 known = endpoints.dns_names(member.container, member.container.endpoints[network.name])
                 yield dns.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
@@ -333,7 +331,7 @@ class Networks:
             raise Forbidden(f"error while removing network: {text}")
         await self.catalog.remove(network)
 
-    async def connect(self, container: Container, name: str, endpoint: Document) -> None:
+    async def connect(self, container: Container, name: str, endpoint: Endpoint) -> None:
         """Connect a running or stopped container to a network. ``endpoint`` has the schema ENDPOINT."""
         network = self.catalog.find(name)
         if container.joined:
@@ -359,7 +357,7 @@ class Networks:
         await self._change(container, rest, network, "disconnect")
 
     async def _change(
-        self, container: Container, new: dict[str, Document], network: Network | None, action: str
+        self, container: Container, new: dict[str, Endpoint], network: Network | None, action: str
     ) -> None:
         member, old = self._members.get(container.id), container.endpoints
         if member and self._uses_cni:

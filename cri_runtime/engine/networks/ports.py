@@ -14,9 +14,9 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
-from typing import Any
 
 from cri_runtime.engine.errors import BadRequest, EngineError
+from cri_runtime.engine.model.docker_types import Config, HostConfig
 from cri_runtime.engine.model.record import Port
 from cri_runtime.engine.model.settings import parse_port
 from cri_runtime.engine.model.translate import PROTOCOLS
@@ -61,7 +61,7 @@ def _numbers(text: str) -> range:
     return range(int(match[1]) or 1, int(match[2] or match[1]) + 1)
 
 
-def requested_ports(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -> list[tuple[Port, range]]:
+def requested_ports(config: Config, host: HostConfig, default_ip: str = "") -> list[tuple[Port, range]]:
     """The ports that a container publishes, each with its acceptable host ports. An empty range means any port.
 
     Pure. Raises BadRequest.
