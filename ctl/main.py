@@ -113,6 +113,7 @@ FIRST_COMMANDS = ("up", "dev", "compose", "apply", "get", "url", "logs", "why", 
 HOST_COMMANDS = {
     "up", "down", "join", "status", "upgrade", "recover", "backup", "metrics", "enter", "doctor", "env", "example",
     "demo", "lab", "kustomize", "cri", "container", "compose", "image", "store", "completion", "options",
+    "test-cluster",
 }
 # fmt: on
 """The commands that work on this host, and not as a user of the selected context's cluster."""
@@ -224,7 +225,7 @@ def help_of(path: Sequence[str]) -> str:
     from ctl.lib.parsing.helptext import help_page
 
     commands = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
-    first = {name: commands[name] for name in FIRST_COMMANDS if name in commands}
+    first = {name: commands[name] for name in FIRST_COMMANDS}
     others = {title: {name: commands[name] for name in names if name not in first} for title, names in SECTIONS.items()}
     return help_page(ROOT, path, {"Getting started": first, **others})
 

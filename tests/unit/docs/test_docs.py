@@ -78,7 +78,7 @@ def commands(text: str) -> Iterator[list[str]]:
     lines += re.findall(r"^    (\S.*)$", text, re.MULTILINE)
     lines += [" ".join(code.split()) for code in re.findall(r"`([^`]+)`", CODE_BLOCK.sub("", text))]
     for line in lines:
-        if match := COMMAND.match(line):
+        if match := COMMAND.match(re.sub(r"\$\([^)]*\)", "VALUE", line)):
             yield match[1].split()
 
 
