@@ -5,7 +5,7 @@
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import reduce
@@ -18,13 +18,13 @@ from cri_runtime.build.download import is_url
 from cri_runtime.build.errors import StepFailed
 from cri_runtime.build.git import Repository, clone, parse_repository
 from cri_runtime.build.items import Items, items_from_list
-from cri_runtime.build.owners import resolve_owner
 from cri_runtime.build.request import BuildServices
 from cri_runtime.build.state import CopyFiles, MakeDirectory
 from cri_runtime.images.layers.tree import Rel, Stack, Tree, split
 from knarr.linux.trees import remove_tree
 
 _URL_MODE = 0o600
+_FILE_BYTES_MAX = 4 << 20
 
 
 class Files:
@@ -141,3 +141,37 @@ class Files:
         directory.mkdir(mode=0o700)
         opened.callback(remove_tree, directory)
         return directory
+
+
+def resolve_owner(text: str, stage: Stack, line: int) -> tuple[int, int] | None:
+    """Convert ``user[:group]`` to numbers; None for an empty text.
+
+    Without a group, a user name gets the user's own group, and a user number gets the group of the same number.
+
+    Raises StepFailed for a name that the stage does not have.
+    """
+    if not text:
+        return None
+    user, colon, group = text.partition(":")
+    uid, gid = _lookup_ids(user, "user", "etc/passwd", stage, line)
+    return uid, _lookup_ids(group, "group", "etc/group", stage, line)[0] if colon and group else gid
+
+
+def _lookup_ids(name: str, what: str, file: str, stage: Stack, line: int) -> tuple[int, int]:
+    """The ids of a user and of its group. For a group, only the first id is meaningful."""
+    if name.isdecimal():
+        return int(name), int(name)
+    for fields in _rows(stage, file):
+        if fields[0] == name and len(fields) > 2 and fields[2].isdecimal():
+            return int(fields[2]), int(fields[3]) if fields[3:] and fields[3].isdecimal() else int(fields[2])
+    raise StepFailed(line, f'the image has no {what} "{name}" in /{file}; use a numeric id')
+
+
+def _rows(stage: Stack, path: str) -> Iterator[list[str]]:
+    place = stage.resolve(split(path), follow_last=True)
+    entry = stage.lookup(place)
+    if entry is None or entry.is_dir:
+        return
+    with open(entry.tree.open(place), "rb") as file:  # noqa: PTH123 (a descriptor)
+        for row in file.read(_FILE_BYTES_MAX).decode("utf-8", "replace").splitlines():
+            yield row.split(":")

@@ -15,7 +15,8 @@ from cri_runtime.linux.sockets import bind_unix, connect_unix
 from cri_runtime.pod import interpreter
 from cri_runtime.pod.errors import ShimFailed, SupervisorGone
 from cri_runtime.shim import messages
-from cri_runtime.shim.supervisor import SOCKET, SPARE, name_of
+from cri_runtime.shim.pod_setup import name_of
+from cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.linux import compat
 from knarr.linux.rights import NO_CONTAINERS, may_isolate
 from knarr.subprocesses import wait_readable

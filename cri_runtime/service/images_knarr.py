@@ -1,41 +1,45 @@
-"""``knarr.images.v1.Images``: Docker's image commands as RPCs. Only translates messages."""
+"""``knarr.images.v1.Images``: Docker's image commands as RPCs."""
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Iterator
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import replace
-from datetime import datetime
-from ipaddress import ip_address
 from pathlib import Path
 
 import grpc
 
-from cri_runtime.build.commit import NewImage, commit, import_archive
+from cri_runtime.build.commit import commit, import_archive
 from cri_runtime.build.execute import Builder, BuildRequest
-from cri_runtime.build.instructions import NETWORKS
 from cri_runtime.build.runner import OpenShell, Shell
-from cri_runtime.images.client.hosts import Auth
-from cri_runtime.images.errors import ImageInputError, InvalidReference
+from cri_runtime.images.errors import ImageInputError
 from cri_runtime.images.host.pack import from_host
 from cri_runtime.images.layers.export import export
-from cri_runtime.images.oci.manifest import Descriptor, Platform
-from cri_runtime.images.oci.reference import parse
-from cri_runtime.images.storage.image import Artifact, Image
+from cri_runtime.images.oci.manifest import Platform
+from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
 from cri_runtime.images.storage.workloads import WorkloadImages
 from cri_runtime.images.transfer import archive
-from cri_runtime.images.transfer.progress import Progress
 from cri_runtime.images.transfer.pull import Puller
 from cri_runtime.images.transfer.push import Pusher
 from cri_runtime.service.image_errors import translate_image_errors
+from cri_runtime.service.image_messages import (
+    artifact_message,
+    auth_of,
+    history_messages,
+    image_message,
+    narrow_names,
+    progress_message,
+    referrer_message,
+    to_auth,
+    to_build_request,
+    to_new_image,
+)
 from cri_runtime.service.progress import Offer, stream_progress
 from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
 from protos.knarr import images_pb2 as pb
 from protos.knarr import images_pb2_grpc
 
 _CHUNK_BYTES = 1 << 20
-_CREATED = "org.opencontainers.image.created"
 
 
 class Images(images_pb2_grpc.ImagesServicer):
@@ -60,10 +64,10 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List images, newest first; with a reference only those of that repository, tag or digest."""
-        images = [self._message(image) for image in self._store.images()]
+        images = [image_message(self._store, image) for image in self._store.images()]
         images += [artifact_message(artifact) for artifact in self._store.artifacts()]
         if request.reference:
-            images = [narrowed for image in images if (narrowed := _narrow(image, request.reference))]
+            images = [narrowed for image in images if (narrowed := narrow_names(image, request.reference))]
         return pb.ListResponse(images=images)
 
     @translate_image_errors
@@ -77,7 +81,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         config, manifest = self._store.blobs.read(image.id), self._store.blobs.read(image.manifest.digest)
         top = self._store.top(request.image, image.manifest)
         return pb.InspectResponse(
-            image=self._message(image),
+            image=image_message(self._store, image),
             config=config,
             manifest=manifest,
             target_digest=top.digest,
@@ -88,7 +92,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     async def History(self, request: pb.HistoryRequest, context: grpc.aio.ServicerContext) -> pb.HistoryResponse:
         """Return the command that created each layer, newest first."""
         image = self._store.get(request.image)
-        entries = list(_history(self._store, image))
+        entries = list(history_messages(self._store, image))
         for other in self._store.images():  # an image with the beginning of this history is an ancestor
             steps, layers = other.config.history, other.config.diff_ids
             if steps and (steps, layers) == (image.config.history[: len(steps)], image.config.diff_ids[: len(layers)]):
@@ -167,13 +171,15 @@ class Images(images_pb2_grpc.ImagesServicer):
 
         async def operation(offer: Offer) -> str:
             if request.is_base:
-                auth = _auth(request)
-                return (await self._puller.pull_base(request.image, platform, auth, lambda p: offer(_progress(p)))).id
+                auth = auth_of(request)
+                return (
+                    await self._puller.pull_base(request.image, platform, auth, lambda p: offer(progress_message(p)))
+                ).id
             pulled = await self._puller.fetch(
                 request.image,
                 platform,
-                _auth(request),
-                lambda p: offer(_progress(p)),
+                auth_of(request),
+                lambda p: offer(progress_message(p)),
                 request.all_platforms,
                 request.referrers,
             )
@@ -187,7 +193,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
         async def operation(offer: Offer) -> str:
             return await self._pusher.push(
-                request.image, request.target, _auth(request), lambda p: offer(_progress(p)), request.referrers
+                request.image, request.target, auth_of(request), lambda p: offer(progress_message(p)), request.referrers
             )
 
         await stream_progress(context, operation)
@@ -197,17 +203,17 @@ class Images(images_pb2_grpc.ImagesServicer):
         self, request: pb.CheckLoginRequest, context: grpc.aio.ServicerContext
     ) -> pb.CheckLoginResponse:
         """Check credentials with a registry."""
-        await self._puller.check_login(request.registry, _login(request.auth))
+        await self._puller.check_login(request.registry, to_auth(request.auth))
         return pb.CheckLoginResponse()
 
     @translate_image_errors
     async def Referrers(self, request: pb.ReferrersRequest, context: grpc.aio.ServicerContext) -> pb.ReferrersResponse:
         """List the referrers of an image or artifact (signatures, SBOMs) on this node or in the registry."""
         if request.remote:
-            descriptors = await self._puller.referrers(request.image, request.artifact_type, _auth(request))
+            descriptors = await self._puller.referrers(request.image, request.artifact_type, auth_of(request))
         else:
             descriptors = self._store.referrers(request.image, request.artifact_type)
-        return pb.ReferrersResponse(referrers=map(_referrer, descriptors))
+        return pb.ReferrersResponse(referrers=map(referrer_message, descriptors))
 
     @translate_image_errors
     async def Build(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:
@@ -218,7 +224,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         scratch = self._store.blobs.scratch()
         try:
             await _spool(scratch, (message.context async for message in requests))
-            request = _build_request(first.start, scratch)
+            request = to_build_request(first.start, scratch)
 
             async def operation(offer: Offer) -> str:
                 image = await self._builder.build(
@@ -310,10 +316,12 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def Commit(self, request: pb.CommitRequest, context: grpc.aio.ServicerContext) -> pb.Image:
         """Create an image from the changes of a container."""
-        upper, new = Path(request.upper), _new_image(request.image)
+        upper, new = Path(request.upper), to_new_image(request.image)
         if not upper.is_absolute():
             raise ImageInputError("upper must be the absolute path of a container's upper directory")
-        return self._message(await commit(self._store, request.base, upper, request.mount_points, request.config, new))
+        return image_message(
+            self._store, await commit(self._store, request.base, upper, request.mount_points, request.config, new)
+        )
 
     @translate_image_errors
     async def Import(self, requests: AsyncIterator[pb.ImportRequest], context: grpc.aio.ServicerContext) -> pb.Image:
@@ -328,14 +336,16 @@ class Images(images_pb2_grpc.ImagesServicer):
             platform = Platform.parse(start.platform) if start.platform else Platform.host()
             async with self._store.holding():
                 source = blobs.path((await self._builder.download(start.url)).digest) if start.url else scratch
-                return self._message(await import_archive(self._store, source, platform, _new_image(start.image)))
+                return image_message(
+                    self._store, await import_archive(self._store, source, platform, to_new_image(start.image))
+                )
         finally:
             scratch.unlink(missing_ok=True)
 
     @translate_image_errors
     async def Resolve(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ResolveResponse:
         """Ask a registry what a name refers to."""
-        target, platforms = await self._puller.resolve(request.image, _auth(request))
+        target, platforms = await self._puller.resolve(request.image, auth_of(request))
         return pb.ResolveResponse(
             media_type=target.media_type, digest=target.digest, size_bytes=target.size, platforms=map(str, platforms)
         )
@@ -343,28 +353,7 @@ class Images(images_pb2_grpc.ImagesServicer):
     @translate_image_errors
     async def ListTags(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ListTagsResponse:
         """List the tags of a repository in its registry."""
-        return pb.ListTagsResponse(tags=await self._puller.tags(request.image, _auth(request)))
-
-    def _message(self, image: Image) -> pb.Image:
-        return pb.Image(
-            id=image.id,
-            repo_tags=image.repo_tags,
-            repo_digests=image.repo_digests,
-            created_s=_seconds(image.config.created),
-            size_bytes=image.size_bytes,
-            labels=image.config.labels,
-            layers=_layers(self._store, image),
-        )
-
-
-def _new_image(new: pb.NewImage) -> NewImage:
-    return NewImage(new.tag, new.author, new.comment, [*new.changes])
-
-
-def _layers(store: ImageStore, image: Image) -> Iterator[pb.Layer]:
-    for layer in image.layers:
-        snapshot = store.snapshots.get(layer.chain_id)
-        yield pb.Layer(chain_id=layer.chain_id, size_bytes=snapshot.size_bytes if snapshot else 0)
+        return pb.ListTagsResponse(tags=await self._puller.tags(request.image, auth_of(request)))
 
 
 async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:
@@ -382,127 +371,3 @@ def _read_batch(chunks: Iterator[bytes]) -> bytes:
         if len(data) >= _CHUNK_BYTES:
             break
     return bytes(data)
-
-
-def _build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
-    return BuildRequest(
-        dockerfile=start.dockerfile or None,
-        context=context if context.stat().st_size else None,
-        dockerfile_path=start.dockerfile_path or "Dockerfile",
-        tags=[*start.tags],
-        build_args=dict(start.build_args),
-        labels=dict(start.labels),
-        target=start.target,
-        platform=start.platform,
-        use_cache=not start.no_cache,
-        pull=start.pull,
-        secrets=dict(start.secrets),
-        agents={name: Path(path) for name, path in start.agents.items()},
-        network=_network(start.network),
-        logins={host: _login(auth) for host, auth in start.logins.items()},
-        contexts=dict(start.contexts),
-        hosts=[_host(text) for text in start.hosts],
-        shm_bytes=max(start.shm_bytes, 0),
-        no_cache_stages=[name.lower() for name in start.no_cache_stages],
-        hide_ignored=start.hide_ignored,
-        kept_context=start.kept_context,
-    )
-
-
-def _host(text: str) -> tuple[str, str]:
-    name, _, address = text.partition("=" if "=" in text else ":")
-    with suppress(ValueError):
-        if name.split() == [name] and text.isprintable() and "%" not in address:
-            return name, str(ip_address(address.removeprefix("[").removesuffix("]")))
-    raise ImageInputError(f"invalid host {json.dumps(text)}: use NAME=ADDRESS, such as db=10.0.0.5")
-
-
-def _network(text: str) -> str:
-    if text not in ("", *NETWORKS):
-        raise ImageInputError(f'a build\'s network must be one of {", ".join(NETWORKS)}, not "{text}"')
-    return text or "default"
-
-
-def artifact_message(artifact: Artifact) -> pb.Image:
-    """An artifact as a message of this service."""
-    return pb.Image(
-        id=artifact.manifest.digest,
-        repo_tags=[name for name in artifact.names if "@" not in name],
-        repo_digests=[name for name in artifact.names if "@" in name],
-        created_s=_seconds(artifact.manifest.annotations.get(_CREATED, "")),
-        size_bytes=artifact.size_bytes,
-        artifact_type=artifact.manifest.artifact_type,
-    )
-
-
-def _referrer(descriptor: Descriptor) -> pb.Referrer:
-    return pb.Referrer(
-        digest=descriptor.digest,
-        artifact_type=descriptor.artifact_type,
-        media_type=descriptor.media_type,
-        size_bytes=descriptor.size,
-        annotations=descriptor.annotations,
-    )
-
-
-def _narrow(image: pb.Image, text: str) -> pb.Image | None:
-    """The image with only the names that match ``text``; None if there are none."""
-    try:
-        reference = parse(text)
-    except InvalidReference:
-        return None
-    exact = reference.tag or reference.digest
-
-    def matches(name: str) -> bool:
-        return name == str(reference) if exact else parse(name).name == reference.name
-
-    tags, digests = [*filter(matches, image.repo_tags)], [*filter(matches, image.repo_digests)]
-    if not tags and not digests:
-        return None
-    narrowed = pb.Image()
-    narrowed.CopyFrom(image)
-    narrowed.ClearField("repo_tags")
-    narrowed.ClearField("repo_digests")
-    narrowed.repo_tags.extend(tags)
-    narrowed.repo_digests.extend(digests)
-    return narrowed
-
-
-def _history(store: ImageStore, image: Image) -> Iterator[pb.HistoryEntry]:
-    """The history, oldest first. Layers without a history entry come last, with only their size."""
-    sizes = (layer.size_bytes for layer in _layers(store, image))
-    for entry in image.config.history:
-        yield pb.HistoryEntry(
-            created_s=_seconds(entry.created),
-            created_by=entry.created_by,
-            size_bytes=0 if entry.empty_layer else next(sizes, 0),
-            comment=entry.comment,
-            empty_layer=entry.empty_layer,
-        )
-    for size in sizes:
-        yield pb.HistoryEntry(size_bytes=size)
-
-
-def _seconds(created: str) -> int:
-    try:
-        return int(datetime.fromisoformat(created).timestamp())
-    except ValueError:
-        return 0
-
-
-def _progress(progress: Progress) -> pb.Progress:
-    return pb.Progress(
-        id=progress.id,
-        status=progress.status,
-        current_bytes=progress.current_bytes,
-        total_bytes=progress.total_bytes,
-        text=progress.text,
-    )
-
-
-def _auth(request: pb.PullRequest | pb.PushRequest | pb.ReferrersRequest | pb.RemoteRequest) -> Auth | None:
-    return _login(request.auth) if request.HasField("auth") else None
-
-
-def _login(auth: pb.Auth) -> Auth:
-    return Auth(auth.username, auth.password, auth.registry_token, auth.identity_token)

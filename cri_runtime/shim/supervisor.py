@@ -9,13 +9,14 @@ import os
 import signal
 import socket
 
-from cri_runtime.linux.namespace import loopback_up, setdomainname, sethostname, setns, unshare
-from cri_runtime.linux.process import prctl, set_name, start_ticks, write
+from cri_runtime.linux.namespace import loopback_up, unshare
+from cri_runtime.linux.process import prctl, set_name, start_ticks
 from cri_runtime.shim import messages, pause, userns
 from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.failures import Failure, Steps
 from cri_runtime.shim.loop import Channel, Loop, close_all
+from cri_runtime.shim.pod_setup import DEFAULT_SYSCTLS, apply_settings, enter_namespace, make_shm, write_sysctl
 from cri_runtime.shim.spawn import HostNamespaces, set_size
 from cri_runtime.shim.volumes import ProcMount
 from knarr.linux import compat
@@ -32,7 +33,6 @@ from knarr.linux.constants import (
 )
 from knarr.linux.mount import mount, umount2
 from knarr.linux.paths import Held
-from knarr.linux.rights import RIGHTS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -46,17 +46,6 @@ SHARED = "shared"
 SHM = "shm"
 SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""
-DEFAULT_SYSCTLS = (
-    ("net.ipv4.ip_unprivileged_port_start", "0"),
-    ("net.ipv4.ping_group_range", f"0 {min(RIGHTS.gids - 1, 2147483647)}"),
-)
-"""Sysctls for a pod's own network: unprivileged users may open any port, and ping. docker and containerd set the
-same."""
-
-
-def name_of(pod: str) -> str:
-    """The process name of a pod's supervisor, from the pod's id."""
-    return f"pod:{pod[:11]}"
 
 
 def main(kind: dict, connection: socket.socket, host_namespaces: HostNamespaces, empty_root: int) -> None:
@@ -120,7 +109,7 @@ class Supervisor:
         flags = (CLONE_NEWUTS if own_name else 0) | (CLONE_NEWIPC if kind["ipc"] == "pod" else 0)
         if kind["join"]:
             step("enter the other pod's network")
-            _enter_namespace(kind["join"], CLONE_NEWNET)
+            enter_namespace(kind["join"], CLONE_NEWNET)
         elif own_network:
             flags |= CLONE_NEWNET
         if kind["userns"]:
@@ -130,7 +119,7 @@ class Supervisor:
         if flags & CLONE_NEWNET:
             step("let users open ports and ping")
             for name, value in DEFAULT_SYSCTLS:
-                _write_sysctl(name, value)
+                write_sysctl(name, value)
         if kind["pid"] == "pod":
             step("make the pod's process namespace")
             # Before SIGCHLD is handled: a process that inherits it ignored need not reap its children.
@@ -147,7 +136,7 @@ class Supervisor:
             mount("/proc/self/ns/net", path, "", MS_BIND)
         if donor := pod.get("join_ipc"):  # the pid of another pod's supervisor
             step("enter the other pod's IPC namespace")
-            _enter_namespace(f"/proc/{donor}/ns/ipc", CLONE_NEWIPC)
+            enter_namespace(f"/proc/{donor}/ns/ipc", CLONE_NEWIPC)
         if pod.get("loopback"):  # only for a pod without a network; otherwise the network's code does it
             step("bring loopback up")
             loopback_up()
@@ -156,10 +145,10 @@ class Supervisor:
         os.mkdir(shared)
         mount("shm", shared, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, f"mode=700,size={pod['shm_bytes']}")
         if pod["ipc"] == "pod":
-            _make_shm(f"{shared}/{SHM}", pod.get("userns"))
+            make_shm(f"{shared}/{SHM}", pod.get("userns"))
         self._precreated = pod.get("ahead", False)
         if not self._precreated:
-            _apply_settings(pod, step)
+            apply_settings(pod, step)
 
     def _make_pod_init(self) -> None:
         """Start process 1 of a pod whose containers share a process namespace. It reaps orphans and does nothing else;
@@ -249,7 +238,7 @@ class Supervisor:
     def _do_settle(self, request: dict, fds: list) -> tuple:
         step = Steps()
         try:
-            _apply_settings(request, step)
+            apply_settings(request, step)
         except OSError as err:
             raise Failure.of(step.current, err) from err
         self._precreated = False
@@ -455,28 +444,6 @@ def _exit_code(status: int) -> int:
     return code if code >= 0 else 128 - code
 
 
-def _make_shm(path: str, ids: "dict | None") -> None:
-    """Create the directory for /dev/shm: world-writable, owned by the pod's root user. Raises OSError."""
-    os.mkdir(path)
-    os.chmod(path, 0o1777)  # whatever the umask
-    if ids:
-        os.chown(path, ids["uid"], ids["gid"])
-
-
-def _apply_settings(pod: dict, step: Steps) -> None:
-    """Apply what differs between pods of one kind: the name, the host name and sysctls. Raises OSError."""
-    set_name(name_of(pod["id"]))
-    if pod["hostname"]:
-        step("set the host name")
-        sethostname(pod["hostname"])
-    for name, value in pod["sysctls"].items():
-        step(f"set sysctl {name}")
-        if name == "kernel.domainname":  # only the node's root may write its file
-            setdomainname(value)
-        else:
-            _write_sysctl(name, value)
-
-
 def _open_process(pid: int, ticks: int) -> Held:
     """A pidfd of the first process of another pod's container, which started at ``ticks``. Raises Failure."""
     pidfd = -1
@@ -489,15 +456,3 @@ def _open_process(pid: int, ticks: int) -> Held:
     if pidfd >= 0:
         os.close(pidfd)
     raise Failure("join the other container's process namespace", 0, "", "it is not running")
-
-
-def _write_sysctl(name: str, value: str) -> None:
-    write("/proc/sys/" + name.replace(".", "/"), value)
-
-
-def _enter_namespace(path: str, nstype: int) -> None:
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        setns(fd, nstype)
-    finally:
-        os.close(fd)

@@ -3,7 +3,9 @@
 import asyncio
 import functools
 import os
+import socket
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -14,13 +16,13 @@ from ctl.client.context import Context
 from ctl.lab import bootstrap, timeline
 from ctl.lab.lab import Lab
 from ctl.lab.machine import Machine
-from ctl.lab.port_forward import forward
 from ctl.lib.console.spinner import spinner
 from ctl.lib.parsing import cli
 from ctl.lib.printing.table import render
 from ctl.local.host.rootless.namespaces import inside
 from ctl.local.state.errors import LabError, NotRoot
 from ctl.local.state.layout import Layout
+from knarr.streams.pump import pump
 
 
 def with_lab(command: Callable[..., None]) -> Callable[..., None]:
@@ -193,7 +195,7 @@ def ui(lab: Lab, name: str = cli.argument(default="", metavar="[MACHINE]")) -> N
 
 async def _forward_ui(machine: Machine, address: str) -> None:
     port = urlsplit(address).port or 0
-    async with await forward(machine, port) as server:
+    async with await forward_port(machine, port) as server:
         cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
         cli.echo("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
         await server.serve_forever()
@@ -216,3 +218,31 @@ lab = cli.Group(
         "ui": ui,
     },
 )
+
+
+async def forward_port(machine: Machine, port: int) -> asyncio.Server:
+    """Listen on the same port on the host, or on another if it is in use, and forward connections to the machine."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        inside = machine.socket(socket.SOCK_STREAM)
+        inside.setblocking(False)
+        try:
+            await asyncio.get_running_loop().sock_connect(inside, ("127.0.0.1", port))
+        except OSError:  # nothing is listening there any more
+            inside.close()
+            writer.close()
+            return
+        responses, requests = await asyncio.open_connection(sock=inside)
+        await asyncio.gather(_copy_and_close(reader, requests), _copy_and_close(responses, writer))
+
+    try:
+        return await asyncio.start_server(serve, "127.0.0.1", port)
+    except OSError:
+        return await asyncio.start_server(serve, "127.0.0.1", 0)
+
+
+async def _copy_and_close(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+    """Copy until one side closes the connection."""
+    with suppress(OSError):
+        await pump(source, target)
+    target.close()

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from cri_runtime.engine.errors import (
     EXPECTED_ERRORS,
@@ -82,7 +82,8 @@ class Networks:
         for name, endpoint in requested.items():
             with suppress(NotFound):  # the network needs to exist only when the container starts
                 name = self.catalog.find(name).name
-            named[name] = {field: value or named.get(name, endpoint)[field] for field, value in endpoint.items()}
+            earlier = named.get(name, endpoint)
+            named[name] = cast(Endpoint, {field: value or earlier.get(field) for field, value in endpoint.items()})
         return named
 
     def _check(self, endpoint: Endpoint, name: str) -> None:

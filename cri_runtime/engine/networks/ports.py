@@ -16,7 +16,8 @@ from functools import partial
 from ipaddress import ip_address
 
 from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.model.docker_types import Config, HostConfig
+from cri_runtime.engine.json_schema import zero_value
+from cri_runtime.engine.model.docker_types import Config, HostConfig, PortBinding
 from cri_runtime.engine.model.record import Port
 from cri_runtime.engine.model.settings import parse_port
 from cri_runtime.engine.model.translate import PROTOCOLS
@@ -68,7 +69,7 @@ def requested_ports(config: Config, host: HostConfig, default_ip: str = "") -> l
     """
     requests: list[tuple[Port, range]] = []
     for name, bindings in (host.get("PortBindings") or {}).items():
-        for binding in bindings or [{}]:
+        for binding in bindings or [zero_value(PortBinding)]:
             text, choice = binding.get("HostIp") or default_ip or ANYWHERE, _numbers(binding.get("HostPort", ""))
             address = try_parse(ip_address, text)
             if address is None or (

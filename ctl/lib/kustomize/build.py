@@ -1,6 +1,6 @@
 """Builds a kustomization: accumulates its resources, and applies the transformers in a fixed order."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -11,7 +11,6 @@ from ctl.lib.kustomize import field_specs
 from ctl.lib.kustomize.files import Directory
 from ctl.lib.kustomize.generators import add_generated, generate, hash_of
 from ctl.lib.kustomize.images import set_image
-from ctl.lib.kustomize.order import sort_resources
 from ctl.lib.kustomize.patches import apply_patch
 from ctl.lib.kustomize.references import update_references
 from ctl.lib.kustomize.replacements import replace
@@ -27,6 +26,14 @@ UNPREFIXED_KINDS = tuple(Type(kind=kind) for kind in ("CustomResourceDefinition"
 """Kinds whose names get no prefix or suffix."""
 
 Settings = dict[str, Any]
+FIRST_KINDS = (
+    *("Namespace", "ResourceQuota", "StorageClass", "CustomResourceDefinition", "ServiceAccount"),
+    *("PodSecurityPolicy", "Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding", "ConfigMap", "Secret"),
+    *("Endpoints", "Service", "LimitRange", "PriorityClass", "PersistentVolume", "PersistentVolumeClaim"),
+    *("Deployment", "StatefulSet", "CronJob", "PodDisruptionBudget"),
+)
+LAST_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
+"""These two order the output, so that dependencies come first."""
 
 
 def build(path: Path, sources: set[Path] | None = None) -> str:
@@ -224,3 +231,21 @@ _STEPS: dict[str, Callable[[list[Resource], Any, Directory], None]] = {
     "images": _set_images,
     "replacements": _replace,
 }
+
+
+def sort_resources(resources: Sequence[Resource], options: Mapping[str, Any] | None) -> list[Resource]:
+    """Sort ``resources`` by ``sortOptions``: ``fifo`` keeps their order, ``legacy`` (the default) sorts by kind."""
+    order = (options or {}).get("order") or ("legacy" if options is None else "fifo")
+    if order not in ("fifo", "legacy"):
+        raise KustomizeError("the field 'sortOptions.order' must be one of [fifo, legacy]")
+    if order == "fifo":
+        return list(resources)
+    kinds = (options or {}).get("legacySortOptions") or {"orderFirst": FIRST_KINDS, "orderLast": LAST_KINDS}
+    first, last = list(kinds.get("orderFirst") or ()), list(kinds.get("orderLast") or ())
+    ranks = {kind: at - len(first) for at, kind in enumerate(first)} | {kind: at + 1 for at, kind in enumerate(last)}
+
+    def key(resource: Resource) -> tuple[int, str, str]:
+        group, version, kind = resource.type
+        return ranks.get(kind, 0), f"{group or '~G'}_{version}_{kind}", f"{resource.namespace or '~X'}|{resource.name}"
+
+    return sorted(resources, key=key)

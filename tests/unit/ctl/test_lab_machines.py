@@ -14,10 +14,10 @@ import pytest
 
 from ctl.lab import timeline
 from ctl.lab.cluster import Cluster
+from ctl.lab.commands import forward_port
 from ctl.lab.events import best_connected, event_of
 from ctl.lab.lab import Lab
 from ctl.lab.machine import Machine
-from ctl.lab.port_forward import forward
 from ctl.lab.timeline import Entry
 from ctl.lib.errors import CtlError
 from ctl.local.state.errors import LabError
@@ -131,7 +131,7 @@ async def test_the_host_reaches_a_loopback_port_of_a_machine(lab: Lab) -> None:
     with closing(machine.socket(socket.SOCK_STREAM)) as listener:
         listener.bind(("127.0.0.1", PORT))
         listener.listen()
-        async with await forward(machine, PORT) as server:
+        async with await forward_port(machine, PORT) as server:
             reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname())
             accepted, _ = await asyncio.to_thread(listener.accept)
             writer.write(b"hello")

@@ -21,7 +21,8 @@ from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.shim_client import Connection, Supervisor
 from cri_runtime.pod.state import Container, RuntimeState, Sandbox
 from cri_runtime.shim import messages
-from cri_runtime.shim.supervisor import SOCKET, name_of
+from cri_runtime.shim.pod_setup import name_of
+from cri_runtime.shim.supervisor import SOCKET
 from protos.cri import runtime_pb2 as cri
 
 POD = "a" * 64

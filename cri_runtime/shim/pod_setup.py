@@ -1,0 +1,56 @@
+"""The steps with which a supervisor sets up its pod: process name, namespaces, host name, sysctls and /dev/shm."""
+
+import os
+
+from cri_runtime.linux.namespace import setdomainname, sethostname, setns
+from cri_runtime.linux.process import set_name, write
+from cri_runtime.shim.failures import Steps
+from knarr.linux.rights import RIGHTS
+
+DEFAULT_SYSCTLS = (
+    ("net.ipv4.ip_unprivileged_port_start", "0"),
+    ("net.ipv4.ping_group_range", f"0 {min(RIGHTS.gids - 1, 2147483647)}"),
+)
+"""Sysctls for a pod's own network: unprivileged users may open any port, and ping. docker and containerd set the
+same."""
+
+
+def name_of(pod: str) -> str:
+    """The process name of a pod's supervisor, from the pod's id."""
+    return f"pod:{pod[:11]}"
+
+
+def make_shm(path: str, ids: "dict | None") -> None:
+    """Create the directory for /dev/shm: world-writable, owned by the pod's root user. Raises OSError."""
+    os.mkdir(path)
+    os.chmod(path, 0o1777)  # whatever the umask
+    if ids:
+        os.chown(path, ids["uid"], ids["gid"])
+
+
+def apply_settings(pod: dict, step: Steps) -> None:
+    """Apply what differs between pods of one kind: the name, the host name and sysctls. Raises OSError."""
+    set_name(name_of(pod["id"]))
+    if pod["hostname"]:
+        step("set the host name")
+        sethostname(pod["hostname"])
+    for name, value in pod["sysctls"].items():
+        step(f"set sysctl {name}")
+        if name == "kernel.domainname":  # only the node's root may write its file
+            setdomainname(value)
+        else:
+            write_sysctl(name, value)
+
+
+def write_sysctl(name: str, value: str) -> None:
+    """Set a sysctl in the namespaces of this process. Raises OSError."""
+    write("/proc/sys/" + name.replace(".", "/"), value)
+
+
+def enter_namespace(path: str, nstype: int) -> None:
+    """Join the namespace at ``path``. Raises OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        setns(fd, nstype)
+    finally:
+        os.close(fd)
