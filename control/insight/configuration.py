@@ -5,13 +5,14 @@ container has, and they are compared with the ConfigMaps and Secrets that the ca
 """
 
 from collections.abc import Iterator
+from difflib import get_close_matches
 from hashlib import sha256
 from typing import Any, NamedTuple
 
 from control.insight import remedies
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
-from control.insight.formatting import Finding, join_names
+from control.insight.formatting import Finding, because, join_names
 from protos.k8s import core_v1_pb2 as core
 
 PLURALS = {"ConfigMap": "configmaps", "Secret": "secrets"}
@@ -91,6 +92,36 @@ def missing_sub_paths(pod: core.Pod, spec: core.Container, world: ClusterView) -
                 continue
             text = f"{mount.mountPath} is an empty directory: its subPath {mount.subPath} is not in {kind} {name}"
             yield f"{text}, which has {join_names(paths)}", [remedies.manifest(pod, world, "correct the subPath")]
+
+
+def check_optional(checks: Checklist, pod: core.Pod, spec: core.Container, world: ClusterView) -> None:
+    """Report optional references to objects that do not exist. One with a similar name suggests a typing error."""
+    mounted = {mount.name for mount in spec.volumeMounts}
+    volumes = [volume.volumeSource for volume in pod.spec.volumes if volume.name in mounted]
+    origins = [variable.valueFrom for variable in spec.env]
+    config_maps = [*(item.configMapRef for item in spec.envFrom), *(item.configMapKeyRef for item in origins)]
+    secrets = [*(item.secretRef for item in spec.envFrom), *(item.secretKeyRef for item in origins)]
+    optional = {
+        "ConfigMap": [
+            ref.localObjectReference.name
+            for ref in (*config_maps, *(item.configMap for item in volumes))
+            if ref.optional
+        ],
+        "Secret": [
+            *(ref.localObjectReference.name for ref in secrets if ref.optional),
+            *(item.secret.secretName for item in volumes if item.secret.optional),
+        ],
+    }
+    for kind, names in optional.items():
+        objects = world.visible(PLURALS[kind], pod.metadata.namespace) if names else None
+        existing = [obj.metadata.name for obj in objects or ()]
+        for name in sorted(set(names) - set(existing)) if objects is not None else ():
+            text = f"{kind} {name}, which is optional, does not exist"
+            if similar := get_close_matches(name, existing, 1, 0.85):
+                step = remedies.manifest(pod, world, f"check whether it should refer to {similar[0]}")
+                checks.warnings.append(Issue(f"{text} ({similar[0]} does)", [step]))
+            else:
+                checks.reasons.append(because(f"{text}."))
 
 
 def check_current(checks: Checklist, pod: core.Pod, name: str, world: ClusterView) -> None:

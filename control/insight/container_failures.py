@@ -8,7 +8,7 @@ from typing import Any
 
 from control.api.pods import resources
 from control.api.pods.restarts import should_restart
-from control.insight import logs, remedies
+from control.insight import configuration, logs, remedies
 from control.insight.checklist import Checklist, attach_log
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Finding, amount, build_response, count, sentence
@@ -63,11 +63,13 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) 
     lines, reasons, checks = logs.last_lines(pod, status.name, world, previous), [describe_exit(last)], Checklist()
     logs.check_log(checks, pod, status.name, world, previous)
     logs.check_mounts(checks, pod, status.name, world)
+    configuration.check_optional(checks, pod, spec, world)
     if not is_final:
         reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
     steps = [remedies.logs(pod, status.name, "show the logs of the terminated container", previous)]
     killing = world.last_event(pod, "Killing")
     kind = re.search(f"{status.name} failed (liveness|startup) probe", killing.message) if killing else None
+    hook = world.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
     limit = resources.amounts(spec.resources.limits).get("memory")
     shared = resources.amounts(pod.spec.resources.limits).get("memory")
     if last.reason == "OOMKilled" and shared and (not limit or limit >= shared):
@@ -80,13 +82,18 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) 
     elif killing is not None and kind and abs(killing.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
         cause, fixes = failing_probe(pod, status.name, kind[1], world)
         text, steps = sentence(f"{start} was killed, because {cause}"), [*fixes, *steps]
+    elif hook is not None and abs(hook.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
+        text = sentence(
+            f"{start} was killed, because its postStart hook failed: {hook.message.partition('failed: ')[2]}"
+        )
+        steps.insert(0, remedies.manifest(pod, world, "check its lifecycle.postStart"))
     elif checks.issues:
         issue = checks.issues.pop(0)
         text, steps = f"{start} exited with code {last.exitCode}, and {issue.text}.", [*issue.steps, *steps]
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
         text = f"{start} exited {how}." + (f" Last log line: {lines[-1].strip()}" if lines else "")
-    reasons += [f"Also, {issue.text}." for issue in checks.issues]
+    reasons += [f"Also, {issue.text}." for issue in (*checks.issues, *checks.warnings)]
     explanation = build_response(pod, text, [*reasons, *checks.reasons], steps)
     explanation.not_checked.extend(checks.not_checked)
     attach_log(explanation, lines)

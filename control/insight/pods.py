@@ -229,6 +229,7 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
     """Check a running container. The text of each issue follows "is running, but"."""
     name, spec = status.name, remedies.container_named(pod, status.name)
     configuration.check_current(checks, pod, name, world)
+    configuration.check_optional(checks, pod, spec, world)
     logs.check_log(checks, pod, name, world)
     logs.check_mounts(checks, pod, name, world)
     event = container_failures.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None

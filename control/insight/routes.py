@@ -108,6 +108,7 @@ def add_routes(response: pb.WhyResponse, gateway: Any, world: ClusterView) -> No
     failing = [route for route, result in results if result.is_problem]
     if failing and not response.is_problem:
         response.summary += f" {len(failing)} of its routes {'needs' if len(failing) == 1 else 'need'} attention."
+        response.observations.append(f"{object_arg(failing[0])} needs attention")
         response.next.insert(
             0, pb.Step(command=f"ctl why {object_arg(failing[0])}{namespace_flag(failing[0])}", purpose="explain it")
         )

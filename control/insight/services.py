@@ -294,10 +294,20 @@ def _explain_no_selector(service: core.Service, world: ClusterView) -> pb.WhyRes
         return build_response(service, f"{name} needs no pods: {server} serves it.", is_problem=False)
     if "endpoints" in world.hidden:
         return build_response(service, f"{name} has no selector, and you may not list its Endpoints.", is_problem=False)
-    addresses = [address.ip for subset in (endpoints.subsets if endpoints else ()) for address in subset.addresses]
-    for endpoint_slice in world.list("endpointslices", service.metadata.namespace) if not addresses else ():
+    subsets = endpoints.subsets if endpoints else ()
+    addresses = [address.ip for subset in subsets for address in subset.addresses]
+    port_names = {port.name for subset in subsets for port in subset.ports}
+    for endpoint_slice in world.list("endpointslices", service.metadata.namespace):
         if endpoint_slice.metadata.labels.get("kubernetes.io/service-name") == service.metadata.name:
             addresses += [address for endpoint in endpoint_slice.endpoints for address in endpoint.addresses]
+            port_names |= {port.name for port in endpoint_slice.ports}
+    addresses, is_headless = [*dict.fromkeys(addresses)], service.spec.clusterIP == "None"
+    for port in service.spec.ports if addresses and not is_headless else ():
+        if port.name not in port_names:
+            text = f"{name} has no endpoints for its port {port.port}: ports are matched by name, and it is named "
+            text += f"{port.name!r} in the Service, but {join_names(sorted(map(repr, port_names)))} in the endpoints."
+            step = f"ctl edit {object_arg(service)}{namespace_flag(service)}", "use the same port name in both"
+            return build_response(service, text, steps=[step])
     if addresses:
         text = f"{name} sends requests to {join_names(addresses)}, according to its manually created Endpoints."
         checks = Checklist(checked=["endpoints"])

@@ -19,6 +19,7 @@ from control.insight.formatting import kind_name, namespace_flag, object_arg
 from protos.k8s.networking_v1_pb2 import Ingress
 
 CHECK = "route precedence"
+ONLY_ROOT = {"type": "Exact", "value": "/"}
 MATCHES_ALL = re.compile(r"\^?(/\??)?(\.\*|\(\.\*\))\$?")
 """The usual regular expressions for all paths."""
 
@@ -58,6 +59,11 @@ def _issue(obj: Any, requests: str, winner: Any) -> Issue:
     )
 
 
+def _only_root(obj: Any, hostname: str, fix: str) -> Issue:
+    step = f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", f"use {fix} to serve all paths"
+    return Issue(f"the only path of {hostname or 'its hosts'} is / itself, because the match is exact", [step])
+
+
 def _record(checks: Checklist, plural: str, results: Iterable[bool | None], world: ClusterView) -> None:
     checks.checked.append(CHECK)
     if None in results:
@@ -85,8 +91,18 @@ def _paths_by_hostname(world: ClusterView, namespace: str) -> dict[str, list[Ing
 def check_ingress(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
     """Check that each path of an Ingress of knarr's classes gets some requests."""
     namespace, key, results = ingress.metadata.namespace, meta.key(ingress), set[bool | None]()
-    groups = world.cached(_paths_by_hostname, namespace)
+    groups, default = (
+        world.cached(_paths_by_hostname, namespace),
+        default_ingress(world.cached(visible_ingresses, namespace)),
+    )
     for paths in (groups.get(host, []) for host in dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules)):
+        if (
+            paths
+            and all(path.match == ONLY_ROOT for path in paths)
+            and default is None
+            and not (paths[0].hostname and "" in groups)
+        ):
+            checks.warnings.append(_only_root(ingress, paths[0].hostname, "pathType: Prefix"))
         for index, path in enumerate(paths):
             for earlier in paths[:index] if meta.key(path.ingress) == key else ():
                 results.add(result := covers({"path": earlier.match}, {"path": path.match}))
@@ -96,7 +112,6 @@ def check_ingress(checks: Checklist, ingress: Ingress, world: ClusterView) -> No
                     )
                 if result:
                     break
-    default = default_ingress(world.cached(visible_ingresses, namespace))
     if ingress.spec.HasField("defaultBackend") and default is not None and meta.key(default) != key:
         checks.issues.append(_issue(ingress, "its default backend", default))
     _record(checks, "ingresses", results, world)
@@ -134,6 +149,9 @@ def check_route(checks: Checklist, obj: Any, resource: str, world: ClusterView) 
     for parent in route.parents:
         for listener in parent.listeners:
             entries = ordered_matches(listener, routes)
+            for hostname in {entry.hostname for entry in entries if entry.route is route}:
+                if all(entry.match["path"] == ONLY_ROOT for entry in entries if entry.hostname in (hostname, "")):
+                    checks.warnings.append(_only_root(obj, hostname, "type: PathPrefix"))
             for index, entry in enumerate(entries):
                 if entry.route is route:
                     issue = _other_listener(entry, listener, parent) or _earlier_match(entry, entries[:index], results)

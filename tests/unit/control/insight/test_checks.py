@@ -210,6 +210,23 @@ def test_an_ingress_sends_its_request_to_a_pod(
     assert not any(reason.text.startswith("No problems") for reason in response.reasons)
 
 
+def test_an_exact_root_path_is_pointed_out(explain: Explain) -> None:
+    shop = served("shop")
+    shop["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact"
+    assert "but the only path of shop.test is / itself" in explain("ingresses/shop", shop).summary
+    assert not explain("ingresses/shop", shop, served("assets", "/static")).observations
+
+
+@pytest.mark.parametrize(("name", "is_problem"), [("db", False), ("postgres", True)])
+def test_manual_endpoints_need_the_port_name_of_the_service(explain: Explain, name: str, is_problem: bool) -> None:
+    subset = {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"name": name, "port": 5432}]}
+    objects = (
+        manifest("Service", "db", spec={"ports": [{"name": "db", "port": 5432}]}),
+        manifest("Endpoints", "db", subsets=[subset]),
+    )
+    assert explain("services/db", *objects).is_problem == is_problem
+
+
 # -- logs and containers ----------------------------------------------------------------------------------------------
 
 ELSEWHERE = "namespace default has no Service db, but namespace data has one (use db.data)"
@@ -241,6 +258,19 @@ def test_a_log_line_is_a_cause_only_if_the_cluster_confirms_it(explain: Explain,
     response = explain("pods/app", app, log=["starting", line, line])
     assert (words or f"exited with code 1. Last log line: {line}") in response.summary
     assert response.log_lines == ["starting", line]
+
+
+def test_a_mistyped_optional_reference_is_pointed_out(explain: Explain) -> None:
+    app = pod("app", "10.0.0.2", envFrom=[{"configMapRef": {"name": "setings", "optional": True}}])
+    assert "does not exist (settings does)" in explain("pods/app", app, manifest("ConfigMap", "settings")).summary
+    assert explain("pods/app", app).summary == "Pod app is running and ready."
+
+
+def test_a_failed_hook_is_the_cause_of_an_exit(explain: Explain) -> None:
+    app = pod("app", "10.0.0.2", 137, lifecycle={"postStart": {"exec": {"command": ["seed"]}}})
+    app["metadata"]["uid"], message = "app", "PostStartHook failed: no such table"
+    event = manifest("Event", "hook", involvedObject={"uid": "app"}, reason="FailedPostStartHook", message=message)
+    assert explain("pods/app", app, event).summary.endswith("its postStart hook failed: no such table.")
 
 
 def test_services_that_the_caller_may_not_list_are_not_reported_missing(explain: Explain) -> None:
