@@ -8,7 +8,7 @@ services:
     healthcheck:
       test: [CMD, python3, -c, "import urllib.request as r; r.urlopen('http://127.0.0.1:8080')"]
       interval: 1s
-      start_period: 60s
+      retries: 60
     depends_on: [db]
     develop:
       watch:

@@ -1,0 +1,129 @@
+"""The edit loop: the time from saving a file until a Service returns the change, for ``ctl dev`` and Tilt."""
+
+import json
+import os
+import subprocess
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from http.client import HTTPException
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+from bench.cluster import Cluster, cluster
+from bench.processes import folder, need, process, version, wait_until
+from bench.report import Row, Section, Skip, median
+
+NAME = "dev"
+SAVES = 2
+"""Of each kind, in each round."""
+PAUSE_S = 1.0
+TIMEOUT_S = 60
+SERVER = """
+import http.server, pathlib, signal, sys
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(pathlib.Path(self.path).read_bytes())
+
+    def log_message(self, *_):
+        pass
+
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+http.server.HTTPServer(("", 8000), Handler).serve_forever()
+"""
+DOCKERFILE = 'FROM python:host\nCOPY server.py /\nCOPY site /site\nCOPY built /\nCMD ["python3", "/server.py"]\n'
+WATCH = [{"path": "site", "action": "sync", "target": "/site"}, {"path": "built", "action": "rebuild"}]
+TILTFILE = """
+analytics_settings(False)
+version_settings(check_updates=False)
+allow_k8s_contexts(k8s_context())
+k8s_yaml("web.json")
+docker_build("tilt", ".", live_update=[fall_back_on("built"), sync("site", "/site")])
+"""
+
+
+def run(rounds: int, seconds: float) -> Section:
+    """Measure. Raises Skip."""
+    need("tilt", "kubectl")
+    peer = f"Tilt {version('tilt', 'version')}"
+    facts = (
+        "Both tools deploy a Python web server with one replica to the same knarr cluster, and build with its builder. "
+        "A client polls the Service every 10 ms. The sync copies one file: with a `develop.watch` rule, and with "
+        "`live_update`. The rebuild changes the last COPY of three, and replaces the pod. Tilt uses `docker_build`, so "
+        f"it pushes each image to the cluster's local registry. Each figure is the median of {SAVES * rounds} saves, "
+        "after one of each kind that is not counted."
+    )
+    with cluster() as instance, folder() as path:
+        instance.ctl("image", "from-host", "python3", "--tag", "python:host")
+        lines = (line.removeprefix("export ").split("=", 1) for line in instance.ctl("env").splitlines())
+        environment = {name: value for name, value in lines if name in ("DOCKER_HOST", "KUBECONFIG")}
+        environment |= {"HOME": str(path), "TILT_DISABLE_ANALYTICS": "1", "DO_NOT_TRACK": "1"}
+        commands = {"knarr": instance.command("dev", "-f", "web.json"), "tilt": ["tilt", "up", "--stream", "--port=0"]}
+        ours, theirs = (_measure(instance, path / name, commands[name], environment, rounds) for name in commands)
+    rows = [
+        Row(f"from save to served, {kind}", "ms", median(ours[kind]), median(theirs[kind]), peer, False)
+        for kind in ours
+    ]
+    return Section(NAME, "Edit loop", rows, facts=facts)
+
+
+def _measure(
+    instance: Cluster, directory: Path, command: Sequence[str], environment: dict[str, str], rounds: int
+) -> dict[str, list[float]]:
+    """Run a tool on a new project, and return the times of its syncs and rebuilds in ms."""
+    _write_project(directory)
+    log = directory.with_suffix(".log")
+    with process(["env", f"--chdir={directory}", *command], log, environment) as child:
+        lookup = instance.command("get", "service", directory.name, "-o", "jsonpath={.spec.clusterIP}")
+        wait_until(lambda: subprocess.run(lookup, capture_output=True).stdout, "the Service", child, log)
+        url = f"http://{subprocess.check_output(lookup, text=True)}:8000"
+        wait_until(lambda: _fetch(f"{url}/built") == "first", "the first pod", child, log)
+        times: dict[str, list[float]] = {"sync": [], "rebuild": []}
+        for _ in range(SAVES * rounds + 1):
+            for kind, name in (("sync", "site/page"), ("rebuild", "built")):
+                time.sleep(PAUSE_S)  # until the tool is idle again
+                times[kind].append(_save(directory / name, f"{url}/{name}", log))
+    return {kind: samples[1:] for kind, samples in times.items()}
+
+
+def _save(path: Path, url: str, log: Path) -> float:
+    text, start = os.urandom(8).hex(), time.perf_counter()
+    path.write_text(text)
+    while _fetch(url) != text:
+        if time.perf_counter() > start + TIMEOUT_S:
+            raise Skip(f"{path} was not served: {log.read_text()[-500:]}")
+        time.sleep(0.01)
+    return (time.perf_counter() - start) * 1e3
+
+
+def _fetch(url: str) -> str:
+    with suppress(OSError, HTTPException), build_opener(ProxyHandler({})).open(url, timeout=0.2) as response:
+        return str(response.read().decode())
+    return ""
+
+
+def _write_project(directory: Path) -> None:
+    """The objects and the image are named after the directory."""
+    name = directory.name
+    labels = {"app": name}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": name, "image": name}]}}
+    specs = {
+        ("apps/v1", "Deployment"): {"selector": {"matchLabels": labels}, "template": template},
+        ("v1", "Service"): {"selector": labels, "ports": [{"port": 8000}]},
+    }
+    items = [{"apiVersion": v, "kind": k, "metadata": {"name": name}, "spec": spec} for (v, k), spec in specs.items()]
+    files = {
+        "server.py": SERVER,
+        "site/page": "first",
+        "built": "first",
+        "Dockerfile": DOCKERFILE,
+        "Tiltfile": TILTFILE,
+    }
+    files["web.json"] = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
+    files["compose.yaml"] = json.dumps({"services": {name: {"build": ".", "image": name, "develop": {"watch": WATCH}}}})
+    (directory / "site").mkdir(parents=True)
+    for file, text in files.items():
+        (directory / file).write_text(text)

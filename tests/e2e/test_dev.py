@@ -1,0 +1,271 @@
+"""``ctl dev`` and ``ctl compose watch``, and the commands of docs/tutorials/first-app.md, with and without root.
+
+Each host has its own network, so the ports of the tutorial are free.
+"""
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+from ordinary import PROJECT, USER, Computer
+from waiting import until
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.timeout(600),
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("newuidmap"), reason="needs root and newuidmap"),
+]
+
+TIMEOUT_S = 120
+SERVER = """
+import http.server, os, signal, sys
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+os.chdir("/site")
+http.server.ThreadingHTTPServer(("", 8000), http.server.SimpleHTTPRequestHandler).serve_forever()
+"""
+DOCKERFILE = 'FROM tools\nCOPY server.py /\nCOPY site /site\nCMD ["python3", "/server.py"]\n'
+REMOVE_TAR = 'RUN ["python3", "-c", "import os, shutil; os.remove(shutil.which(\'tar\'))"]\n'
+
+
+class Host(Computer):
+    """A host whose commands run as root, or as its ordinary user."""
+
+    def __init__(self, is_root: bool) -> None:
+        super().__init__()
+        self.is_root = is_root
+
+    @property
+    def as_user(self) -> list[str]:
+        if not self.is_root:
+            return super().as_user
+        variables = [f"HOME={self.home}", f"KNARR_STATE_DIR={self.directory}/s"]
+        path = f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}"
+        return ["nsenter", "-t", str(self.pid), "-n", "-m", "env", "-i", path, *variables]
+
+
+class Directory:
+    """A project directory on a host."""
+
+    def __init__(self, host: Host, path: Path) -> None:
+        self.host, self.path = host, path
+
+    def sh(self, command: str, check: bool = True) -> str:
+        result = self.host.run("bash", "-c", f"cd {self.path} && {command}", check=check)
+        return result.stdout + result.stderr
+
+    def save(self, name: str, text: str) -> None:
+        """Replace a file as an editor does."""
+        path = self.path / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        draft = path.with_name(f".{path.name}.swp")
+        draft.write_text(text)
+        os.chown(draft, USER, USER)
+        draft.rename(path)
+
+    @contextmanager
+    def running(self, command: str) -> Iterator["Output"]:
+        """Run a command during the block, and then press Ctrl-C."""
+        output = Output(self.host.directory / "output")
+        with output.path.open("w") as file:
+            argv = [*self.host.as_user, "env", "--default-signal=INT", f"--chdir={self.path}", *command.split()]
+            output.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
+        try:
+            yield output
+            output.process.send_signal(signal.SIGINT)
+            assert output.process.wait(120) == 130
+            assert "Traceback" not in output.path.read_text()
+        finally:
+            output.process.kill()
+            output.process.wait()
+            print(output.path.read_text())
+
+    def expect_page(self, url: str, text: str) -> None:
+        until(lambda: text in self.sh(f"curl -s --max-time 5 {url}", check=False), f"{text!r} at {url}", TIMEOUT_S)
+
+
+class Output:
+    """What a command that keeps running has printed."""
+
+    process: subprocess.Popen
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def expect(self, pattern: str) -> re.Match:
+        def search() -> re.Match | None:
+            assert self.process.poll() is None, "the command has exited"
+            return re.search(pattern, self.path.read_text())
+
+        return until(search, pattern, TIMEOUT_S)
+
+
+@pytest.fixture(scope="module", params=["root", pytest.param("rootless", marks=pytest.mark.long)])
+def host(request: pytest.FixtureRequest) -> Iterator[Host]:
+    with Host(request.param == "root") as instance:
+        try:
+            yield instance
+        finally:
+            instance.run("ctl", "down", "--purge", check=False)
+
+
+@pytest.fixture
+def app(host: Host, request: pytest.FixtureRequest) -> Directory:
+    """A directory with a Dockerfile for a web server. Its name is that of the test, and is free as a namespace."""
+    directory = Directory(host, host.home / re.sub(r"\W|_", "", request.node.name)[-40:].lower())
+    for name, text in {"Dockerfile": DOCKERFILE, "server.py": SERVER, "site/index.html": "one"}.items():
+        directory.save(name, text)
+    directory.sh("ctl image inspect tools || ctl image from-host python3 cat rm rmdir --tag tools")
+    return directory
+
+
+def test_the_tutorial_does_what_it_shows(host: Host) -> None:
+    text = (PROJECT / "docs/tutorials/first-app.md").read_text()
+    blocks = re.findall(r"^```console\n(.*?)^```$", text, re.M | re.S)
+    first, *steps = [part.splitlines() for block in blocks for part in re.split(r"^\$ ", block, flags=re.M)[1:]]
+    directory = Directory(host, Path(Directory(host, PROJECT).sh(f"{first[0]} && pwd").strip()))
+    with ExitStack() as first_terminal:
+        for command, *shown in steps:
+            if command.startswith("ctl dev"):
+                first_terminal.close()
+            if command.startswith("ctl dev") and "--down" not in command:
+                output = first_terminal.enter_context(directory.running(command))
+                for line in shown:
+                    output.expect(re.escape(re.sub(r"(?<=http://).*", "", line)))  # the address differs
+            elif command.startswith("curl"):  # a person would type it later
+                until(
+                    lambda c=command, s=shown: all(map(directory.sh(c, check=False).__contains__, s)),
+                    command,
+                    TIMEOUT_S,
+                )
+            else:
+                printed = directory.sh(command)
+                assert all(line in printed for line in shown), (command, printed)
+
+
+def manifests(replicas: int = 1, **container: object) -> str:
+    labels, port = {"app": "web"}, {"port": 8100, "targetPort": 8000}
+    container = {"name": "web", "image": "registry.example/web:1.0", **container}
+    template = {"metadata": {"labels": labels}, "spec": {"containers": [container]}}
+    deployment = {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}
+    service = {"type": "NodePort", "selector": labels, "ports": [port]}
+    return "\n---\n".join(
+        json.dumps({"apiVersion": version, "kind": kind, "metadata": {"name": "web"}, "spec": spec})
+        for version, kind, spec in (("apps/v1", "Deployment", deployment), ("v1", "Service", service))
+    )
+
+
+def compose_file(*rules: dict, **service: object) -> str:
+    rules = rules or ({"path": "site", "action": "sync", "target": "/site"},)
+    return json.dumps({"services": {"web": {"build": ".", "image": "web", "develop": {"watch": rules}, **service}}})
+
+
+def test_manifests_are_watched_through_failures(app: Directory) -> None:
+    namespace = f"-n {app.path.name}"
+    settings = json.dumps({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "own"}})
+    app.save("k8s/web.yaml", manifests())
+    app.save("k8s/settings.yaml", settings + "\n---\n" + settings.replace("own", "foreign"))
+    app.sh(f"ctl up && ctl create namespace {app.path.name} && ctl create configmap foreign {namespace}")
+    with app.running(f"ctl dev {namespace}") as output:
+        url = output.expect(r"service/web: (\S+)\n")[1]
+        app.save("site/new/page.html", "two")
+        app.expect_page(f"{url}/new/page.html", "two")
+        app.save("Dockerfile", DOCKERFILE + "COPY missing /\n")
+        output.expect(r"error: .*missing")
+        app.save("Dockerfile", DOCKERFILE)
+        app.save("server.py", "raise SystemExit('no database')")
+        output.expect(r"(?s)\| no database.*deployment/web is not ready: .*exit|not ready: .*exit.*\| no database")
+        app.save("server.py", SERVER)
+        app.save("site/index.html", "three")
+        app.expect_page(url, "three")
+        (app.path / "k8s/settings.yaml").unlink()
+        output.expect("configmap/own deleted")
+    app.sh(f"ctl dev --down {namespace}")
+    assert app.sh(f"ctl get deployments,services -o name {namespace}").count("/web") == 0
+    assert "foreign" in app.sh(f"ctl get configmaps {namespace}")
+    assert "only to the cluster of 'ctl up'" in app.sh("ctl dev --server 127.0.0.1:1", check=False)
+
+
+@pytest.mark.long
+def test_a_sync_reaches_all_pods_and_survives_restarts(app: Directory) -> None:
+    namespace = f"-n {app.path.name}"
+    hook = {"command": ["sh", "-c", "echo $$WORD > hooked"], "working_dir": "/site", "environment": {"WORD": "done"}}
+    rules = [{"path": "site", "action": "sync", "target": "/site"}]
+    rules += [{"path": "extra", "action": "sync+exec", "target": "/extra", "exec": hook}]
+    app.save("compose.yaml", compose_file(*rules))
+    app.save("site/old/gone.html", "old")
+    app.save("k8s/web.yaml", manifests(replicas=2))
+    app.sh("ctl up")
+
+    def in_all_pods(command: str, expected: str) -> None:
+        script = f"for p in $(ctl get pods -o name {namespace}); do ctl exec $p {namespace} -- sh -c '{command}'; done"
+        until(lambda: app.sh(script, check=False).split() == [expected] * 2, command, TIMEOUT_S)
+
+    with app.running(f"ctl dev -f k8s {namespace}") as output:
+        output.expect("deployment/web is ready")
+        app.save("site/index.html", "two\n")
+        output.expect(r"Synced web \(2 pods\)")
+        in_all_pods("cat /site/index.html", "two")
+        app.sh(f"ctl exec deployment/web {namespace} -- sh -c 'kill 1'")
+        output.expect("has started without the synced files")
+        in_all_pods("cat /site/index.html", "two")
+        app.save("extra/a", "a")
+        in_all_pods("cat /site/hooked", "done")
+        in_all_pods("echo x > /site/old/upload; echo ok", "ok")
+        shutil.rmtree(app.path / "site/old")
+        in_all_pods("echo /site/old/*", "/site/old/upload")
+        app.save("k8s/web.yaml", manifests(resources={"requests": {"memory": "100Ti"}}))
+        output.expect("is not ready: .*memory")
+    app.sh(f"ctl dev --down {namespace}")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("restriction", [REMOVE_TAR, "USER 1000\n"], ids=["no-tar", "no-permission"])
+def test_a_pod_that_cannot_unpack_files_is_replaced(app: Directory, restriction: str) -> None:
+    namespace = f"-n {app.path.name}"
+    app.save("Dockerfile", DOCKERFILE + restriction)
+    app.save("compose.yaml", compose_file())
+    app.save("k8s/web.yaml", manifests())
+    app.sh("ctl up")
+    with app.running(f"ctl dev -f k8s {namespace}") as output:
+        url = output.expect(r"service/web: (\S+)\n")[1]
+        app.save("site/index.html", "two")
+        output.expect("Restarting web with the current files: tar failed")
+        app.expect_page(url, "two")
+    app.sh(f"ctl dev --down {namespace}")
+
+
+def test_compose_watch_syncs_restarts_and_rebuilds(app: Directory) -> None:
+    url = "localhost:8200"
+    rules = [{"path": "site", "action": "sync", "target": "/site"}]
+    rules += [{"path": "server.py", "action": "sync+restart", "target": "/"}]
+    app.save("Dockerfile", DOCKERFILE + REMOVE_TAR + "USER 1000\n")
+    app.save("compose.yaml", compose_file(*rules, ports=["8200:8000"]))
+    with app.running("ctl compose up --watch") as output:
+        output.expect("Watching for changes")
+        (app.path / "site/index.html").rename(app.path / "site/moved.html")
+        app.expect_page(f"{url}/moved.html", "one")
+        app.expect_page(f"{url}/index.html", "404")
+        assert "Rebuilding" not in output.path.read_text()
+        app.save("server.py", "raise SystemExit('no database')")
+        output.expect(r"(?s)\| no database\n.*web-1 exited with code 1")
+        app.save("server.py", SERVER)
+        app.expect_page(f"{url}/moved.html", "one")
+        app.save("Dockerfile", DOCKERFILE + "RUN echo built > /site/built\n")
+        app.expect_page(f"{url}/built", "built")
+        app.save("compose.yaml", compose_file(*rules, ports=["8201:8000"]))
+        app.expect_page("localhost:8201/moved.html", "one")
+    assert app.sh("ctl compose ps -q") == ""
+    with app.running("ctl compose watch") as output:
+        output.expect("Watching for changes")
+        app.save("site/moved.html", "two")
+        app.expect_page("localhost:8201/moved.html", "two")
+    assert app.sh("ctl compose ps -q")
+    app.sh("ctl compose down")
