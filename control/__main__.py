@@ -5,6 +5,7 @@
 
 import argparse
 import asyncio
+import gc
 import importlib
 import socket
 import sys
@@ -14,6 +15,7 @@ from runpy import run_path
 
 if __name__ == "__main__":  # first, because another package of the same name may shadow an import below
     run_path(str(Path(__file__).parents[1] / "knarr/ours.py"))["check"]("protos", "raftstore")
+    gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
 from knarr.rpc.serving import add_flags, configure_logging, run
 
@@ -32,6 +34,8 @@ def main(argv: list[str] | None = None) -> None:
     arguments = sys.argv[1:] if argv is None else argv
     groups = [[*group] for is_separator, group in groupby(arguments, "+".__eq__) if not is_separator]
     first, *others = map(_parse, groups or [[]])
+    gc.freeze()
+    gc.enable()
     configure_logging(first.component, first.log_format, first.log_level)
     run(_serve_together([first, *others]) if others else first.serve(first))
 

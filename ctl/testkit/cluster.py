@@ -4,12 +4,10 @@ import fcntl
 import json
 import os
 import re
-import signal
 import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
 from pathlib import Path
 from typing import Self
 
@@ -17,9 +15,10 @@ from ctl.client.context import RUNTIME_CHOICES
 from ctl.lib import defaults
 from ctl.lib.errors import CtlError
 from ctl.local.state.layout import Layout
-from ctl.testkit.keeper import READY, STATE
+from ctl.testkit.keeper import READY, STATE, STOP
 from ctl.testkit.namespace import Namespace
 from ctl.testkit.rest import RestClient
+from knarr.linux.compat import spawn_session
 
 TEMP_PATH_MAX = 24
 """The length of the longest temporary directory that leaves room for the paths of sockets."""
@@ -54,6 +53,7 @@ class TemporaryCluster:
             raise CtlError(f"a cluster needs at least one node, not {nodes}")
         self.nodes, self.containers = nodes, containers
         self.share(os.urandom(6).hex(), os.getpid())
+        self._keeper = 0  # its pid, if this process has started it
         self.namespaces: list[Namespace] = []
         """The namespaces whose :meth:`namespace` block is active."""
 
@@ -86,7 +86,7 @@ class TemporaryCluster:
         status_file = self._directory / "status"
         with status_file.open("ab") as status:
             fcntl.flock(status, fcntl.LOCK_EX)
-            if not self._pid_file.exists():
+            if not self._keeper_log.exists():
                 self._start_keeper(status.fileno())
         with status_file.open() as result:
             fcntl.flock(result, fcntl.LOCK_SH)
@@ -107,41 +107,30 @@ class TemporaryCluster:
                 (os.POSIX_SPAWN_DUP2, log.fileno(), 2),
                 (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
             ]
-            pid = os.posix_spawn(
-                argv[0], argv, os.environ, file_actions=streams, setsid=True, setsigmask=[signal.SIGTERM]
-            )
-        self._pid_file.write_text(str(pid))
+            self._keeper = spawn_session(argv, os.environ, streams)
 
     def close(self) -> None:
         """Remove the cluster and its files, if it was started. Raises CtlError if something remains."""
         try:
-            pid, log = int(self._pid_file.read_text()), self._keeper_log.open()
+            log = self._keeper_log.open()
         except FileNotFoundError:
             return
         with log:
-            try:
-                fcntl.flock(log, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:  # the keeper runs, so the pid is still its own
-                os.kill(pid, signal.SIGTERM)
-                fcntl.flock(log, fcntl.LOCK_SH)
-            with suppress(ChildProcessError):  # another process has started it
-                os.waitpid(pid, 0)
+            with suppress(FileNotFoundError):  # it is exiting already
+                (self._directory / STOP).touch()
+            fcntl.flock(log, fcntl.LOCK_SH)
+            if self._keeper:
+                with suppress(ChildProcessError):
+                    os.waitpid(self._keeper, 0)
+                self._keeper = 0
             problem = log.read().strip()
         if self._directory.exists():
             remedy = f"ctl --state-dir {self.state_dir} down --purge"
             raise CtlError(f"the test cluster was not removed completely; run '{remedy}'\n{problem}".rstrip())
 
     @property
-    def _pid_file(self) -> Path:
-        return self._directory / "keeper.pid"
-
-    @property
     def _keeper_log(self) -> Path:
         return self._directory / "keeper.log"
-
-    @cached_property
-    def _api(self) -> RestClient:
-        return RestClient(Layout(self.state_dir))
 
     @property
     def state_dir(self) -> Path:
@@ -171,7 +160,8 @@ class TemporaryCluster:
     def namespace(self, prefix: str = "test") -> Iterator[Namespace]:
         """Create a namespace for a ``with`` block, and delete it afterwards. Its name is ``prefix`` with a suffix."""
         name = f"{re.sub('[^a-z0-9]+', '-', prefix.lower())[:40].strip('-') or 'test'}-{os.urandom(4).hex()}"
-        self._api.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
+        api = RestClient(Layout(self.state_dir))
+        api.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
         namespace = Namespace(self, name)
         self.namespaces.append(namespace)
         try:
@@ -179,14 +169,15 @@ class TemporaryCluster:
         finally:
             self.namespaces.remove(namespace)
             namespace.close()
-            self._delete_namespace(name)
+            self._delete_namespace(api, name)
 
-    def _delete_namespace(self, name: str) -> None:
+    @staticmethod
+    def _delete_namespace(api: RestClient, name: str) -> None:
         """Release host names and ports for the next test at once. Finalizers may delay the rest."""
-        if self._api.request("GET", f"/api/v1/namespaces/{name}") is None:
+        if api.request("GET", f"/api/v1/namespaces/{name}") is None:
             return
         with suppress(CtlError):  # a test's webhook may deny this; the objects are then removed with the cluster
-            self._api.request("DELETE", f"/api/v1/namespaces/{name}")
-            self._api.request("DELETE", f"/apis/networking.k8s.io/v1/namespaces/{name}/ingresses")
-            self._api.request("DELETE", f"/api/v1/namespaces/{name}/services")
-            self._api.request("DELETE", f"/api/v1/namespaces/{name}/pods?gracePeriodSeconds=1")
+            api.request("DELETE", f"/api/v1/namespaces/{name}")
+            api.request("DELETE", f"/apis/networking.k8s.io/v1/namespaces/{name}/ingresses")
+            api.request("DELETE", f"/api/v1/namespaces/{name}/services")
+            api.request("DELETE", f"/api/v1/namespaces/{name}/pods?gracePeriodSeconds=1")

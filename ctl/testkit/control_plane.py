@@ -1,49 +1,52 @@
 """A cluster without containers: three ordinary processes on loopback ports, which need no privileges.
 
-They are the store, the API server, and one process for the scheduler, the controllers and the hollow nodes. All start
-at once, because most of their start time is spent on imports.
+They are the store, the API server, and one process for the scheduler, the controllers and the hollow nodes. Most of
+their start time is spent on imports. So they are forks of one process, which imports their common modules while the
+certificates are created, and they import the rest in parallel.
 """
 
 import json
 import os
 import signal
 import socket
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 
-from cri_runtime.linux.process import prctl
 from ctl.lib.errors import CtlError
 from ctl.local.state.layout import PEER, STORE_CLIENT, Layout
-from ctl.local.state.pki import ensure_key, ensure_pki, write_private
-from ctl.local.state.settings import Settings
-from knarr.linux.constants import PR_SET_PDEATHSIG
+from ctl.supervisor.fork_client import ForkServer
+from ctl.supervisor.spec import ComponentSpec
 
 LOOPBACK = "127.0.0.1"
 POLL_S = 0.02
 START_TIMEOUT_S = 300.0
-
-Children = dict[str, "subprocess.Popen[bytes]"]
+PYTHON = (sys.executable, "-P", "-m")
+COMMON_MODULES = ("uvloop", "knarr.rpc.serving", "knarr.rpc.http2", "control.api.defaults", "control.client.client")
+COMMAND_LINE_BYTES = 4096
 
 
 @contextmanager
 def control_plane(layout: Layout, nodes: int, is_cancelled: Callable[[], bool]) -> Iterator[None]:
     """Run the cluster during the block, which starts when all nodes are ready. Raises CtlError, OSError."""
     layout.logs.mkdir(parents=True)
-    ensure_pki(layout.pki, Settings("control-plane", LOOPBACK, hollow=nodes))
-    ensure_key(layout.signing_key)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
+    environment["GRPC_ENABLE_FORK_SUPPORT"] = "0"
     with ExitStack() as stack:
+        argv = [*PYTHON, "knarr.forks", *COMMON_MODULES, "." * COMMAND_LINE_BYTES]
+        forks = stack.enter_context(closing(ForkServer(argv, environment)))
         store, peer, grpc, rest = (stack.enter_context(_reserve_address()) for _ in range(4))
+        _write_credentials(layout, nodes, grpc, rest)
+        forks.read_ready()
         commands = {
             "apiserver": _apiserver(layout, store, grpc, rest),
             "store": _store(layout, store, peer),
             "controllers": _controllers(layout, grpc, nodes),
         }
-        children = {name: stack.enter_context(_run(layout, name, argv)) for name, argv in commands.items()}
-        _write_configs(layout, grpc, rest)
-        _wait_until_ready(layout, children, nodes, is_cancelled)
+        pids = {name: stack.enter_context(_run(forks, layout, name, argv)) for name, argv in commands.items()}
+        _wait_until_ready(layout, pids, nodes, is_cancelled)
         yield
 
 
@@ -89,29 +92,28 @@ def _controllers(layout: Layout, server: str, nodes: int) -> list[str]:
 
 
 @contextmanager
-def _run(layout: Layout, name: str, argv: list[str]) -> Iterator["subprocess.Popen[bytes]"]:
-    """Run a module during the block. It is killed afterwards, since its data is discarded, or with this process."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
-    with layout.log(name).open("ab") as log:
-        child = subprocess.Popen(
-            [sys.executable, "-P", "-m", *argv],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            env=environment | {"GRPC_ENABLE_FORK_SUPPORT": "0"},
-            preexec_fn=lambda: prctl(PR_SET_PDEATHSIG, signal.SIGKILL),
-        )
+def _run(forks: ForkServer, layout: Layout, name: str, argv: list[str]) -> Iterator[int]:
+    """Run a module during the block, and yield its pid. It is killed afterwards, since its data is discarded."""
+    unsupervised = {"pid_file": "", "address": "", "probe": "", "tls": (), "needs": ()}
+    fields = {"name": name, "argv": [*PYTHON, *argv], "env": forks.env, "log": str(layout.log(name))}
+    if not (pid := forks.start(ComponentSpec(fields | unsupervised))):
+        raise CtlError(f"cannot start {name}: knarr's modules could not be imported, or have just changed; try again")
     try:
-        yield child
+        yield pid
     finally:
-        child.kill()
-        child.wait()
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)  # no other process gets the pid before it is reaped
+        forks.reap(pid)
 
 
-def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
-    from control.client.kubeconfig import extension  # imported while the components start
+def _write_credentials(layout: Layout, nodes: int, grpc: str, rest: str) -> None:
+    from control.client.kubeconfig import extension  # imported while the fork server starts
     from ctl.client.config import render_config
+    from ctl.local.state.pki import ensure_key, ensure_pki, write_private
+    from ctl.local.state.settings import Settings
 
+    ensure_pki(layout.pki, Settings("control-plane", LOOPBACK, hollow=nodes))
+    ensure_key(layout.signing_key)
     tls = layout.admin_tls()
     for path, server, marks in (
         (layout.config, grpc, []),
@@ -121,7 +123,7 @@ def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
         write_private(path, json.dumps(config, indent=2).encode(), durable=False)
 
 
-def _wait_until_ready(layout: Layout, children: Children, nodes: int, is_cancelled: Callable[[], bool]) -> None:
+def _wait_until_ready(layout: Layout, pids: dict[str, int], nodes: int, is_cancelled: Callable[[], bool]) -> None:
     from ctl.testkit.rest import RestClient
 
     api, deadline = RestClient(layout), time.monotonic() + START_TIMEOUT_S
@@ -129,12 +131,16 @@ def _wait_until_ready(layout: Layout, children: Children, nodes: int, is_cancell
         with suppress(CtlError):
             if sum(map(_is_ready, api.request("GET", "/api/v1/nodes")["items"])) == nodes:
                 return
-        for name, child in children.items():
-            if child.poll() is not None:
-                raise CtlError(f"{name} exited with code {child.returncode}:\n{_log_tail(layout, name)}")
+        for name, pid in pids.items():
+            if _has_exited(pid):
+                raise CtlError(f"{name} has exited:\n{_log_tail(layout, name)}")
         if time.monotonic() > deadline:
             raise CtlError(f"the cluster is not ready after {START_TIMEOUT_S:g}s:\n{_log_tail(layout, 'apiserver')}")
         time.sleep(POLL_S)
+
+
+def _has_exited(pid: int) -> bool:
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
 
 
 def _is_ready(node: dict) -> bool:

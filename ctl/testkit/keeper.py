@@ -1,7 +1,7 @@
 """The process that owns a temporary cluster: ``python -m ctl.testkit.keeper DIRECTORY OPTIONS``.
 
-It starts the cluster, and removes it and DIRECTORY after SIGTERM or when the owner has exited. It runs in a session of
-its own, so neither Ctrl-C nor the death of the owner interrupts the cleanup.
+It starts the cluster. It removes the cluster and DIRECTORY when the file ``STOP`` appears there, after SIGTERM, or when
+the owner has exited. It runs in a session of its own, so neither Ctrl-C nor the owner's death interrupts the cleanup.
 
 Its standard output and error are files that were locked for it, so other processes can wait by taking the locks:
 
@@ -24,7 +24,7 @@ from pathlib import Path
 from ctl.lib.errors import CtlError
 from ctl.local.state.layout import Layout
 
-READY = "ready"
+READY, STOP = "ready", "stop"
 STATE = "state"
 """The name of the cluster's state directory in DIRECTORY."""
 POLL_S = 0.05
@@ -35,29 +35,30 @@ def main(directory: Path, owner: int, nodes: int, containers: bool, images: str)
     signals: list[int] = []
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, lambda received, _: signals.append(received))
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())  # SIGTERM was blocked until it had a handler
+
+    def is_stopped() -> bool:
+        return bool(signals) or (directory / STOP).exists()
+
     os.chdir("/")
+    status = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # a child must not inherit the lock
     layout = Layout(directory / STATE)
     with ExitStack() as stack:
         try:
             if containers:
                 stack.enter_context(_with_containers(layout, nodes, Path(images)))
             else:
-                stack.enter_context(_without_containers(layout, nodes, lambda: bool(signals)))
-            _report(READY)
+                stack.enter_context(_without_containers(layout, nodes, is_stopped))
+            status.write(READY)
         except (CtlError, OSError) as err:
-            _report(str(err))
+            status.write(str(err))
+        status.close()
         from ctl.local.host.processes import identify  # imported late, so that the start does not wait for asyncio
 
         process = identify(owner)
-        while process and process.alive() and not signals:
+        while process and process.alive() and not is_stopped():
             time.sleep(POLL_S)
     shutil.rmtree(directory)
-
-
-def _report(status: str) -> None:
-    os.write(1, status.encode())
-    os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
 
 
 @contextmanager

@@ -18,7 +18,8 @@ class RestClient:
     def __init__(self, layout: Layout) -> None:
         server = json.loads(layout.kubeconfig.read_text())["clusters"][0]["cluster"]["server"]
         self._address = server.removeprefix("https://")
-        self._tls = ssl.create_default_context(cafile=layout.pki / "ca.crt")
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._tls.load_verify_locations(layout.pki / "ca.crt")
         self._tls.load_cert_chain(layout.pki / "admin.crt", layout.pki / "admin.key")
 
     def request(self, method: str, path: str, body: Any = None) -> Any:

@@ -1,10 +1,10 @@
 """Tests of an app on a real cluster, of as many nodes as pytest.ini says: ``pytest examples/pytest``."""
 
-import json
+from collections.abc import Iterator
 
 import pytest
 
-from knarr import Cluster
+from knarr import Namespace, TemporaryCluster
 
 SERVER = "import http.server as h; h.ThreadingHTTPServer(('', 8000), h.SimpleHTTPRequestHandler).serve_forever()"
 WEB = {
@@ -37,31 +37,31 @@ SERVICE = {
 
 
 @pytest.fixture(scope="module")
-def web(knarr_cluster: Cluster) -> list[dict]:
-    """The pods of a web server that runs on every node."""
-    knarr_cluster.ctl("image", "from-host", "python3", "--tag", "python:host")
-    for manifest in (WEB, SERVICE):
-        knarr_cluster.ctl("apply", "-f", "-", stdin=json.dumps(manifest))
-    knarr_cluster.ctl("rollout", "status", "daemonset/web", "--timeout=60s")
-    return knarr_cluster.get("pods", "--selector=app=web")["items"]
+def web(knarr_session: TemporaryCluster) -> Iterator[Namespace]:
+    """A namespace for all tests of this file, with a web server on every node."""
+    with knarr_session.namespace() as namespace:
+        namespace.ctl("image", "from-host", "python3", "--tag", "python:host")
+        namespace.apply(WEB, SERVICE)
+        yield namespace
 
 
-def get(cluster: Cluster, pod: dict, host: str) -> None:
-    """Ask the web server at ``host`` from inside a pod."""
-    ask = f"import urllib.request; urllib.request.urlopen('http://{host}:8000', timeout=10).read()"
-    cluster.ctl("exec", pod["metadata"]["name"], "--", "python3", "-c", ask)
+def request(web: Namespace, pod: dict, host: str) -> None:
+    """Send a request to the web server at ``host`` from inside a pod."""
+    program = f"import urllib.request; urllib.request.urlopen('http://{host}:8000', timeout=10).read()"
+    web.exec(f"pod/{pod['metadata']['name']}", "python3", "-c", program)
 
 
-def test_every_node_runs_one(knarr_cluster: Cluster, web: list[dict]) -> None:
-    assert len({pod["spec"]["nodeName"] for pod in web}) == knarr_cluster.nodes
+def test_every_node_runs_one(knarr_session: TemporaryCluster, web: Namespace) -> None:
+    assert len({pod["spec"]["nodeName"] for pod in web.get("pods")}) == knarr_session.nodes
 
 
-def test_pods_reach_each_other_across_nodes(knarr_cluster: Cluster, web: list[dict]) -> None:
-    for pod in web:
-        for other in web:
-            get(knarr_cluster, pod, other["status"]["podIP"])
+def test_pods_reach_each_other_across_nodes(web: Namespace) -> None:
+    pods = web.get("pods")
+    for pod in pods:
+        for other in pods:
+            request(web, pod, other["status"]["podIP"])
 
 
-def test_the_service_is_found_by_its_name_from_every_node(knarr_cluster: Cluster, web: list[dict]) -> None:
-    for pod in web:
-        get(knarr_cluster, pod, "web")
+def test_the_service_is_found_by_its_name_from_every_node(web: Namespace) -> None:
+    for pod in web.get("pods"):
+        request(web, pod, "web")

@@ -137,11 +137,12 @@ def deprecation(kind: Kind) -> str:
 def is_named(definition: CustomResourceDefinition, name: str) -> bool:
     """Whether ``name`` refers to the definition's kind.
 
-    It may be the plural, singular, short name, kind or category, alone or with ``.GROUP``.
+    It may be the plural, singular, short name, kind or category, alone or with ``.GROUP`` or ``.VERSION.GROUP``.
     """
     names, group = definition.status.acceptedNames, definition.spec.group
     known = {names.plural, names.singular, names.kind.lower(), *names.shortNames, *names.categories}
-    return name.lower().removesuffix(f".{group}") in known
+    first, _, suffix = name.lower().partition(".")
+    return first in known and suffix in ("", group, *(f"{item.name}.{group}" for item in definition.spec.versions))
 
 
 def priority(version: str) -> tuple[int, int, int, str]:

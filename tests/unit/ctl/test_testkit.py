@@ -1,0 +1,128 @@
+"""The parts of the test kit that need no cluster: readiness, shared images, the environment and the plugin's cost."""
+
+import errno
+import os
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from control.api.codec import from_json
+from ctl.lib.errors import CtlError
+from ctl.testkit.environment import client_environment
+from ctl.testkit.images import share_images
+from ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
+
+STARTING = Verdict(State.PROGRESSING, "starting")
+
+
+def crash(run: int) -> Verdict:
+    return Verdict(State.BLOCKED, "crash-looping", f"app/{run}")
+
+
+def pod(phase: str = "Running", **container: Any) -> Any:
+    status = {"phase": phase, "containerStatuses": [{"name": "c", **container}]}
+    return from_json({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "status": status})
+
+
+def waiting(reason: str, restarts: int = 0) -> Any:
+    return pod(state={"waiting": {"reason": reason}}, restartCount=restarts, lastState={"terminated": {"exitCode": 3}})
+
+
+@pytest.mark.parametrize(
+    ("obj", "state", "reason"),
+    [
+        (waiting("ContainerCreating"), State.PROGRESSING, "pod p"),
+        (waiting("ImagePullBackOff"), State.FAILED, "container c: ImagePullBackOff"),
+        (waiting("CreateContainerConfigError"), State.BLOCKED, "CreateContainerConfigError"),
+        (waiting("CrashLoopBackOff", 1), State.PROGRESSING, "exit code 3"),
+        (waiting("CrashLoopBackOff", 2), State.BLOCKED, "exit code 3"),
+        (pod("Failed", state={"terminated": {"exitCode": 7}}), State.FAILED, "exit code 7"),
+        (pod("Succeeded"), State.READY, ""),
+    ],
+)
+def test_the_state_of_a_pod(obj: Any, state: State, reason: str) -> None:
+    verdict = check_pod(obj)
+    assert verdict.state == state
+    assert reason in verdict.reason
+
+
+@pytest.mark.parametrize(
+    ("condition", "state"), [("Complete", State.READY), ("Failed", State.FAILED), ("Other", State.PROGRESSING)]
+)
+def test_a_job_is_ready_when_it_is_complete(condition: str, state: State) -> None:
+    status = {"conditions": [{"type": condition, "status": "True"}]}
+    assert check_object("Job", from_json({"apiVersion": "batch/v1", "kind": "Job", "status": status})).state == state
+
+
+def test_an_app_may_crash_until_its_database_is_ready() -> None:
+    progress = Progress(0)
+    assert progress.observe({"app": crash(2), "db": STARTING}, 10)
+    assert progress.observe({"app": crash(2), "db": STARTING}, 20)
+    assert progress.observe({"app": crash(2), "db": READY}, 21)
+    assert progress.observe({"app": crash(2), "db": READY}, 30)
+    assert progress.observe({"app": crash(3), "db": READY}, 31)
+    with pytest.raises(CtlError, match=r"^app is not ready: crash-looping$"):
+        progress.observe({"app": crash(3), "db": READY}, 30 + SETTLE_S)
+
+
+def test_a_failure_does_not_wait_for_other_objects() -> None:
+    with pytest.raises(CtlError, match=r"^app is not ready: no image\ndb is"):
+        Progress(0).observe({"db": STARTING, "app": Verdict(State.FAILED, "no image")}, 0)
+
+
+def test_a_container_without_a_probe_must_keep_running() -> None:
+    progress = Progress(0)
+    assert progress.observe({"app": READY._replace(unprobed=("first",))}, 0)
+    assert progress.observe({"app": READY._replace(unprobed=("second",))}, STABLE_S)
+    assert not progress.observe({"app": READY._replace(unprobed=("second",))}, 2 * STABLE_S)
+
+
+@pytest.mark.parametrize("is_same_file_system", [True, False])
+def test_changes_of_shared_images_do_not_reach_the_original(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_same_file_system: bool
+) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EXDEV, "another file system")
+
+    if not is_same_file_system:
+        monkeypatch.setattr(os, "link", refuse)
+    source, target = tmp_path / "user/cri/images", tmp_path / "test/cri/images"
+    files = ("catalog.json", "build-cache/ab", "blobs/sha256/cd")
+    for name in files:
+        (source / name).parent.mkdir(parents=True, exist_ok=True)
+        (source / name).write_text(name)
+    share_images(tmp_path / "user", tmp_path / "test")
+    assert [(target / name).read_text() for name in files] == [*files]
+    (target / files[0]).write_text("changed")
+    (target / files[1]).write_text("changed")
+    (target / files[2]).unlink()
+    assert [(source / name).read_text() for name in files] == [*files]
+
+
+def test_a_client_that_was_imported_earlier_does_not_use_the_users_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    module = SimpleNamespace(KUBE_CONFIG_DEFAULT_LOCATION="production")
+    monkeypatch.setitem(sys.modules, "kubernetes.config.kube_config", module)
+    monkeypatch.setenv("KUBECONFIG", "production")
+    monkeypatch.setenv("DOCKER_CONTEXT", "remote")
+    with client_environment({"KUBECONFIG": "test", "DOCKER_CONTEXT": None}):
+        assert module.KUBE_CONFIG_DEFAULT_LOCATION == os.environ["KUBECONFIG"] == "test"
+        assert "DOCKER_CONTEXT" not in os.environ
+    assert module.KUBE_CONFIG_DEFAULT_LOCATION == os.environ["KUBECONFIG"] == "production"
+    assert os.environ["DOCKER_CONTEXT"] == "remote"
+
+
+def test_the_plugin_and_the_helpers_load_little() -> None:
+    program = """if True:
+        import sys, pytest
+        before = set(sys.modules)
+        import ctl.fixture
+        print(*sorted(set(sys.modules) - before))
+        import ctl.testkit.cluster
+        print(*sorted({"control", "protos", "grpc", "google"} & set(sys.modules)))
+    """
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert output == "ctl ctl.fixture\n\n"
