@@ -99,14 +99,14 @@ def check_optional(checks: Checklist, pod: core.Pod, spec: core.Container, world
     mounted = {mount.name for mount in spec.volumeMounts}
     volumes = [volume.volumeSource for volume in pod.spec.volumes if volume.name in mounted]
     origins = [variable.valueFrom for variable in spec.env]
-    config_maps = [*(item.configMapRef for item in spec.envFrom), *(item.configMapKeyRef for item in origins)]
-    secrets = [*(item.secretRef for item in spec.envFrom), *(item.secretKeyRef for item in origins)]
+    config_maps: list[Any] = [
+        *(item.configMapRef for item in spec.envFrom),
+        *(item.configMapKeyRef for item in origins),
+    ]
+    config_maps += [item.configMap for item in volumes]
+    secrets: list[Any] = [*(item.secretRef for item in spec.envFrom), *(item.secretKeyRef for item in origins)]
     optional = {
-        "ConfigMap": [
-            ref.localObjectReference.name
-            for ref in (*config_maps, *(item.configMap for item in volumes))
-            if ref.optional
-        ],
+        "ConfigMap": [ref.localObjectReference.name for ref in config_maps if ref.optional],
         "Secret": [
             *(ref.localObjectReference.name for ref in secrets if ref.optional),
             *(item.secret.secretName for item in volumes if item.secret.optional),
