@@ -25,7 +25,8 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings, resolve_settings
+from ctl.local.state.resolution import resolve_settings
+from ctl.local.state.settings import read_settings
 from knarr.files import replace_file
 
 TIMEOUT_S = 10.0

@@ -32,7 +32,8 @@ from ctl.local.state.lock import exclusive
 from ctl.local.state.options import BACKUPS
 from ctl.local.state.owned_files import SCRATCH_PREFIX
 from ctl.local.state.pki import ensure_pki, write_private
-from ctl.local.state.settings import Settings, check, flag, node_address, read_settings, settings_for, write_settings
+from ctl.local.state.resolution import check, node_address
+from ctl.local.state.settings import Settings, flag, read_settings, settings_for, write_settings
 from knarr.files import make_directory
 
 FORMAT = 1

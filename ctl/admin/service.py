@@ -21,7 +21,7 @@ from ctl.local.host.systemd import IS_USER_UNIT, read_environment
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
-from ctl.local.state.settings import resolve_settings
+from ctl.local.state.resolution import resolve_settings
 
 
 def start(layout: Layout) -> None:

@@ -49,7 +49,8 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, protect
-from ctl.local.state.settings import flags, resolve_settings, write_settings
+from ctl.local.state.resolution import resolve_settings
+from ctl.local.state.settings import flags, write_settings
 from knarr.files import replace_file
 from knarr.linux.rights import NO_CONTAINERS
 from raftstore.errors import EtcdError

@@ -26,7 +26,8 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, read_settings, resolve_settings
+from ctl.local.state.resolution import resolve_settings
+from ctl.local.state.settings import Settings, read_settings
 from knarr import ours
 from knarr.release import release
 

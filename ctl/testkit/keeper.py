@@ -65,7 +65,8 @@ def main(directory: Path, owner: int, nodes: int, containers: bool, images: str)
 def _with_containers(layout: Layout, count: int, images: Path) -> Iterator[None]:
     from ctl.lab.cluster import Cluster
     from ctl.local.state.nodes import nodes
-    from ctl.local.state.settings import Settings, node_name_of, read_settings
+    from ctl.local.state.resolution import node_name_of
+    from ctl.local.state.settings import Settings, read_settings
     from ctl.testkit.images import share_images
     from knarr.linux.rights import NO_CONTAINERS
 

@@ -9,7 +9,8 @@ from ctl.local.state.components import components
 from ctl.local.state.errors import AddressTaken, LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import claim
-from ctl.local.state.settings import Settings, node_address
+from ctl.local.state.resolution import node_address
+from ctl.local.state.settings import Settings
 
 _claimed: dict[int, socket.socket] = {}
 

@@ -18,7 +18,7 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import resolve_settings
+from ctl.local.state.resolution import resolve_settings
 
 ACTION = "using the node runtime"
 

@@ -14,7 +14,8 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_pki, write_private
-from ctl.local.state.settings import Settings, check, read_settings
+from ctl.local.state.resolution import check
+from ctl.local.state.settings import Settings, read_settings
 from raftstore import errors
 from raftstore.peerclient import Report, leader_of
 

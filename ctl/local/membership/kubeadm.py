@@ -17,7 +17,8 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import SERVING
 from ctl.local.state.errors import LabError
 from ctl.local.state.pki import write_private
-from ctl.local.state.settings import Settings, free_network
+from ctl.local.state.resolution import free_network
+from ctl.local.state.settings import Settings
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric import ec

@@ -15,7 +15,8 @@ from ctl.local.host import readiness
 from ctl.local.state.addresses import range_error
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, resolve_settings, write_settings
+from ctl.local.state.resolution import resolve_settings
+from ctl.local.state.settings import Settings, write_settings
 from ctl.supervisor.address_watcher import RETRY_S_MIN, AddressWatcher
 
 LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
@@ -42,9 +43,9 @@ def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: s
 def store_cluster(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch, **interfaces: str) -> Layout:
     """Store a cluster on a host with these interfaces, whose default route has the source address OTHER."""
     monkeypatch.setattr(
-        "ctl.local.state.settings.interfaces", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()}
+        "ctl.local.state.resolution.interfaces", lambda: {IPv4Interface(f"{ip}/24"): n for n, ip in interfaces.items()}
     )
-    monkeypatch.setattr("ctl.local.state.settings.source_for", lambda host: OTHER)
+    monkeypatch.setattr("ctl.local.state.resolution.source_for", lambda host: OTHER)
     write_settings(layout := Layout(directory), settings)
     return layout
 

@@ -9,7 +9,8 @@ from ctl.local.state.components import apiserver
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.options import policy_text
-from ctl.local.state.settings import Settings, resolve_settings, write_settings
+from ctl.local.state.resolution import resolve_settings
+from ctl.local.state.settings import Settings, write_settings
 
 
 @pytest.mark.parametrize(("text", "message"), [(None, "cannot read"), ("", "empty"), ("a: [", "not a valid audit")])

@@ -20,7 +20,8 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.options import endpoints, key_prefix
-from ctl.local.state.settings import Settings, check, write_settings
+from ctl.local.state.resolution import check
+from ctl.local.state.settings import Settings, write_settings
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 from protos.etcd.kv_pb2 import KeyValue

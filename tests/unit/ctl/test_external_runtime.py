@@ -13,7 +13,8 @@ from ctl.local.state.components import components, runtime
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, check, write_settings
+from ctl.local.state.resolution import check
+from ctl.local.state.settings import Settings, write_settings
 from knarr import containerd
 
 SOCKET = "/run/containerd/containerd.sock"

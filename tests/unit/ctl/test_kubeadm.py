@@ -22,7 +22,8 @@ from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_pki
-from ctl.local.state.settings import Settings, check
+from ctl.local.state.resolution import check
+from ctl.local.state.settings import Settings
 
 TOKEN = jointokens.Token("abcdef", "0123456789abcdef")
 HOST = Settings("b", "192.0.2.2")

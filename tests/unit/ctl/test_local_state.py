@@ -26,15 +26,8 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, find_exposed_keys, identities, protect
-from ctl.local.state.settings import (
-    Settings,
-    check,
-    free_network,
-    node_name_of,
-    read_settings,
-    resolve_settings,
-    write_settings,
-)
+from ctl.local.state.resolution import check, free_network, node_name_of, resolve_settings
+from ctl.local.state.settings import Settings, read_settings, write_settings
 
 OFFSETS = range(11_000, 23_000, 200)
 SETTINGS = Settings(node_name="node-1", node_ip="192.0.2.7")
@@ -147,7 +140,7 @@ def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
     def nobody(bridge: str) -> bool:
         return False
 
-    code = "from ctl.local.state.settings import free_network\n"
+    code = "from ctl.local.state.resolution import free_network\n"
     code += "print(free_network(lambda bridge: False), flush=True); input()"
     with subprocess.Popen([sys.executable, "-c", code], stdin=PIPE, stdout=PIPE, text=True) as other:
         assert other.stdin and other.stdout
@@ -227,7 +220,7 @@ def test_without_a_network_pods_reach_the_api_at_their_bridge(tmp_path: Path) ->
 def test_a_host_adopts_its_address_once_it_has_a_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1"))
-    monkeypatch.setattr("ctl.local.state.settings.node_address", lambda: "192.0.2.9")
+    monkeypatch.setattr("ctl.local.state.resolution.node_address", lambda: "192.0.2.9")
     assert resolve_settings(layout).node_ip == "192.0.2.9"
     layout.run.mkdir()
     assert resolve_settings(layout).node_ip == "127.0.0.1"

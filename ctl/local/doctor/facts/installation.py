@@ -13,7 +13,8 @@ from ctl.lib.sudo import as_typed, with_sudo
 from ctl.local.doctor.facts.parsing import FactUnavailable
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings, resolve_settings
+from ctl.local.state.resolution import resolve_settings
+from ctl.local.state.settings import Settings, read_settings
 from knarr import ours
 from knarr.linux import compat
 

@@ -1,0 +1,198 @@
+"""Chooses and validates the settings for a cluster's start, from stored values, flags and the state of the host."""
+
+import os
+import re
+import socket
+from collections.abc import Callable, Collection, Container
+from contextlib import suppress
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network, ip_address
+from pathlib import Path
+from typing import Any
+
+from ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
+from ctl.local.state.errors import LabError
+from ctl.local.state.layout import Layout
+from ctl.local.state.lock import claim_network
+from ctl.local.state.reservations import is_reserved, offsets
+from ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NETWORKS, NODES_MAX, PORTS, Settings, read_settings
+from knarr.linux.rights import NO_CONTAINERS, may_isolate
+
+
+def resolve_settings(layout: Layout, **requested: Any) -> Settings:
+    """The settings to use now: the stored or new ones, overridden by those in ``requested`` that are not None.
+
+    Raises LabError if a name is not RFC 1123, a port would be out of range, or every network is taken.
+    """
+    try:
+        settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _default_settings()
+    except PermissionError:
+        settings, is_stored = _default_settings(), False
+    if (requested.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
+        raise LabError(f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')")
+    if requested.get("hollow") == 0 < settings.hollow and layout.run.exists():
+        raise LabError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
+    if requested.get("audit_policy"):
+        if requested.get("audit") is False:
+            raise LabError("--audit-policy turns the audit log on: omit it, or omit --no-audit-log")
+        requested["audit"] = True
+    if requested.get("audit") is False and settings.audit and layout.pid_file("apiserver").exists():
+        raise LabError("the API server writes an audit log: take the cluster down first ('ctl down')")
+    is_placed = is_stored and requested.get("port_offset") in (None, settings.port_offset)
+    if requested.get("network") not in (None, settings.network) and layout.config.exists():
+        raise LabError(
+            f"the nodes and services of this cluster have addresses of --network {settings.network}: only a new "
+            "cluster can have another"
+        )
+    settings = _with_current_address(layout, _apply_published(layout, settings), requested.pop("node_ip", None))
+    settings = replace(settings, **{key: value for key, value in requested.items() if value is not None})
+    if not is_placed:
+        settings = avoid_port_collisions(settings, offsets(but=layout.settings))
+    settings = replace(settings, tokens=settings.tokens or settings.rest)
+    if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
+        settings = replace(settings, has_node=may_isolate())
+    return check(settings)
+
+
+def _apply_published(layout: Layout, settings: Settings) -> Settings:
+    """The settings, updated with what the kubelet has received from the cluster since they were stored."""
+    with suppress(OSError):
+        settings = replace(settings, lan=layout.lan.read_text())
+    if settings.joined and not settings.is_guest and not layout.run.exists():  # running components read the file
+        with suppress(OSError):
+            settings = replace(settings, joined=",".join(layout.servers.read_text().split()) or settings.joined)
+    return settings
+
+
+def _with_current_address(layout: Layout, settings: Settings, requested: str | None) -> Settings:
+    """The settings with the address that this host has now, or with ``requested``."""
+    before, has_others = settings.node_ip, bool(settings.joined) or layout.servers.exists()
+    address = requested or _current_address(settings, has_others, layout.run.exists())
+    updated = replace(settings, node_ip=address, card=interface_of(address) or settings.card)
+    if address == before:
+        return updated
+    former = [previous for previous in settings.addresses if previous != address]
+    members = settings.members.replace(f"={settings.store_peer}", f"={updated.store_peer}")
+    return replace(updated, members=members, moved_from=",".join(former) if has_others else "")
+
+
+def _current_address(settings: Settings, has_others: bool, is_running: bool) -> str:
+    """The stored address while the host has it, or otherwise the next one of its interface.
+
+    Other hosts may not reach another interface, so only a single-host cluster falls back to the default route.
+    """
+    if ip_address(settings.node_ip).is_loopback:  # it had no network; a running cluster keeps the address
+        return settings.node_ip if is_running else node_address()
+    if is_local(settings.node_ip):
+        return settings.node_ip
+    on_interface = [address for address, name in interfaces().items() if name == settings.card]
+    if on_interface:
+        return str(max(on_interface, key=lambda address: ip_address(settings.node_ip) in address.network).ip)
+    has_interface = any(name == settings.card for _, name in socket.if_nameindex())
+    return settings.node_ip if has_others and has_interface else source_for(settings.node_ip)
+
+
+def avoid_port_collisions(settings: Settings, others: Container[int]) -> Settings:
+    """The settings with ports that do not collide with those of clusters at the offsets ``others``. Pure.
+
+    The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
+    """
+    distance, own = PORTS["apiserver"] - PORTS["rest"], settings.port_offset
+    return replace(
+        settings, rest_step=1 if own - distance in others else 0, api_step=2 if own + distance in others else 0
+    )
+
+
+def check(settings: Settings) -> Settings:
+    """Return ``settings`` if they are valid. Raises LabError."""
+    if not re.fullmatch(
+        r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?(\.[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)*", settings.node_name
+    ):
+        raise LabError(
+            f'node name "{settings.node_name}" is not an RFC 1123 name: lower case letters, digits, "-" and "."'
+        )
+    for listener in PORTS:
+        if not 1 <= settings.port(listener) <= 65535:
+            raise LabError(
+                f"--port-offset {settings.port_offset} puts the {listener} on port {settings.port(listener)}"
+            )
+    if settings.store_prefix and not settings.store:
+        raise LabError("--store-prefix is for an external etcd cluster: specify it with --store-endpoints")
+    if not settings.has_node and (settings.nodes > 1 or not settings.began_here):
+        raise LabError(NO_CONTAINERS)
+    if settings.joined and settings.rest:
+        raise LabError(f"this host is a node of the cluster of {settings.joined}: --rest is not supported")
+    if settings.joined and settings.audit:
+        raise LabError("this host is a worker node and has no API server: use --audit-log on the control planes")
+    if settings.members and not settings.rest:
+        raise LabError("this cluster has several hosts, which need Kubernetes' HTTP API: do not use --no-rest")
+    if settings.node_grace_s < GRACE_S_MIN:
+        raise LabError(f"--node-monitor-grace-period must be at least {GRACE_S_MIN:.0f}s: a node reports every 10 s")
+    if settings.nodes > 1 and settings.runtime:
+        raise LabError("--runtime-endpoint is for a host with one node: several nodes need a runtime each")
+    if settings.nodes > 1 and not settings.began_here:
+        raise LabError("this host has joined a cluster as a single node: --nodes is not supported")
+    try:
+        IPv4Network(settings.lan or "192.0.2.0/24")
+    except ValueError as err:
+        raise LabError(f"--load-balancer-range {settings.lan} is not a valid address range: {err}") from err
+    if not 1 <= settings.nodes <= NODES_MAX:
+        raise LabError(f"--nodes {settings.nodes} is out of range: 1 to {NODES_MAX}")
+    if not 0 <= settings.hollow <= HOLLOW_MAX:
+        raise LabError(f"--hollow {settings.hollow} is out of range: 0 to {HOLLOW_MAX}")
+    if settings.hollow and not settings.began_here:
+        raise LabError("this host has joined a cluster: hollow nodes can only run on the host that created it")
+    if not 0 <= settings.network < NETWORKS:
+        raise LabError(f"--network {settings.network} is out of range: 0 to {NETWORKS - 1}")
+    return settings
+
+
+def _default_settings() -> Settings:
+    # In a pod or a container of another cluster, the host's own address may be in the default ranges.
+    network = free_network(needed=[address.ip for address in interfaces()])
+    return Settings(node_name=node_name_of(socket.gethostname()), node_ip=node_address(), network=network)
+
+
+def node_name_of(hostname: str) -> str:
+    """The host's name as a node name: lower case, with ``-`` in place of other characters."""
+    name = re.sub(r"[^a-z0-9.-]+", "-", hostname.lower()).strip("-.")
+    return name or "node"
+
+
+_claimed: dict[str, object] = {}
+
+
+def _claim(bridge: str) -> bool:
+    """Reserve ``bridge`` until this process exits. It may be called more than once."""
+    if bridge not in _claimed and (reservation := claim_network(f"bridge {bridge}")):
+        _claimed[bridge] = reservation
+    return bridge in _claimed
+
+
+def free_network(
+    exists: Callable[[str], bool] = lambda bridge: Path("/sys/class/net", bridge).exists(),
+    claim: Callable[[str], bool] = _claim,
+    is_reserved: Callable[[str], bool] = is_reserved,
+    needed: Collection[IPv4Address] = (),
+) -> int:
+    """The first network whose bridge no other cluster of this host has or is about to create.
+
+    Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``.
+    """
+    bridges = {network: Settings("", "", network=network).bridge for network in range(NETWORKS)}
+
+    def hides(network: int) -> bool:
+        return any(
+            address in IPv4Network(cidr) for cidr in Settings("", "", network=network).ranges for address in needed
+        )
+
+    for network in sorted(bridges, key=lambda network: (hides(network), is_reserved(bridges[network]))):
+        bridge = bridges[network]
+        if not exists(bridge) and claim(bridge) and not exists(bridge):
+            return network
+    raise LabError(f"all {NETWORKS} networks are taken by other clusters: stop one with 'ctl --state-dir DIR down'")
+
+
+def node_address() -> str:
+    """The address from which this host reaches others, by its routing table; 127.0.0.1 without a route."""
+    return source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
