@@ -45,3 +45,6 @@ def release(settings: Path) -> None:
         with suppress(FileNotFoundError):
             if link.readlink() == settings.absolute():
                 link.unlink()
+    if TABLE.parent == settings.absolute().parent:  # without root and XDG_RUNTIME_DIR, it is in the state directory
+        with suppress(OSError):  # other clusters have reservations
+            TABLE.rmdir()
