@@ -151,7 +151,7 @@ def test_two_clusters_that_start_at_once_get_a_network_each() -> None:
 
 
 def test_a_network_is_reserved_until_its_cluster_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reservations, "TABLE", tmp_path / "networks")
+    monkeypatch.setattr(reservations, "TABLE", tmp_path / "run" / "networks")
     settings = tmp_path / "up.json"
     settings.touch()
     for _ in range(2):
@@ -161,6 +161,8 @@ def test_a_network_is_reserved_until_its_cluster_is_removed(tmp_path: Path, monk
     assert not reservations.is_reserved("knarr3")  # removed by hand
     reservations.release(settings)
     assert not list(reservations.TABLE.iterdir())  # the directory stays, since the machines of a lab mount on it
+    reservations.release(tmp_path / "run" / "up.json")
+    assert not reservations.TABLE.exists()  # unless it would keep the state directory from being removed
 
 
 def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
