@@ -36,6 +36,10 @@ def watch(
 
     The rules are those of develop.watch. Without any, a change in a service's build context rebuilds its image. The
     containers keep running after Ctrl-C.
+
+    \b
+        ctl compose watch
+        ctl compose watch --no-up web
     """
     logs = Logs(session.client, follow=True)
     target = Containers(session, lambda sources: session.project(names, sources).choose(names), logs)

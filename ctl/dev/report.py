@@ -1,5 +1,6 @@
 """Reports the state of a deployed application: when a workload is ready, why it is not, and the URLs."""
 
+import math
 import re
 import time
 from collections.abc import Iterator, Sequence
@@ -66,11 +67,12 @@ class Reporter:
         """Report what has changed. Raises ApiError."""
         for state in self._states.values():
             self._check(state)
-        is_settled = all(state.is_ready or state.problems for state in self._states.values())
+        servers = (state for state in self._states.values() if state.workload.key.kind != "Job")
+        is_settled = all(state.is_ready or state.problems for state in servers)
         if self._unannounced and is_settled and time.monotonic() >= self._next_url_check:
             for key in [*self._unannounced]:
                 self._announce(key)
-            is_failing = any(state.problems for state in self._states.values())
+            is_failing = math.inf in self._unannounced.values() or any(s.problems for s in self._states.values())
             self._next_url_check = time.monotonic() + (CHECK_S if is_failing else URL_CHECK_S)
 
     def _check(self, state: _State) -> None:
@@ -78,14 +80,16 @@ class Reporter:
         pods = self._pods.of_revision(workload.revision)
         unready = [pod for pod in pods if not _is_ready(pod)]
         is_complete = any(pod.status.phase == "Succeeded" for pod in pods)
-        if (is_complete and workload.key.kind == "Job") or (
-            not unready and (state.is_ready or len(pods) >= workload.replicas)
-        ):
+        is_running = not unready and (state.is_ready or len(pods) >= workload.replicas)
+        is_done = is_complete if workload.key.kind == "Job" else is_running
+        if is_done:
             if not state.is_ready and pods:
                 report_progress(f"{workload.key} " + ("has completed" if is_complete else "is ready"))
             state.is_ready, state.unready_since, state.problems = True, now, set()
             return
         state.is_ready = False
+        if workload.key.kind == "StatefulSet":
+            self._delete_stuck_pods(workload)
         failed = [pod for pod in unready if _has_failed(pod)]
         if now < state.next_check or not (failed or now > state.unready_since + STARTUP_S):
             return
@@ -96,8 +100,6 @@ class Reporter:
         reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         with suppress(errors.NotFound):
             self._report_problem(state, key, run_blocking(self._client.why(pb.WhyRequest(object=reference))))
-        if key.kind == "StatefulSet":
-            self._delete_stuck_pods(workload)
 
     def _report_problem(self, state: _State, key: Key, response: pb.WhyResponse) -> None:
         identity = re.sub(r"\d+\w*", "", response.summary.replace(key.name, ""))  # without counts and ages
@@ -143,7 +145,9 @@ class Reporter:
                 self._unannounced[key] = None  # that problem has been reported: wait for its fix
             elif now > deadline or "port-forward" in str(err):
                 report_progress(f"Warning: {err}")
-                del self._unannounced[key]
+                self._unannounced[key] = math.inf  # keep trying, without another warning
+                if "port-forward" in str(err):  # it will never have a URL
+                    del self._unannounced[key]
             return
         del self._unannounced[key]
         for text in dict.fromkeys(map(str, urls)):
