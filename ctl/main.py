@@ -170,7 +170,7 @@ FLAGS = (
 )
 
 ROOT = Group(
-    "A Kubernetes you can read: a complete container cluster, from one command.",
+    "Run Kubernetes and Docker on this host, with or without root.",
     {
         **{name: location for commands in SECTIONS.values() for name, (location, _) in commands.items()},
         "__complete": "ctl.complete:complete",  # called by the completion scripts
