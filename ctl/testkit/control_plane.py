@@ -38,7 +38,7 @@ def control_plane(layout: Layout, nodes: int, is_cancelled: Callable[[], bool]) 
         argv = [*PYTHON, "knarr.forks", *COMMON_MODULES, "." * COMMAND_LINE_BYTES]
         forks = stack.enter_context(closing(ForkServer(argv, environment)))
         store, peer, grpc, rest = (stack.enter_context(_reserve_address()) for _ in range(4))
-        _write_credentials(layout, nodes, grpc, rest)
+        _create_keys(layout, nodes)
         forks.read_ready()
         commands = {
             "apiserver": _apiserver(layout, store, grpc, rest),
@@ -46,6 +46,7 @@ def control_plane(layout: Layout, nodes: int, is_cancelled: Callable[[], bool]) 
             "controllers": _controllers(layout, grpc, nodes),
         }
         pids = {name: stack.enter_context(_run(forks, layout, name, argv)) for name, argv in commands.items()}
+        _write_configs(layout, grpc, rest)
         _wait_until_ready(layout, pids, nodes, is_cancelled)
         yield
 
@@ -106,14 +107,19 @@ def _run(forks: ForkServer, layout: Layout, name: str, argv: list[str]) -> Itera
         forks.reap(pid)
 
 
-def _write_credentials(layout: Layout, nodes: int, grpc: str, rest: str) -> None:
-    from control.client.kubeconfig import extension  # imported while the fork server starts
-    from ctl.client.config import render_config
-    from ctl.local.state.pki import ensure_key, ensure_pki, write_private
+def _create_keys(layout: Layout, nodes: int) -> None:
+    from ctl.local.state.pki import ensure_key, ensure_pki  # imported while the fork server starts
     from ctl.local.state.settings import Settings
 
     ensure_pki(layout.pki, Settings("control-plane", LOOPBACK, hollow=nodes))
     ensure_key(layout.signing_key)
+
+
+def _write_configs(layout: Layout, grpc: str, rest: str) -> None:
+    from control.client.kubeconfig import extension  # imported while the components start
+    from ctl.client.config import render_config
+    from ctl.local.state.pki import write_private
+
     tls = layout.admin_tls()
     for path, server, marks in (
         (layout.config, grpc, []),

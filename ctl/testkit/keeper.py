@@ -17,12 +17,13 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from ctl.lib.errors import CtlError
 from ctl.local.state.layout import Layout
+from ctl.testkit.control_plane import control_plane
 
 READY, STOP = "ready", "stop"
 STATE = "state"
@@ -48,7 +49,7 @@ def main(directory: Path, owner: int, nodes: int, containers: bool, images: str)
             if containers:
                 stack.enter_context(_with_containers(layout, nodes, Path(images)))
             else:
-                stack.enter_context(_without_containers(layout, nodes, is_stopped))
+                stack.enter_context(control_plane(layout, nodes, is_stopped))
             status.write(READY)
         except (CtlError, OSError) as err:
             status.write(str(err))
@@ -78,20 +79,6 @@ def _with_containers(layout: Layout, count: int, images: Path) -> Iterator[None]
         if not read_settings(layout).has_node:
             raise CtlError(NO_CONTAINERS)
         yield
-
-
-@contextmanager
-def _without_containers(layout: Layout, nodes: int, is_cancelled: Callable[[], bool]) -> Iterator[None]:
-    from ctl.testkit.control_plane import control_plane
-
-    try:
-        with control_plane(layout, nodes, is_cancelled):
-            yield
-    finally:
-        if layout.settings.exists():  # a command such as 'ctl image' has started a runtime
-            from ctl.lab.cluster import Cluster
-
-            Cluster(state_dir=layout.state_dir).close()
 
 
 if __name__ == "__main__":

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 Manifest = str | os.PathLike[str] | Mapping[str, Any]
 POLL_S = 0.1
+RUNTIME_COMMANDS = ("image", "container", "compose", "cri")
 
 
 class _Cluster(Protocol):
@@ -251,6 +252,8 @@ class Namespace:
 
     def run(self, *words: str, stdin: str | None = None) -> "subprocess.CompletedProcess[str]":
         """Run ``ctl words...`` in this namespace and return the finished process, also if it failed."""
+        if words and words[0] in RUNTIME_COMMANDS:
+            self._require_containers(f"'ctl {words[0]}'")
         return subprocess.run(
             [sys.executable, "-P", "-m", "ctl", f"--config={self.kubeconfig}", *words],
             env=self._environment(),
@@ -313,7 +316,7 @@ def _inputs(manifests: Iterable[Any]) -> Iterator[tuple[list[str], str | None]]:
             yield ["-k" if is_kustomization else "-f", path], None
 
 
-def _flatten(manifests: Iterable[Any]) -> Iterator[Manifest]:
+def _flatten(manifests: Iterable[Any]) -> Iterator[Any]:
     for manifest in manifests:
         if isinstance(manifest, str | os.PathLike | Mapping):
             yield manifest
