@@ -32,7 +32,7 @@ docs: $(VENV)/tests
 	$(BIN)/python docs/generate_compatibility.py
 	$(BIN)/python docs/generate_reference.py
 	$(BIN)/mkdocs build --quiet
-	@echo 'Open build/site/index.html, or run $(BIN)/mkdocs serve'
+	@echo 'The site is in build/site. To read and search it, run: $(BIN)/mkdocs serve'
 
 screenshot: $(VENV)/tests
 	$(BIN)/python docs/screenshot.py

@@ -1,7 +1,7 @@
 """Writes the reference of ctl's commands and of the public Python API from the code. ``make docs`` runs it."""
 
-import importlib
 import inspect
+import pkgutil
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -14,9 +14,9 @@ from ctl.lib.parsing.helptext import global_options, help_page
 DIRECTORY = Path(__file__).parent / "reference"
 NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
 PUBLIC = {
-    "knarr": ("Cluster", "Client"),
+    "knarr": ("Namespace", "TemporaryCluster", "CtlError", "Cluster", "Client"),
     "control.client": ("Informer", "WorkQueue"),
-    "control.api.errors": (),
+    "control.client.errors": (),
     "protos.serving": ("TLS",),
     "raftstore.client": ("Client",),
     "raftstore.replicated": (),
@@ -55,18 +55,19 @@ def python_page() -> str:
         "The guides for [tests](../guides/testing.md) and [programs](../guides/python.md) have examples.",
     ]
     for module_name, names in PUBLIC.items():
-        module = importlib.import_module(module_name)
+        module = pkgutil.resolve_name(module_name)
         parts.append(f"## {module_name}")
-        for name in names or _public_names(module):
+        for name in names or _public_names(module, only_errors=module_name.endswith(".errors")):
             parts += _object_sections(name, getattr(module, name))
     return "\n\n".join(filter(None, parts)) + "\n"
 
 
-def _public_names(module: Any) -> list[str]:
+def _public_names(module: Any, only_errors: bool) -> list[str]:
     return [
         name
         for name, value in vars(module).items()
         if not name.startswith("_") and callable(value) and getattr(value, "__module__", "").startswith(module.__name__)
+        if not only_errors or (inspect.isclass(value) and issubclass(value, Exception))
     ]
 
 
@@ -105,7 +106,10 @@ def _signature(name: str, function: Any) -> str:
 
 
 def _docstring(value: Any) -> str:
-    return re.sub(r":\w+:`", "`", inspect.cleandoc(value.__doc__ or "")).replace("``", "`")
+    """The docstring as Markdown: its roles become code, and its arguments a list."""
+    text = re.sub(r":\w+:`", "`", inspect.cleandoc(value.__doc__ or "")).replace("``", "`")
+    text = re.sub(r"(?m)^Args:\n((?:    .*\n?)+)", lambda args: re.sub(r"(?m)^    (\w+):", r"- `\1`:", args[1]), text)
+    return re.sub(r"(?m)^Returns:\n +", "Returns: ", text).replace("::\n", ":\n")
 
 
 PAGES = {"ctl.md": commands_page, "python-api.md": python_page}

@@ -220,6 +220,14 @@ def test_an_app_is_built_from_the_users_cache_and_a_failure_is_explained(project
     assert not (project.home / ".kube").exists()
 
 
+@pytest.mark.long
+def test_the_example_and_the_fixture_knarr_cluster(project: Project) -> None:
+    files = {path.name: path.read_text() for path in (PROJECT / "examples/pytest").glob("*.*")}
+    own = "def test_nodes(knarr_cluster):\n    assert len(knarr_cluster.get('nodes')['items']) == 3\n"
+    project.write(files | {"test_own_cluster.py": own})
+    assert "4 passed" in project.run("pytest", "-p", "no:cacheprovider", "--basetemp=../pytest").stdout
+
+
 @pytest.mark.parametrize(
     ("number", "flags"),
     [

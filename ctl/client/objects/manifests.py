@@ -123,8 +123,11 @@ def _register_custom_kinds(text: str) -> None:
     from control.api.defaults import set_defaults
     from control.api.validation import validate
 
-    for data in yaml_documents(text):
-        if isinstance(data, dict) and data.get("kind") == DEFINITION:
+    documents = list(yaml_documents(text))
+    for data in documents:  # the items of a List are appended during the loop
+        if isinstance(data, dict) and str(data.get("kind")).endswith("List") and isinstance(data.get("items"), list):
+            documents += data["items"]
+        elif isinstance(data, dict) and data.get("kind") == DEFINITION:
             definition = from_json(data)
             set_defaults(definition)
             accept_names(definition, ())

@@ -1,5 +1,6 @@
 """Reading manifests from directories and URLs."""
 
+import json
 from collections.abc import Iterator
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -8,6 +9,7 @@ from threading import Thread
 
 import pytest
 
+from control.api.kinds import define
 from ctl.client.objects.manifests import read_objects
 from ctl.lib.errors import CtlError
 
@@ -70,3 +72,18 @@ def test_an_unreachable_url_is_reported(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setenv("http_proxy", "127.0.0.1:1")  # the proxy is bypassed for localhost
     with pytest.raises(CtlError, match=r'^unable to read URL "http://127.0.0.1:1/x": Connection refused$'):
         read_objects(["http://127.0.0.1:1/x"])
+
+
+def test_a_list_may_define_a_kind_and_use_it(tmp_path: Path) -> None:
+    version = {"name": "v1", "served": True, "storage": True, "schema": {"openAPIV3Schema": {"type": "object"}}}
+    spec = {"group": "list.test", "scope": "Cluster", "names": {"plural": "oars", "kind": "Oar"}, "versions": [version]}
+    definition = {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "spec": spec}
+    items = [
+        {**definition, "metadata": {"name": "oars.list.test"}},
+        {"apiVersion": "list.test/v1", "kind": "Oar", "metadata": {"name": "left"}},
+    ]
+    (tmp_path / "all.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": items}))
+    try:
+        assert [obj.metadata.name for obj in read_objects([str(tmp_path / "all.json")])] == ["oars.list.test", "left"]
+    finally:
+        define("oars.list.test", ())
