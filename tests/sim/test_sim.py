@@ -1,6 +1,7 @@
 """The simulated cluster keeps Raft's guarantees, and the simulation would detect a violation."""
 
 from collections import Counter
+from functools import cache
 
 import pytest
 from sim.mutations import MUTATIONS, plant
@@ -12,7 +13,7 @@ from raftstore.raft.node import Role
 SEEDS = 80
 GROUPS = 8
 MUTANT_SEEDS_MAX = 400
-EVENT_COUNTS: Counter[str] = Counter()
+FIRST_SEEDS = range(0, SEEDS, SEEDS // GROUPS)
 
 # Events that must occur in at least one seed; otherwise the runs prove nothing about them.
 REQUIRED_EVENTS = [
@@ -51,20 +52,25 @@ REQUIRED_EVENTS = [
 ]
 
 
+@cache
+def run_group(first: int) -> Counter[str]:
+    """Run a group of seeds, once per process, and count their events."""
+    return sum((World(seed).run().counts for seed in range(first, first + SEEDS // GROUPS)), Counter())
+
+
 @pytest.mark.timeout(600)  # CPU-bound, so it takes long on a loaded host
 @pytest.mark.xdist_group("sim")
-@pytest.mark.parametrize("first", range(0, SEEDS, SEEDS // GROUPS))
+@pytest.mark.parametrize("first", FIRST_SEEDS)
 def test_cluster_is_safe_and_makes_progress(first: int) -> None:
-    for seed in range(first, first + SEEDS // GROUPS):
-        EVENT_COUNTS.update(World(seed).run().counts)
+    run_group(first)
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.xdist_group("sim")
 def test_every_kind_of_event_has_happened() -> None:
-    if not EVENT_COUNTS:
-        pytest.skip("the seeds were not run")
-    assert [kind for kind in REQUIRED_EVENTS if not EVENT_COUNTS[kind]] == []
-    assert EVENT_COUNTS["history too hard to check"] < SEEDS / 5
+    counts = sum(map(run_group, FIRST_SEEDS), Counter())
+    assert [kind for kind in REQUIRED_EVENTS if not counts[kind]] == []
+    assert counts["history too hard to check"] < SEEDS / 5
 
 
 def test_leases_do_not_expire_early_while_leaders_stall() -> None:
@@ -83,13 +89,13 @@ def test_a_seed_replays_exactly() -> None:
 def test_loss_of_synced_entries_is_detected() -> None:
     world = World(1, kind="calm")
     world.begin()
-    world.until(60)
+    world.run_until(60)
     follower = next(member for member in world.members.values() if member.node.role is Role.FOLLOWER)
     follower.kill()
     follower.disk.lose_last(2)
     follower.start()
     with pytest.raises(InvariantBroken, match="the disk lost entries"):
-        world.until(80)
+        world.run_until(80)
 
 
 @pytest.mark.long

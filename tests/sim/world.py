@@ -70,9 +70,9 @@ class World:
         """Run the simulation to completion. Raises Failure."""
         try:
             self.begin()
-            self.until(CHAOS_TICKS)
+            self.run_until(CHAOS_TICKS)
             self._heal()
-            self.until(CHAOS_TICKS + HEALING_TICKS, self._has_settled)
+            self.run_until(CHAOS_TICKS + HEALING_TICKS, self._has_settled)
             check(self._has_settled(), "a healed cluster makes progress", waits_for=self._what_is_missing())
             self._check_history()
         except (InvariantBroken, Exception) as err:  # a crash of the core is a finding as well
@@ -83,7 +83,7 @@ class World:
             ) from err
         return self
 
-    def until(self, end: float, enough: Callable[[], bool] = lambda: False) -> None:
+    def run_until(self, end: float, enough: Callable[[], bool] = lambda: False) -> None:
         """Advance the time to ``end``, or until ``enough`` returns true."""
         agenda = self._agenda
         next_check = self.now

@@ -1,7 +1,6 @@
 """The CRI container lifecycle."""
 
 import re
-import time
 from pathlib import Path
 from typing import Any
 
@@ -156,9 +155,7 @@ def test_log_reopen(runtime: Any, sandbox: Any) -> None:
     runtime.cri.ReopenContainerLog(cri.ReopenContainerLogRequest(container_id=container))
     size = old.stat().st_size
     assert path.exists()
-    deadline = time.monotonic() + 10
-    while not path.stat().st_size and time.monotonic() < deadline:
-        time.sleep(0.01)
+    until(lambda: path.stat().st_size, "output in the new log")
     assert path.read_text().startswith("2") and old.stat().st_size == size
     runtime.cri.StopContainer(cri.StopContainerRequest(container_id=container, timeout=0))
     path.unlink()
@@ -200,7 +197,7 @@ def test_exec_sync_that_times_out_kills_children_too(runtime: Any, sandbox: Any)
     container = runtime.run(sandbox)
     call = lambda: runtime.exec(container, "sh", "-c", "sleep 12345; true", timeout=1)  # noqa: E731
     runtime.refuses(grpc.StatusCode.DEADLINE_EXCEEDED, call)
-    assert "12345" not in processes(runtime, container)
+    until(lambda: "12345" not in processes(runtime, container), "the child to exit")
 
 
 def processes(runtime: Any, container: str) -> str:

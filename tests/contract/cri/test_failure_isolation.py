@@ -102,7 +102,7 @@ def test_a_cancelled_start_continues_in_the_background(mortal: Any) -> None:
     with ThreadPoolExecutor(1) as other:
         with stopped(mortal.supervisor_of(sandbox[0])):
             with pytest.raises(grpc.RpcError):
-                mortal.cri.StartContainer(request, timeout=0.1)
+                mortal.cri.StartContainer(request, timeout=2)  # long enough for a busy daemon to begin
             again = other.submit(
                 mortal.refuses, grpc.StatusCode.FAILED_PRECONDITION, lambda: mortal.cri.StartContainer(request)
             )

@@ -37,7 +37,7 @@ class Client:
         assert self.socket.protocol == PROTOCOLS[0]
         await self.socket.send_bytes(bytes([255, 0]))
 
-    async def until(self, channel: int, text: bytes) -> None:
+    async def read_until(self, channel: int, text: bytes) -> None:
         """Read until ``text`` arrives on the channel."""
         while text not in self.received[channel]:
             message = await self.socket.receive(timeout=60)
@@ -81,7 +81,7 @@ def test_exec_with_streams_and_exit_code(runtime: Any, sandbox: Any) -> None:
 
     async def script(client: Client) -> dict[str, Any]:
         await client.send(0, b"to and fro")
-        await client.until(1, b"to and fro")
+        await client.read_until(1, b"to and fro")
         exec_status = await client.outcome()
         assert client.received[2] == b"err\n"
         return exec_status
@@ -131,7 +131,7 @@ def test_exec_with_a_terminal(runtime: Any, sandbox: Any) -> None:
             0, b'until [ "$(stat -c %i /dev/tty)" ]; do :; done; echo $TERM; tty_is=$(ls -l /proc/self/fd/0)\n'
         )
         await client.send(0, b"python3 -c 'import os; print(os.get_terminal_size(), os.ttyname(0))'\n")
-        await client.until(1, b"/dev/pts/0\r\n")
+        await client.read_until(1, b"/dev/pts/0\r\n")
         await client.send(0, b"exit 6\n")
         exec_status = await client.outcome()
         assert b"xterm\r\n" in client.received[1] and b"columns=93, lines=31" in client.received[1]
@@ -148,7 +148,7 @@ def test_a_command_outlives_its_client(runtime: Any, sandbox: Any, tty: bool) ->
     request = cri.ExecRequest(container_id=container, cmd=command, stdin=True, stdout=True, tty=tty)
 
     async def script(client: Client) -> None:
-        await client.until(1, b"up")
+        await client.read_until(1, b"up")
 
     talk(runtime.cri.Exec(request).url, script)
     runtime.sh(container, "touch /left")
@@ -163,7 +163,7 @@ def test_attach_streams_new_output_and_supports_stdin_once(runtime: Any, sandbox
 
     async def script(client: Client) -> None:
         await client.send(0, b"one\n")
-        await client.until(1, b"got one\n")
+        await client.read_until(1, b"got one\n")
 
     talk(runtime.cri.Attach(request).url, script)  # the only client has disconnected, which closes stdin
     assert runtime.exited(container).exit_code == 0
@@ -187,7 +187,7 @@ def test_detaching_leaves_the_container_running(runtime: Any, sandbox: Any) -> N
     container = runtime.run(sandbox, "sh", "-c", "while :; do echo tick; sleep 0.02; done")
 
     async def script(client: Client) -> None:
-        await client.until(1, b"tick\n")
+        await client.read_until(1, b"tick\n")
 
     for _ in range(2):
         talk(runtime.cri.Attach(cri.AttachRequest(container_id=container, stdout=True)).url, script)
@@ -218,7 +218,7 @@ def test_a_client_that_attaches_to_a_terminal_before_the_start_sees_its_first_ou
 
     async def script(client: Client) -> None:
         await asyncio.to_thread(runtime.start_container, container)
-        await client.until(1, b"name? ")
+        await client.read_until(1, b"name? ")
 
     talk(url, script)
 
@@ -229,7 +229,7 @@ def test_a_client_that_disconnects_before_the_start_blocks_nothing(runtime: Any,
 
     async def script(client: Client) -> None:
         await asyncio.to_thread(runtime.start_container, container)
-        await client.until(1, b"1\n")
+        await client.read_until(1, b"1\n")
 
     talk(url, script)
     assert runtime.exited(container).exit_code == 0
@@ -245,7 +245,7 @@ def test_a_client_that_disconnects_before_the_start_frees_its_slot(runtime: Any,
 
     async def stay(client: Client) -> None:
         await asyncio.to_thread(runtime.start_container, container)
-        await client.until(1, b"hello\n")
+        await client.read_until(1, b"hello\n")
 
     url = runtime.cri.Attach(request).url
     runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.Attach(request))
@@ -272,8 +272,8 @@ def test_attach_to_a_terminal(runtime: Any, sandbox: Any) -> None:
 
     async def script(client: Client) -> None:
         await client.send(0, b"echo $((40+2)); ls -l /dev/console\n")
-        await client.until(1, b"42\r\n")
-        await client.until(1, b"/dev/console\r\n")
+        await client.read_until(1, b"42\r\n")
+        await client.read_until(1, b"/dev/console\r\n")
 
     talk(runtime.cri.Attach(request).url, script)
     assert re.search(r"stdout F (# )?42$", runtime.log_of(container), re.M)  # the prompt may come before the output

@@ -194,7 +194,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_a_full_disk_stops_writes_until_space_is_freed(small_disk: Path, start_knarr: Any) -> None:
     server = start_knarr()
     ballast = small_disk / "ballast"
-    async with Client([server.url], timeout_s=2) as client:
+    async with Client([server.url], timeout_s=60) as client, Client([server.url], timeout_s=2) as impatient:
         written = (await client.put(b"first", b"1")).header.revision
         with ballast.open("wb") as file, contextlib.suppress(OSError):
             while True:
@@ -202,13 +202,13 @@ async def test_a_full_disk_stops_writes_until_space_is_freed(small_disk: Path, s
                 file.flush()
         with pytest.raises((errors.RequestTimeout, errors.NoSpace)):
             for number in range(100):
-                written = (await client.put(b"k%d" % number, bytes(1 << 20))).header.revision
+                written = (await impatient.put(b"k%d" % number, bytes(1 << 20))).header.revision
         response = await client.range(b"k", b"l", count_only=True)
         assert response.header.revision == written
         assert (await client.range(b"first")).kvs[0].value == b"1"
         assert f"disk is full or read-only: writes wait for space in {small_disk}" in await client.disk_trouble(10)
         ballast.unlink()
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while True:
                 with contextlib.suppress(errors.RequestTimeout):
                     await client.put(b"again", b"1")
@@ -299,11 +299,11 @@ async def test_a_disk_that_becomes_read_only_stops_writes_and_not_reads(
     fragile_disk: Callable[[], None], start_knarr: Any
 ) -> None:
     server = start_knarr()
-    async with Client([server.url], timeout_s=2) as client:
+    async with Client([server.url], timeout_s=60) as client, Client([server.url], timeout_s=2) as impatient:
         await client.put(b"a", b"1")
         fragile_disk()
         with pytest.raises(errors.RequestTimeout):
-            await client.put(b"a", b"2")
+            await impatient.put(b"a", b"2")
         assert (await client.range(b"a")).kvs[0].value == b"1"
     assert server.terminate() == 0
     fragile_disk()

@@ -25,6 +25,7 @@ import pytest
 import pytest_asyncio
 from claims import NetworkNumber, free_port
 from stores import store_command
+from waiting import until_async
 
 import control.controllers.main as controllers
 import control.kubelet.main as kubelet
@@ -119,17 +120,16 @@ class RuntimeProcess:
     async def start(self) -> None:
         """Start the runtime and wait until it responds."""
         self.process = _spawn(self.command, self.log_path)
-        runtime = Runtime(self.endpoint)
+        runtime, process = Runtime(self.endpoint), self.process
+
+        async def version() -> bool:
+            if process.poll() is not None:
+                raise RuntimeError(f"{self.name} exited: {self.log_path.read_text()[-2000:]}")
+            await runtime.version()
+            return True
+
         try:
-            async with asyncio.timeout(60):
-                while True:
-                    try:
-                        await runtime.version()
-                        return
-                    except RuntimeCallError:
-                        if self.process.poll() is not None:
-                            raise RuntimeError(f"{self.name} ended: {self.log_path.read_text()[-2000:]}") from None
-                        await asyncio.sleep(0.05)
+            await until_async(version, f"{self.name} to start", retry_on=RuntimeCallError)
         finally:
             await runtime.aclose()
 
@@ -288,24 +288,20 @@ class Plane:
         self._kubelet_flags[:] = flags
         self.services["kubelet"].start()
 
-    async def until(self, what: Callable[[], Any], timeout_s: float = 30.0) -> Any:
-        """Poll ``what()`` until its result is truthy, and return the result. NotFound counts as falsy."""
-        last: Any = None
+    async def until(self, condition: Callable[[], Any], timeout_s: float = 60.0) -> Any:
+        """``until_async`` that retries on NotFound, fails if a component crashes, and shows the pods on a timeout."""
+
+        def check() -> Any:
+            for service in self.services.values():
+                if service.task is not None and service.task.done():
+                    service.task.result()
+            return condition()
+
         try:
-            async with asyncio.timeout(timeout_s):
-                while True:
-                    for service in self.services.values():
-                        if service.task is not None and service.task.done():
-                            service.task.result()
-                    try:
-                        last = await what()
-                    except errors.NotFound:
-                        last = None
-                    if last:
-                        return last
-                    await asyncio.sleep(0.05)
-        except TimeoutError:
-            raise AssertionError(f"never came true; last: {last}; pods: {await self.describe()}") from None
+            return await until_async(check, timeout_s=timeout_s, retry_on=errors.NotFound)
+        except AssertionError as err:
+            err.add_note(f"pods: {await self.describe()}")
+            raise
 
     async def describe(self) -> str:
         """The state of the pods and events, for a failing test."""

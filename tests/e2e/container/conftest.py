@@ -229,25 +229,25 @@ class Terminal:
         command = [sys.executable, "-m", "ctl", *words]
         self.process = subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, start_new_session=True)
         os.close(slave)
-        self.said = b""
+        self.output = b""
 
     def type(self, keys: bytes) -> None:
         """Press keys."""
         os.write(self._master, keys)
 
-    def until(self, text: bytes) -> None:
+    def read_until(self, text: bytes) -> None:
         """Read until ``text`` appears in the output."""
-        while text not in self.said:
+        while text not in self.output:
             try:
-                self.said += os.read(self._master, 4096)
+                self.output += os.read(self._master, 4096)
             except OSError:  # EIO: the other end is closed
-                raise AssertionError(f"it ended without saying {text!r}:\n{self.said.decode()}") from None
+                raise AssertionError(f"the command exited without printing {text!r}:\n{self.output.decode()}") from None
 
     def end(self) -> int:
         """Read until EOF and return the exit code."""
         with suppress(OSError):  # EIO: the other end is closed
             while data := os.read(self._master, 4096):
-                self.said += data
+                self.output += data
         return self.process.wait(20)
 
     def close(self) -> None:

@@ -33,11 +33,11 @@ RUN --mount=type=secret,id=s --mount=target=/context echo left > half-done && ca
     (tmp_path / "s").write_text("hidden")
     args = ("image", "build", "--on-error=shell", "-t", "broken", "--secret", f"id=s,src={tmp_path / 's'}", context)
     with terminal(*node.flags, *args) as user:
-        user.until(b"You are in a shell in the failed step")
+        user.read_until(b"You are in a shell in the failed step")
         user.type(b"echo $WHO in $PWD has $(busybox cat half-done /ctx/a /context/a /run/secrets/s); exit 3\r")
-        user.until(b"me in /work has left AAhidden")
+        user.read_until(b"me in /work has left AAhidden")
         assert user.end() == 1
-    assert b"exited with code" in user.said and b"Dockerfile:5:" in user.said
+    assert b"exited with code" in user.output and b"Dockerfile:5:" in user.output
     assert node.run("image", "inspect", "broken").returncode == 1
 
 

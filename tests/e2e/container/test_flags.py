@@ -91,7 +91,7 @@ def test_custom_keys_detach_from_attach_and_exec(node: Any, terminal: Any) -> No
     ):
         with terminal(*node.flags, "container", *args) as user:
             user.type(b"echo $((6 * 7))\r")
-            user.until(b"42\r\n")
+            user.read_until(b"42\r\n")
             user.type(b"\x01x")
-            assert user.end() == 0 and (b"read escape sequence" in user.said) == (args[0] == "attach")
+            assert user.end() == 0 and (b"read escape sequence" in user.output) == (args[0] == "attach")
     assert len(node.container("top", "box").splitlines()) == 3

@@ -47,11 +47,11 @@ def test_the_session(
     assert inspected["NetworkSettings"]["IPAddress"].startswith("10.240.")
 
     with terminal(*node.flags, "container", "exec", "-it", "kubia", "bash") as user:
-        user.until(b"# ")
+        user.read_until(b"# ")
         user.type(b"busybox ps; echo at $HOSTNAME; exit 3\r")
-        user.until(b"at " + container_id[:12].encode())
+        user.read_until(b"at " + container_id[:12].encode())
         assert user.end() == 3
-    rows = [line.split() for line in user.said.decode().splitlines() if "python3 /app.py" in line]
+    rows = [line.split() for line in user.output.decode().splitlines() if "python3 /app.py" in line]
     assert [cells[0] for cells in rows] == ["1"]
     host_pid = inspected["State"]["Pid"]
     assert host_pid != 1 and b"/app.py" in Path(f"/proc/{host_pid}/cmdline").read_bytes()

@@ -80,10 +80,10 @@ def test_stdin_is_forwarded_until_eof(node: Any) -> None:
 
 def test_a_terminal_and_the_detach_keys(node: Any, terminal: Any) -> None:
     with terminal(*node.flags, "container", "run", "--name", "term", "-it", *B, "sh") as user:
-        user.until(b"# ")  # the prompt, which is printed before any client could have attached
+        user.read_until(b"# ")  # the prompt, which is printed before any client could have attached
         user.type(b"busybox tty; echo pid=$$\r")
-        user.until(b"/dev/pts/0")
-        user.until(b"pid=1\r\n")
+        user.read_until(b"/dev/pts/0")
+        user.read_until(b"pid=1\r\n")
         user.type(b"\x10\x11")
         assert user.end() == 0
     assert node.container("ps", "--format", "{{.Names}} {{.State}}") == "term running\n"
@@ -342,13 +342,13 @@ def test_an_init_reaps_zombies_and_forwards_signals(node: Any) -> None:
 
 def test_an_init_leaves_the_terminal_to_the_program(node: Any, terminal: Any) -> None:
     with terminal(*node.flags, "container", "run", "--rm", "--init", "-it", *B, "sh") as user:
-        user.until(b"# ")
+        user.read_until(b"# ")
         user.type(b"busybox sh -c 'echo under; echo way; exec busybox sleep 1000'\r")
-        user.until(b"under\r\nway\r\n")
+        user.read_until(b"under\r\nway\r\n")
         user.type(b"\x03")  # SIGINT stops the foreground program, not the shell
-        user.until(b"^C")
+        user.read_until(b"^C")
         user.type(b"\recho pid=$$\r")
-        user.until(b"pid=2\r\n")
+        user.read_until(b"pid=2\r\n")
         user.type(b"exit 4\r")
         assert user.end() == 4
 
@@ -384,7 +384,7 @@ def test_a_users_first_command_knows_the_terminals_size_and_opens_its_streams(no
     node.container("run", "-d", "--name", "box", "--user", "7", *SLEEP)
     for args in (("run", "--rm", "-it", "--user", "1000", *B), ("exec", "-it", "-u", "1000", "box", "busybox")):
         with terminal(*node.flags, "container", *args, "sh", "-c", script) as user:
-            assert (user.end(), user.said) == (0, b"33 111\r\nerror\r\nown\r\n")
+            assert (user.end(), user.output) == (0, b"33 111\r\nerror\r\nown\r\n")
     assert node.container("exec", "-u", "1000", "box", "busybox", "sh", "-c", "echo x > /dev/stdout") == "x\n"
 
 

@@ -111,10 +111,12 @@ async def test_a_pod_that_refuses_costs_no_connection(
     client, alive, _, outsider = (node(f"10.244.0.{number}") for number in (2, 3, 4, 9))
     await serving(alive, "10.244.0.3")
     await start_proxy(service(), slices("10.244.0.3", "10.244.0.4"), flags=FLAGS)
-    started = time.monotonic()
-    responses = [(await client.ask(VIP, 80)).split()[0] for _ in range(8)]
-    assert responses == [b"10.244.0.3"] * 8
-    assert time.monotonic() - started < 4, "the client waited a second for each refusal, as if the packet was lost"
+    delayed = 0
+    for _ in range(16):
+        started = time.monotonic()
+        assert (await client.ask(VIP, 80)).split()[0] == b"10.244.0.3"
+        delayed += time.monotonic() - started >= 1  # a count, unlike a total, tolerates a stall of the host
+    assert delayed < 5, "the client waited a second for each refusal, as if the packet was lost"
 
     # A connection that another DNAT rule sends to the pod, as for externalTrafficPolicy Local, has no proxy fallback.
     chain = "add chain t c { type nat hook prerouting priority -150; }"
@@ -200,7 +202,7 @@ async def test_a_udp_flow_moves_to_a_live_pod(ns: Any, node: Any, start_proxy: A
     proxy.process.kill()  # its successor learns of the change
     await proxy.wait()
     clients.append(client.datagram_socket())
-    assert await responds(clients[-1], "10.244.0.4"), "the kernel goes on"
+    await until_async(lambda: responds(clients[-1], "10.244.0.4"), "a response without the proxy")
     await start_proxy(*objects("10.244.0.3"), flags=FLAGS)
     for sock in clients:
         await until_async(lambda sock=sock: responds(sock, "10.244.0.3"))

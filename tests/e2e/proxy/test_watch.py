@@ -172,7 +172,7 @@ async def test_dns_pods_replace_the_built_in_dns_while_they_exist(ns, pods, star
     with ns.datagram_socket("0.0.0.0", 53), ns.listen("0.0.0.0", 53):  # another name server can start
         assert await until_async(proxy_responds)
     await client.create(web_slice("10.244.0.2"))  # for a service without a selector
-    assert await proxy_responds()
+    await until_async(proxy_responds)
     service.spec.selector["app"] = "dns"
     await client.update(service)
     await until_async(pod_responds)

@@ -5,12 +5,12 @@ import os
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 from ctl.lab import timeline
 from ctl.lab.cluster import Cluster
@@ -106,9 +106,7 @@ def test_a_paused_machine_resumes_where_it_stopped(lab: Lab) -> None:
     assert counter.stdout is not None and counter.stdout.readline()
     lab.pause("c")
     (child,) = Path(f"/proc/{counter.pid}/task/{counter.pid}/children").read_text().split()
-    deadline = time.monotonic() + 10
-    while Path(f"/proc/{child}/stat").read_text().split()[2] != "T":  # the signal needs a moment on a busy CPU
-        assert time.monotonic() < deadline, "it is not stopped"
+    until(lambda: Path(f"/proc/{child}/stat").read_text().split()[2] == "T", "the process to stop")
     with pytest.raises(LabError, match="machine c is paused: 'ctl lab resume c' resumes it"):
         lab.machine("c")
     assert lab.resume("c") == "machine c was resumed"

@@ -1,6 +1,5 @@
 """Daemons are started, found and stopped by their identity, never by PID alone."""
 
-import asyncio
 import json
 import os
 import select
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from claims import free_port
+from waiting import until_async
 
 from ctl.local.host import processes
 from ctl.local.host.converge import converge, missing, prepare
@@ -111,8 +111,7 @@ async def test_stop_lets_a_process_drain(layout: Layout) -> None:
 async def test_stop_kills_a_process_that_ignores_the_signal(layout: Layout) -> None:
     script = "import signal, time; signal.signal(15, signal.SIG_IGN); print('deaf', flush=True); time.sleep(60)"
     started = processes.start(Component("deaf", [PYTHON, "-c", script], "", Probe.HTTP), layout)
-    while not processes.log_tail(layout.log("deaf")):  # noqa: ASYNC110 - another process has no Event to set
-        await asyncio.sleep(0.01)
+    await until_async(lambda: processes.log_tail(layout.log("deaf")))
     assert not await processes.stop(started.process, 0.1)
     assert await started.ended() == "was killed by signal 9"
 

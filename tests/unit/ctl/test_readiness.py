@@ -9,8 +9,8 @@ from ctl.local.host import readiness
 from ctl.local.host.processes import identify
 
 
-async def work() -> str:
-    await asyncio.sleep(0.5)
+async def work(duration_s: float) -> str:
+    await asyncio.sleep(duration_s)
     return "done"
 
 
@@ -20,7 +20,7 @@ async def test_time_spent_starved_does_not_count_toward_the_timeout(
 ) -> None:
     monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(readiness.children, "activity", lambda _: (0.0, starved))
-    waiting = readiness.wait_adjusted_for_load(work(), lambda: identify(os.getpid()), 0.2)
+    waiting = readiness.wait_adjusted_for_load(work(0.5 if starved else 3600), lambda: identify(os.getpid()), 0.2)
     if starved:
         assert await waiting == "done"
     else:
@@ -31,4 +31,4 @@ async def test_time_spent_starved_does_not_count_toward_the_timeout(
 async def test_the_wait_times_out_for_a_component_without_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(readiness, "CHECK_INTERVAL_S", 0.05)
     with pytest.raises(TimeoutError):
-        await readiness.wait_adjusted_for_load(work(), lambda: None, 0.1)
+        await readiness.wait_adjusted_for_load(work(3600), lambda: None, 0.1)

@@ -35,7 +35,7 @@ class Receiver:
             self.arrived.set()
         return b""
 
-    async def until(self, count: int) -> None:
+    async def wait_for_messages(self, count: int) -> None:
         """Wait for ``count`` messages."""
         async with asyncio.timeout(20):
             while len(self.taken) < count:
@@ -57,7 +57,7 @@ async def test_messages_of_all_sizes_arrive_in_order(taker: Receiver) -> None:
     sent = [bytes([index]) * size for index, size in enumerate([0, 1, 16_379, 16_380, 90_000, 3, 99_999, 50])] * 5
     for message in sent:
         stream.send(message)
-    await taker.until(len(sent))
+    await taker.wait_for_messages(len(sent))
     assert taker.taken == sent
     assert not stream.waiting_bytes
     stream.close()
@@ -71,7 +71,7 @@ async def test_data_beyond_a_slow_readers_window_is_queued_and_then_arrives(take
         stream.send(message)
     assert stream.waiting_bytes > 1_000_000
     taker.go.set()
-    await taker.until(len(sent))
+    await taker.wait_for_messages(len(sent))
     assert taker.taken == sent
     stream.close()
 
@@ -82,7 +82,7 @@ async def test_a_message_larger_than_the_window_arrives() -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     stream.send(b"x" * (20 << 20))
     stream.send(b"y")
-    await taker.until(2)
+    await taker.wait_for_messages(2)
     assert [len(message) for message in taker.taken] == [20 << 20, 1]
     stream.close()
     await taker.server.stop(0)
@@ -100,7 +100,7 @@ async def test_the_message_of_an_error_status_is_returned(taker: Receiver) -> No
 async def test_a_server_that_stops_ends_the_call(taker: Receiver) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     stream.send(b"one")
-    await taker.until(1)
+    await taker.wait_for_messages(1)
     await taker.server.stop(0)
     async with asyncio.timeout(20):
         with pytest.raises(Broken, match="GOAWAY"):

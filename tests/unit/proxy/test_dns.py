@@ -12,6 +12,7 @@ import pytest
 from dnslib import EDNS0, QTYPE, RCODE, DNSHeader, DNSLabel, DNSQuestion, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
+from waiting import until_async
 
 from control.api.codec import from_json
 from knarr.dns import upstream
@@ -180,7 +181,7 @@ def test_no_message_makes_the_resolver_fail(message: bytes) -> None:
 @pytest.fixture
 async def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[int]:
     """The port of a cluster DNS server that forwards unknown names to a second one, for zone example.com."""
-    monkeypatch.setattr(upstream, "TIMEOUT_S", 0.2)
+    monkeypatch.setattr(upstream, "TIMEOUT_S", 5)
     far = Cluster([service("x", "10.0.0.1")], [])
     resolv_conf = tmp_path / "resolv.conf"
     resolv_conf.write_text("search a\nnameserver 127.0.0.2\nnameserver 127.0.0.1\n")  # the first one is down
@@ -268,19 +269,14 @@ async def test_the_address_is_released_before_dns_pods_take_over() -> None:
         finally:
             log.append("down")
 
-    async def until(*expected: str) -> None:
-        async with asyncio.timeout(10):
-            while log != [*expected]:  # noqa: ASYNC110
-                await asyncio.sleep(0)
-
     keeping = asyncio.create_task(handover.keep(serve))
-    await until("up")
+    await until_async(lambda: log == ["up"])
     await handover.give(True)
     await handover.give(False)
     assert log == ["up", "down"]
     await handover.give(False)
     await handover.give(True)
-    await until("up", "down", "up")
+    await until_async(lambda: log == ["up", "down", "up"])
     keeping.cancel()
-    await until("up", "down", "up", "down")
+    await until_async(lambda: log == ["up", "down", "up", "down"])
     await handover.give(False)  # no task holds the address any more

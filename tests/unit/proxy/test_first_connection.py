@@ -6,6 +6,7 @@ import socket
 from typing import Any
 
 from claims import free_port
+from waiting import until_async
 
 from control.api import errors
 from control.api.codec import from_json
@@ -44,8 +45,7 @@ async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch
     for address in ("10.0.0.0", "10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.9"):
         reporter.note(address)
     running = asyncio.create_task(reporter.run())
-    while len(client.created) < 2:  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until_async(lambda: len(client.created) >= 2)
     await asyncio.sleep(0.05)  # time for an unexpected third event
     running.cancel()
     with contextlib.suppress(asyncio.CancelledError):

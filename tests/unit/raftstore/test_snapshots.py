@@ -8,6 +8,7 @@ from tempfile import TemporaryFile
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from protos.etcd import rpc_pb2 as pb
 from protos.knarr import raft_pb2
@@ -36,9 +37,8 @@ def receive(member: Member, file: Path) -> int:
     return contents.index
 
 
-async def until_removed(file: Path) -> None:
-    while file.exists():  # noqa: ASYNC110 (there is no event for it)
-        await asyncio.sleep(0.01)
+async def wait_for_removal(file: Path) -> None:
+    await until_async(lambda: not file.exists(), f"the removal of {file}")
 
 
 async def test_snapshots_that_arrive_while_another_waits_to_be_installed(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ async def test_snapshots_that_arrive_while_another_waits_to_be_installed(tmp_pat
             receive(member, files[1])
             last = receive(member, files[2])
         for file in files:
-            await until_removed(file)
+            await wait_for_removal(file)
         assert member.state_machine.applied_index == last
 
 
@@ -61,7 +61,7 @@ async def test_a_snapshot_that_is_not_needed_is_removed(tmp_path: Path) -> None:
     async with asyncio.timeout(60), open_member(Config(tmp_path / "data")) as member:
         (file,) = await make_snapshots(member, tmp_path, 1)
         receive(member, file)
-        await until_removed(file)
+        await wait_for_removal(file)
 
 
 async def test_a_cancelled_copy_returns_its_file_only_after_the_writer_has_stopped(

@@ -16,6 +16,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID
+from waiting import until_async
 
 from control.api.kinds import by_name
 from control.api.security import nodecertificates, renewaltokens, revocations
@@ -270,14 +271,16 @@ async def test_the_kubernetes_service_points_to_the_http_api_while_it_is_enabled
         assert not (await registry.get(by_name("endpointslices"), "default", "kubernetes")).endpoints
 
 
-async def wait_for(client: Client, cls: Any, name: str, condition: Callable[[Any], Any], namespace: str = "") -> Any:
+async def wait_for_object(
+    client: Client, cls: Any, name: str, condition: Callable[[Any], Any], namespace: str = ""
+) -> Any:
     """The object, or None if it does not exist, once it meets the condition."""
-    async with asyncio.timeout(60):
-        while True:
-            objects = (await client.list(cls, namespace, field_selector=f"metadata.name={name}")).items
-            if condition(obj := next(iter(objects), None)):
-                return obj
-            await asyncio.sleep(0.02)
+
+    async def matches() -> list[Any]:
+        objects = (await client.list(cls, namespace, field_selector=f"metadata.name={name}")).items
+        return [obj for obj in objects or [None] if condition(obj)]
+
+    return (await until_async(matches, name))[0]
 
 
 async def test_a_token_secret_is_populated_and_revoked(admin: Client) -> None:
@@ -287,7 +290,7 @@ async def test_a_token_secret_is_populated_and_revoked(admin: Client) -> None:
         return review.status.user.username
 
     async def populated() -> Any:
-        return await wait_for(admin, core.Secret, "login", lambda secret: "token" in secret.data, "default")
+        return await wait_for_object(admin, core.Secret, "login", lambda secret: "token" in secret.data, "default")
 
     await admin.create(core.ServiceAccount(metadata={"name": "robot", "namespace": "default"}))
     metadata = {"name": "login", "namespace": "default", "annotations": {"kubernetes.io/service-account.name": "robot"}}
@@ -306,7 +309,7 @@ async def test_a_token_secret_is_populated_and_revoked(admin: Client) -> None:
     await admin.create(manifest)
     await populated()
     await admin.delete(core.ServiceAccount, "robot", "default")
-    await wait_for(admin, core.Secret, "login", lambda secret: secret is None, "default")
+    await wait_for_object(admin, core.Secret, "login", lambda secret: secret is None, "default")
 
 
 async def test_aggregated_roles_show_the_rules_that_they_select(admin: Client) -> None:
@@ -319,9 +322,9 @@ async def test_aggregated_roles_show_the_rules_that_they_select(admin: Client) -
     aggregation = {"clusterRoleSelectors": [{"matchLabels": labels}]}
     await admin.create(rbac.ClusterRole(metadata={"name": "monitoring"}, aggregationRule=aggregation))
     await admin.create(rbac.ClusterRole(metadata={"name": "widgets", "labels": labels}, rules=[rule, view.rules[0]]))
-    await wait_for(admin, rbac.ClusterRole, "monitoring", lambda role: [*role.rules] == [rule, view.rules[0]])
-    await wait_for(admin, rbac.ClusterRole, "view", lambda role: [*role.rules] == [*view.rules, rule])
+    await wait_for_object(admin, rbac.ClusterRole, "monitoring", lambda role: [*role.rules] == [rule, view.rules[0]])
+    await wait_for_object(admin, rbac.ClusterRole, "view", lambda role: [*role.rules] == [*view.rules, rule])
 
     await admin.delete(rbac.ClusterRole, "widgets")
-    await wait_for(admin, rbac.ClusterRole, "monitoring", lambda role: not role.rules)
-    await wait_for(admin, rbac.ClusterRole, "view", lambda role: role.rules == view.rules)
+    await wait_for_object(admin, rbac.ClusterRole, "monitoring", lambda role: not role.rules)
+    await wait_for_object(admin, rbac.ClusterRole, "view", lambda role: role.rules == view.rules)

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 from aiohttp import web
+from waiting import until_async
 
 from control.api.codec import from_json
 from control.apiserver.rest.aggregation import identity_headers
@@ -159,9 +160,11 @@ async def cluster(
             },
         ):
             await client.create(from_json(manifest))
-        async with asyncio.timeout(20):
-            while not (await client.get(APIService, NAME)).status.conditions:  # noqa: ASYNC110
-                await asyncio.sleep(0.05)
+
+        async def is_checked() -> bool:
+            return bool((await client.get(APIService, NAME)).status.conditions)
+
+        await until_async(is_checked)
         extensions = extension(server.address, tmp_path)
         kubeconfig = render_config(f"https://127.0.0.1:{free_port}", admin.ca, admin.cert, admin.key, marks=extensions)
         config = tmp_path / "kubeconfig"
@@ -300,9 +303,11 @@ async def test_an_api_service_overrides_the_built_in_metrics_api(cluster: Cluste
     )
     service.metadata.resourceVersion = service.metadata.uid = ""
     await client.create(service)
-    async with asyncio.timeout(20):
-        while not (metrics := (await client.list(NodeMetrics)).items):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+
+    async def list_metrics() -> Any:
+        return (await client.list(NodeMetrics)).items
+
+    metrics = await until_async(list_metrics)
     assert [(metric.metadata.name, metric.usage["cpu"].string) for metric in metrics] == [("n", "7m")]
 
 
@@ -313,15 +318,17 @@ async def test_namespace_deletion_includes_objects_of_extension_servers(
     other.flunders.update({"deletable", "kept"})
     namespace = await client.create(from_json({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}))
     await client.delete(Namespace, "shop")
-    async with asyncio.timeout(20):
-        while not (conditions := (await client.get(Namespace, "shop")).status.conditions):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
-    messages = {condition.type: condition.message for condition in conditions}
+
+    async def conditions() -> Any:
+        return (await client.get(Namespace, "shop")).status.conditions
+
+    async def is_deleted() -> bool:
+        return all(item.metadata.uid != namespace.metadata.uid for item in (await client.list(Namespace)).items)
+
+    messages = {condition.type: condition.message for condition in await until_async(conditions)}
     assert "flunders.wardle.example.com has 1 resource instances" in messages["NamespaceContentRemaining"]
     await client.delete(Service, "wardle", "default")
-    async with asyncio.timeout(20):
-        while any(item.metadata.uid == namespace.metadata.uid for item in (await client.list(Namespace)).items):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    await until_async(is_deleted)
 
 
 def test_discovery_follows_the_priorities_of_api_services() -> None:

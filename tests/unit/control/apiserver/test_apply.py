@@ -1,10 +1,10 @@
 """Server-side apply: field ownership, merging, removal of fields, and conflicts."""
 
-import asyncio
 import json
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from control.api.codec import to_json
 from control.api.serialization.documents import Manifest
@@ -207,13 +207,7 @@ async def test_patch_permission_does_not_allow_creation_by_apply(client: Client,
     )
     await apply(config_map(a="1"))
     async with Client(client.server, act_as=("ann", ())) as limited:
-        async with asyncio.timeout(10):
-            while True:
-                try:
-                    await limited.get(core.ConfigMap, "m", "default")
-                    break
-                except errors.Forbidden:  # the role is not in the cache yet
-                    await asyncio.sleep(0.02)
+        await until_async(lambda: limited.get(core.ConfigMap, "m", "default"), "the role", retry_on=errors.Forbidden)
         changed = await Applier(limited)(config_map(b="2"), by="ann")
         assert changed.data == {"a": "1", "b": "2"}
         with pytest.raises(errors.Forbidden, match="cannot create"):

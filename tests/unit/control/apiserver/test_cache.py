@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from waiting import until_async
 
 from control.api.errors import Expired, Unavailable
 from control.apiserver.store.cache import Cache, Change
@@ -177,7 +178,7 @@ async def test_a_watcher_of_a_node_sleeps_while_other_nodes_change() -> None:
         await asyncio.sleep(0)
         cache.put(pod_item(f"p{revision % 5}", "a" if revision % 25 == 0 else "b", revision))
         cache.advance(revision)
-    await asyncio.sleep(0.01)
+    await until_async(lambda: 100 in seen)
     # Pods that enter or leave the node. Most of the other changes have long been evicted from the ring buffer.
     assert seen == [25, 30, 50, 55, 75, 80, 100] and wakes == len(seen)
 

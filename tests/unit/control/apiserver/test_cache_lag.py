@@ -152,7 +152,7 @@ async def test_a_slow_store_does_not_terminate_watches(
     store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
-    monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 60)
     original = endpoint_reconciler.EndpointReconciler._servers
 
     async def delayed(self: endpoint_reconciler.EndpointReconciler) -> list[endpoint_reconciler.Address]:

@@ -6,6 +6,7 @@ import json
 import random
 import time
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -213,7 +214,8 @@ async def test_incomplete_headers_time_out_but_an_idle_connection_does_not(
     for _, writer in (new, used):
         writer.write(b"GET /livez HTTP/1.1\r\nHost: ")
     for reader, writer in (silent, new, used):
-        assert await asyncio.wait_for(reader.read(), 30) == b""
+        with suppress(ConnectionError):  # a reset, if the timeout passed before the server had read the bytes
+            assert await asyncio.wait_for(reader.read(), 30) == b""
         writer.close()
     monkeypatch.undo()
     idle[1].write(b"GET /livez HTTP/1.1\r\nHost: a\r\nX-Long: " + b"a" * 900_000 + b"\r\n\r\n")

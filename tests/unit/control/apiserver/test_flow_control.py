@@ -5,6 +5,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from waiting import until_async
 
 from control.apiserver.requests import fair_queuing
 from control.apiserver.requests.default_flows import built_in
@@ -108,18 +109,23 @@ async def test_a_saturated_priority_level_rejects_requests_while_others_are_serv
     exempt.spec.rules[0].resourceRules[0].apiGroups[:] = ["apps"]
     exempt.metadata.resourceVersion = ""  # the server writes its status at the same time
     await client.update(exempt)
-    await asyncio.sleep(0.1)
-    with pytest.raises(errors.TooManyRequests, match="too many requests, please try again later"):
-        await client.list(core.Secret, "default")
+
+    async def rejection() -> str:
+        try:
+            await client.list(core.Secret, "default")
+        except errors.TooManyRequests as err:
+            return str(err)
+        return ""
+
+    async def is_dangling() -> bool:
+        conditions = (await client.get(flowcontrol.FlowSchema, "tiny")).status.conditions
+        return [condition.status for condition in conditions] == ["True"]
+
+    assert "too many requests, please try again later" in await until_async(rejection, "the level to apply")
     assert (await client.list(core.ConfigMap, "default")) is not None
     await client.delete(flowcontrol.PriorityLevelConfiguration, "tiny")
-    async with asyncio.timeout(30):
-        while True:
-            (dangling,) = (await client.get(flowcontrol.FlowSchema, "tiny")).status.conditions or [None]
-            if dangling is not None and dangling.status == "True":
-                break
-            await asyncio.sleep(0.05)
-    assert (await client.list(core.Secret, "default")) is not None  # the next matching FlowSchema applies
+    await until_async(is_dangling, "the FlowSchema to report its missing level")
+    assert await rejection() == ""  # the next matching FlowSchema applies
 
 
 async def test_http_responses_identify_the_flow_schema_and_priority_level(

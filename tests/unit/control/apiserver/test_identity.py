@@ -1,11 +1,11 @@
 """Authentication and authorization, over real mutual TLS."""
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from control.api.codec import from_json
 from control.api.security import revocations
@@ -138,13 +138,7 @@ async def test_a_role_binding_grants_only_its_role_and_only_in_its_namespace(sec
     async with Client(secure.address, masters) as admin, Client(secure.address, alice) as client:
         await admin.create(role_binding("view", "alice", "default"))
         await admin.create(config_map("seen"))
-        async with asyncio.timeout(10):
-            while True:
-                try:
-                    assert (await client.get(core.ConfigMap, "seen", namespace="default")).metadata.uid
-                    break
-                except errors.Forbidden:
-                    await asyncio.sleep(0.01)
+        await until_async(lambda: client.get(core.ConfigMap, "seen", namespace="default"), retry_on=errors.Forbidden)
         for attempt in (
             client.list(core.ConfigMap, "kube-system"),
             client.list(core.Secret, "default"),
@@ -159,12 +153,6 @@ async def test_a_user_cannot_escalate_privileges_through_a_role_binding(secure: 
     masters, bob = (authority.issue(name, group) for name, group in (("root", "system:masters"), ("bob", "people")))
     async with Client(secure.address, masters) as admin, Client(secure.address, bob) as client:
         await admin.create(role_binding("admin", "bob", "default"))
-        async with asyncio.timeout(10):
-            while True:
-                try:
-                    await client.create(role_binding("view", "carol", "default"))
-                    break
-                except errors.Forbidden:
-                    await asyncio.sleep(0.01)
+        await until_async(lambda: client.create(role_binding("view", "carol", "default")), retry_on=errors.Forbidden)
         with pytest.raises(errors.Forbidden, match="attempting to grant RBAC permissions not currently held"):
             await client.create(role_binding("cluster-admin", "bob", "default"))

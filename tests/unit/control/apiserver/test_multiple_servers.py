@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from control.api import errors
 from control.api.codec import to_envelope
@@ -114,24 +115,19 @@ async def test_every_address_of_a_range_is_allocated_once(servers: list[Registry
     with pytest.raises(errors.InternalError, match="is full"):
         await servers[1].create(service("late"))
 
-    async def wait_for_terminating() -> None:
-        while True:
-            (more,) = [cidr for cidr in await list_all(servers[0], RANGES) if cidr.metadata.name == "more"]
-            if any(
-                condition.reason == "Terminating" and added.spec.clusterIP in condition.message
-                for condition in more.status.conditions
-            ):
-                return
-            await asyncio.sleep(0.05)
+    async def is_terminating() -> bool:
+        (more,) = [cidr for cidr in await list_all(servers[0], RANGES) if cidr.metadata.name == "more"]
+        return any(
+            condition.reason == "Terminating" and added.spec.clusterIP in condition.message
+            for condition in more.status.conditions
+        )
 
-    await asyncio.wait_for(wait_for_terminating(), 10)
+    async def is_deleted() -> bool:
+        return len(await list_all(servers[0], RANGES)) == 1
+
+    await until_async(is_terminating)
     await servers[1].delete(SERVICES, "default", "added")
-
-    async def wait_for_deletion() -> None:
-        while len(await list_all(servers[0], RANGES)) > 1:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
-
-    await asyncio.wait_for(wait_for_deletion(), 10)
+    await until_async(is_deleted)
 
 
 async def test_the_last_unit_of_a_quota_is_granted_once(servers: list[Registry]) -> None:
@@ -157,10 +153,11 @@ async def test_concurrent_creates_leave_nothing_in_a_deleted_namespace(servers: 
             isinstance(result, core.ConfigMap | errors.Forbidden | errors.NotFound | tuple) for result in results
         ), results
 
-    async with asyncio.timeout(20):
-        names = by_name("namespaces")
-        while any(namespace.metadata.name.startswith("n") for namespace in await list_all(servers[2], names)):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    async def are_deleted() -> bool:
+        namespaces = await list_all(servers[2], by_name("namespaces"))
+        return not any(namespace.metadata.name.startswith("n") for namespace in namespaces)
+
+    await until_async(are_deleted)
     assert [item for item in await list_all(servers[0], by_name("configmaps")) if item.metadata.name[0] == "c"] == []
 
 
@@ -210,21 +207,20 @@ async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[R
 
 
 async def test_the_kubernetes_service_lists_every_live_server(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(endpoint_reconciler, "TTL_S", 1)
+    monkeypatch.setattr(endpoint_reconciler, "LEAVE_S", 60)
     monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
 
     async def wait_for_endpoints(server: Registry, *expected: str) -> None:
-        async with asyncio.timeout(15):
-            while True:
-                endpoints = await server.get(by_name("endpoints"), "default", "kubernetes")
-                slices = await server.list(select(by_name("endpointslices"), "default", "", ""))
-                both = (
-                    {f"{a.ip}:{subset.ports[0].port}" for subset in endpoints.subsets for a in subset.addresses},
-                    {f"{e.addresses[0]}:{slice_.ports[0].port}" for slice_ in slices.items for e in slice_.endpoints},
-                )
-                if both == ({*expected}, {*expected}):
-                    return
-                await asyncio.sleep(0.05)
+        async def are_listed() -> bool:
+            endpoints = await server.get(by_name("endpoints"), "default", "kubernetes")
+            slices = await server.list(select(by_name("endpointslices"), "default", "", ""))
+            return (
+                {f"{a.ip}:{subset.ports[0].port}" for subset in endpoints.subsets for a in subset.addresses}
+                == {f"{e.addresses[0]}:{slice_.ports[0].port}" for slice_ in slices.items for e in slice_.endpoints}
+                == {*expected}
+            )
+
+        await until_async(are_listed, f"the endpoints {expected}")
 
     def options(address: str) -> Options:
         return Options((store.url,), "127.0.0.1:1", rest_listen=address)
@@ -233,10 +229,11 @@ async def test_the_kubernetes_service_lists_every_live_server(store: Any, monkey
         async with apiserver(options("192.0.2.2:6443")), apiserver(options("192.0.2.3:7443")):
             await wait_for_endpoints(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
             async with Etcd([store.url]) as etcd:  # a fourth server, which dies without deregistering
-                lease = (await etcd.lease_grant(1)).ID
+                lease = (await etcd.lease_grant(600)).ID
                 dead = core.Endpoints(subsets=[{"addresses": [{"ip": "192.0.2.4"}], "ports": [{"port": 6443}]}])
                 await etcd.put(endpoint_reconciler.PREFIX + b"192.0.2.4", to_envelope(dead), lease)
-            await wait_for_endpoints(first, *(f"192.0.2.{n}:6443" for n in (1, 2, 4)), "192.0.2.3:7443")
+                await wait_for_endpoints(first, *(f"192.0.2.{n}:6443" for n in (1, 2, 4)), "192.0.2.3:7443")
+                await etcd.lease_revoke(lease)  # as when it expires
             await wait_for_endpoints(first, "192.0.2.1:6443", "192.0.2.2:6443", "192.0.2.3:7443")
         stored = await first.get(by_name("endpoints"), "default", "kubernetes")  # removed before the leases expire
         assert [address.ip for subset in stored.subsets for address in subset.addresses] == ["192.0.2.1"]

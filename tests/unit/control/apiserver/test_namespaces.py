@@ -4,9 +4,10 @@ import asyncio
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from control.apiserver.background import namespace_deletion
-from control.client import Client, errors
+from control.client import Client
 from protos.k8s.core_v1_pb2 import Namespace
 
 
@@ -42,10 +43,7 @@ async def test_a_slow_namespace_deletion_does_not_block_another(
 
 
 async def _wait_until_deleted(client: Client, name: str) -> None:
-    async with asyncio.timeout(20):
-        while True:
-            try:
-                await client.get(Namespace, name)
-            except errors.NotFound:
-                return
-            await asyncio.sleep(0.02)
+    async def is_deleted() -> bool:
+        return not (await client.list(Namespace, field_selector=f"metadata.name={name}")).items
+
+    await until_async(is_deleted, f"the deletion of namespace {name}")

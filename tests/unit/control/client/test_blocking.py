@@ -71,7 +71,7 @@ def blocking(request: pytest.FixtureRequest) -> bool:
     return bool(request.param)
 
 
-def wait_for(blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
+def complete(blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """Await a client call. A blocking call runs in a thread, because the server shares this event loop."""
     return asyncio.to_thread(run_blocking, call) if blocking else call
 
@@ -82,7 +82,7 @@ async def test_calls_share_a_connection_until_the_server_restarts(
     client, seen = Client(server.address, authority.issue("admin"), blocking=blocking), []
     for _ in range(2):
         for _ in range(2):
-            seen.append((await wait_for(blocking, client.version())).version)
+            seen.append((await complete(blocking, client.version())).version)
         await server.stop()
         await server.start()
     await client.aclose()
@@ -90,16 +90,16 @@ async def test_calls_share_a_connection_until_the_server_restarts(
 
 
 async def test_large_responses_errors_and_timeouts_are_handled(server: Server, authority: Any, blocking: bool) -> None:
-    client = Client(server.address, authority.issue("admin"), timeout_s=5, blocking=blocking)
-    [resource] = await wait_for(blocking, client.resources())
+    client = Client(server.address, authority.issue("admin"), timeout_s=60, blocking=blocking)
+    [resource] = await complete(blocking, client.resources())
     assert len(resource.plural) == LARGE_BYTES
     with pytest.raises(errors.NotFound, match='pods "a" not found') as caught:
-        await wait_for(blocking, client.get(Pod, "a"))
+        await complete(blocking, client.get(Pod, "a"))
     assert caught.value.details.name == "a"
     await client.aclose()
     client = Client(server.address, authority.issue("admin"), timeout_s=0.1, blocking=blocking)
     with pytest.raises(errors.Timeout, match="did not respond in time"):
-        await wait_for(blocking, client.get(Pod, "late"))
+        await complete(blocking, client.get(Pod, "late"))
     await client.aclose()
 
 
@@ -114,7 +114,7 @@ async def test_a_connection_fails_unless_both_sides_trust_each_other(
     for tls, message in messages.items():
         client = Client(server.address, tls, blocking=blocking)
         with pytest.raises(errors.Unavailable, match=message):
-            await wait_for(blocking, client.version())
+            await complete(blocking, client.version())
         await client.aclose()
 
 

@@ -1,7 +1,6 @@
 """Leader election: one candidate leads, and a leader that has lost its lease stops acting."""
 
 import asyncio
-import time
 from pathlib import Path
 
 import pytest
@@ -23,17 +22,15 @@ async def test_a_successor_takes_over_immediately_when_the_leader_stops(client: 
             leaders.put_nowait(identity)
             await asyncio.Event().wait()
 
-        elector = LeaderElector(client, "test", identity, lease_s=60, renew_deadline_s=40, retry_s=30)
+        elector = LeaderElector(client, "test", identity, lease_s=600, renew_deadline_s=400, retry_s=300)
         return asyncio.create_task(elector.run(lead))
 
     first = run("one")
-    assert await asyncio.wait_for(leaders.get(), 10) == "one"
+    assert await asyncio.wait_for(leaders.get(), 60) == "one"
     second = run("two")
     await asyncio.sleep(0.5)
-    started = time.monotonic()
     first.cancel()
-    assert await asyncio.wait_for(leaders.get(), 10) == "two"
-    assert time.monotonic() - started < 5
+    assert await asyncio.wait_for(leaders.get(), 60) == "two"  # long before its next retry
     second.cancel()
 
 

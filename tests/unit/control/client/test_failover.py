@@ -5,16 +5,17 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 from claims import free_port
+from waiting import until, until_async
 
-from control.client import Client, Informer, errors
+from control.client import Client, Informer, errors, failover
 from control.client.failover import READS, STREAMS, Failover
 from knarr.rpc.blocking_client import CallFailed, run_blocking
 from protos.k8s import core_v1_pb2 as core
@@ -42,13 +43,9 @@ async def servers(store: Any, tmp_path: Path) -> AsyncIterator[list[Apiserver]]:
     instances = [Apiserver(store.url, tmp_path / "log") for _ in range(3)]
     try:
         for instance in instances:
-            async with Client(instance.address) as client, asyncio.timeout(60):
-                while True:
-                    try:
-                        await client.get(core.Service, "kubernetes", namespace="default")
-                        break
-                    except errors.ApiError:
-                        await asyncio.sleep(0.1)
+            async with Client(instance.address) as client:
+                get_service = partial(client.get, core.Service, "kubernetes", namespace="default")
+                await until_async(get_service, "the API server to start", retry_on=errors.ApiError)
         yield instances
     finally:
         for instance in instances:
@@ -77,7 +74,6 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
     addresses = [server.address for server in servers]
     seen: list[str] = []
     watched: list[str] = []
-    longest_s = 0.0
 
     def on_change(old: Any | None, new: Any | None) -> None:
         seen.append(new.metadata.name if new is not None else f"-{old.metadata.name}")
@@ -99,7 +95,8 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
             except (errors.Unavailable, errors.Timeout):
                 await asyncio.sleep(0.05)
 
-    async with Client(addresses, timeout_s=10) as client, asyncio.TaskGroup() as tasks:
+    # The timeout of a call exceeds that of the test, so the client itself must detect the silent server.
+    async with Client(addresses, timeout_s=3600) as client, asyncio.TaskGroup() as tasks:
         informer = Informer(client, core.ConfigMap, "default")
         informer.add_handler(on_change)
         running = [tasks.create_task(informer.run()), tasks.create_task(watch(client))]
@@ -108,20 +105,17 @@ async def test_informers_and_watches_miss_nothing(servers: list[Apiserver]) -> N
         for number in range(100):
             if number in losses:
                 losses[number]()
-            started = time.monotonic()
             await write(number)
-            longest_s = max(longest_s, time.monotonic() - started)
         expected = [f"c{number:03}" for number in range(100)]
-        deadline = time.monotonic() + 15
-        while time.monotonic() < deadline and (len(seen) < 100 or len(watched) < 100):  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+        await until_async(lambda: min(len(seen), len(watched)) >= 100, "all events")
         for task in running:
             task.cancel()
     assert seen == expected and watched == expected
-    assert longest_s < 8, "a silent server is given up after 3 s"
 
 
-async def test_calls_fail_over_immediately_when_a_server_dies(servers: list[Apiserver], tmp_path: Path) -> None:
+async def test_calls_fail_over_immediately_when_a_server_dies(
+    servers: list[Apiserver], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The second client learns of the other servers only from a file that is written after it has connected."""
     addresses, servers_file = [server.address for server in servers], tmp_path / "apiservers"
     async with Client(",".join(addresses)) as client, Client(addresses[0], more_servers=servers_file) as early:
@@ -129,11 +123,12 @@ async def test_calls_fail_over_immediately_when_a_server_dies(servers: list[Apis
         servers_file.write_text("\n".join(addresses))
         kill(servers[0])
         servers[0].process.wait()
-        started = time.monotonic()
-        assert (await early.get(core.ConfigMap, "a", namespace="default")).metadata.name == "a"
-        assert (await client.get(core.ConfigMap, "a", namespace="default")).metadata.name == "a"
-        await client.create(config("b"))
-        assert time.monotonic() - started < 2
+        with monkeypatch.context() as patch:
+            for name in ("PAUSE_S", "CONNECT_S"):  # a client that needs either delay fails the test
+                patch.setattr(failover, name, 3600)
+            assert (await early.get(core.ConfigMap, "a", namespace="default")).metadata.name == "a"
+            assert (await client.get(core.ConfigMap, "a", namespace="default")).metadata.name == "a"
+            await client.create(config("b"))
         kill(servers[1])
         kill(servers[2])
         with pytest.raises(errors.Unavailable, match="cannot be reached"):
@@ -144,18 +139,13 @@ def test_a_blocking_client_uses_the_reachable_server(stores: dict[str, Any], tmp
     stores["raftstore"].start()
     server = Apiserver(stores["raftstore"].url, tmp_path / "log")
     client = Client([f"127.0.0.1:{free_port()}", server.address], blocking=True)
-    deadline = time.monotonic() + 60
-    while True:
-        try:
-            namespace = run_blocking(client.get(core.Namespace, "default"))
-            break
-        except errors.ApiError:
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
-    assert namespace.metadata.name == "default"
-    run_blocking(client.aclose())
-    server.process.kill()
-    server.process.wait()
+    try:
+        namespace = until(lambda: run_blocking(client.get(core.Namespace, "default")), retry_on=errors.ApiError)
+        assert namespace.metadata.name == "default"
+    finally:
+        run_blocking(client.aclose())
+        server.process.kill()
+        server.process.wait()
 
 
 def test_every_method_is_a_read_or_must_not_be_repeated() -> None:

@@ -37,7 +37,7 @@ class Recorder:
         self.heard.append((old and old.metadata.name, new and new.metadata.name))
         self._changed.set()
 
-    async def until(self, count: int) -> list[tuple[str | None, str | None]]:
+    async def wait_for_events(self, count: int) -> list[tuple[str | None, str | None]]:
         async with asyncio.timeout(60):
             while len(self.heard) < count:
                 self._changed.clear()
@@ -54,12 +54,12 @@ async def test_an_informer_tracks_changes_and_notifies_in_order(client: Client) 
     await informer.synced()
     assert informer.get("default/a") is not None and len(informer.list()) == 1
     created = await client.create(config_map("b", color="red"))
-    assert await recorder.until(2) == [(None, "a"), (None, "b")]
+    assert await recorder.wait_for_events(2) == [(None, "a"), (None, "b")]
     assert [obj.metadata.name for obj in informer.by_index("color", "red")] == ["a", "b"]
     created.metadata.labels["color"] = "blue"
     await client.update(created)
     await client.delete(core.ConfigMap, "a", namespace="default")
-    assert (await recorder.until(4))[2:] == [("b", "b"), ("a", None)]
+    assert (await recorder.wait_for_events(4))[2:] == [("b", "b"), ("a", None)]
     assert informer.by_index("color", "red") == []
     late = Recorder()
     informer.add_handler(late)
@@ -75,7 +75,7 @@ async def test_an_informer_survives_a_server_restart_and_reports_only_difference
     informer, recorder = Informer(client, core.ConfigMap), Recorder()
     informer.add_handler(recorder)
     task = asyncio.create_task(informer.run())
-    await recorder.until(2)
+    await recorder.wait_for_events(2)
     await server.stop()
     other = make_server(server.store_url)
     await other.start()
@@ -84,7 +84,7 @@ async def test_an_informer_survives_a_server_restart_and_reports_only_difference
         await other_client.create(config_map("c"))
     await other.stop()
     await server.start()
-    assert sorted((await recorder.until(4))[2:], key=str) == [("a", None), (None, "c")]
+    assert sorted((await recorder.wait_for_events(4))[2:], key=str) == [("a", None), (None, "c")]
     task.cancel()
 
 

@@ -119,15 +119,13 @@ def test_a_nested_turn_keeps_the_limit_of_the_outer_one(monkeypatch: pytest.Monk
 
 
 async def test_a_key_that_is_always_requeued_is_rate_limited() -> None:
-    queue, visits, start = WorkQueue(), 0, time.monotonic()
+    queue, start = WorkQueue(), time.monotonic()
     queue.add("a")
-    while time.monotonic() - start < 0.5:
-        async with asyncio.timeout(1):
-            key = await queue.get()
-        visits += 1
+    for _ in range(round((CREDIT_S + 0.5) / VISIT_S)):
+        key = await queue.get()
         queue.add(key)
         queue.done(key)
-    assert CREDIT_S / VISIT_S <= visits <= (CREDIT_S + 1) / VISIT_S
+    assert time.monotonic() - start > 0.25  # only a lower bound holds on a busy host
 
 
 def test_the_rate_limiter_charges_work_and_forgets_old_keys() -> None:

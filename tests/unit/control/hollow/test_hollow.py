@@ -57,7 +57,9 @@ async def hollow(client: Client) -> AsyncIterator[Client]:
         await task
 
 
-async def wait_for(client: Client, cls: Any, name: str, predicate: Callable[[Any], bool], namespace: str = "") -> Any:
+async def watch_until(
+    client: Client, cls: Any, name: str, predicate: Callable[[Any], bool], namespace: str = ""
+) -> Any:
     """Return the object as soon as it satisfies the predicate."""
     async with (
         asyncio.timeout(60),
@@ -73,8 +75,8 @@ async def test_pods_run_and_terminate(hollow: Client) -> None:
     def is_ready(node: Any) -> bool:
         return node is not None and meta.condition_is(node.status.conditions, "Ready")
 
-    node = await wait_for(hollow, core.Node, "hollow-2", is_ready)
-    await wait_for(hollow, core.Node, "hollow-1", is_ready)
+    node = await watch_until(hollow, core.Node, "hollow-2", is_ready)
+    await watch_until(hollow, core.Node, "hollow-1", is_ready)
     assert [taint.effect for taint in node.spec.taints] == ["NoSchedule"], "pods that need containers stay away"
     with pytest.raises(errors.BadRequest, match="hollow"):
         kubelet_address(node)
@@ -88,13 +90,13 @@ async def test_pods_run_and_terminate(hollow: Client) -> None:
     ):
         await hollow.create(manifest)
     pods = {
-        name: await wait_for(hollow, core.Pod, name, lambda each, phase=phase: each.status.phase == phase, "default")
+        name: await watch_until(hollow, core.Pod, name, lambda each, phase=phase: each.status.phase == phase, "default")
         for name, phase in {"web": "Running", "done": "Succeeded", "bad": "Failed", "large": "Failed"}.items()
     }
     assert pods["bad"].status.containerStatuses[0].state.terminated.exitCode == 3
     assert pods["large"].status.reason == "OutOfcpu"
-    web = await wait_for(hollow, core.Pod, "web", meta.pod_is_ready, "default")
+    web = await watch_until(hollow, core.Pod, "web", meta.pod_is_ready, "default")
     assert web.status.podIP == "198.18.0.1"
     assert (await hollow.get(Lease, "hollow-1", namespace="kube-node-lease")).spec.holderIdentity == "hollow-1"
     await hollow.delete(core.Pod, "web", namespace="default")
-    await wait_for(hollow, core.Pod, "web", lambda obj: obj is None, "default")
+    await watch_until(hollow, core.Pod, "web", lambda obj: obj is None, "default")

@@ -93,7 +93,7 @@ async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> 
     for _ in range(2):
         await build(good, build_args=checksum, tags=["kept"])
     await build(good, build_args=checksum)
-    assert site.served >= 1
+    assert site.served == 1
     with pytest.raises(StepFailed, match=r"^Dockerfile:3: .*/f/x: --checksum: .* the received content"):
         await build(good, build_args={"SUM": Digest.of(b"other")})
 

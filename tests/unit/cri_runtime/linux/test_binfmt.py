@@ -1,10 +1,12 @@
 """Which architectures have an emulator, according to binfmt_misc."""
 
 import platform
+from pathlib import Path
 
 import pytest
 
-from cri_runtime.linux.binfmt import can_run, has_interpreter
+from cri_runtime.linux import binfmt
+from cri_runtime.linux.binfmt import has_interpreter
 
 QEMU = """{state}
 interpreter /usr/libexec/qemu-binfmt/aarch64-binfmt-P
@@ -26,9 +28,24 @@ mask ffffffffffffff00fffffffffffffffffeffffff
     ],
 )
 def test_an_interpreter_is_matched_by_the_elf_header(architecture: str, state: str, flags: str, expected: bool) -> None:
-    python = "enabled\\ninterpreter /usr/bin/python3\\nflags: \\noffset 0\\nmagic a70d0d0a\\n"
+    python = "enabled\ninterpreter /usr/bin/python3\nflags: F\noffset 0\nmagic a70d0d0a\n"
     assert has_interpreter(architecture, [python, QEMU.format(state=state, flags=flags)]) == expected
 
 
-def test_native_programs_can_run() -> None:
-    assert can_run({"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine()))
+@pytest.mark.parametrize(
+    ("machine", "is_mounted", "expected"),
+    [
+        ("x86_64", False, ["amd64", "386"]),
+        ("x86_64", True, ["amd64", "386", "arm64"]),
+        ("aarch64", False, ["arm64"]),
+        ("riscv64", True, ["arm64", "riscv64"]),
+    ],
+)
+def test_native_and_emulated_architectures_can_run(
+    machine: str, is_mounted: bool, expected: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "qemu-aarch64").write_text(QEMU.format(state="enabled", flags="POCF"))
+    (tmp_path / "register").mkdir()  # unreadable, like the kernel's file
+    monkeypatch.setattr(platform, "machine", lambda: machine)
+    monkeypatch.setattr(binfmt, "_REGISTERED", tmp_path if is_mounted else tmp_path / "missing")
+    assert binfmt.architectures() == expected

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
+from waiting import until_async
 
 from cri_runtime.network import BridgeNetwork, PodIdentity
 from cri_runtime.network.node import FORWARDING
@@ -155,7 +156,7 @@ async def test_damage_to_the_network_by_other_software_is_repaired(
         assert place.silent(0.02), f"{name}: no harm is done"
         monitor = asyncio.create_task(network.keep())
         try:
-            async with asyncio.timeout(10):
+            async with asyncio.timeout(TIMEOUT_S):
                 while await asyncio.to_thread(place.silent, 0.1):
                     pass
         finally:
@@ -198,9 +199,7 @@ async def test_a_failed_check_is_retried(
     await asyncio.sleep(0.1)  # it listens for changes
     run("ip", "link", "delete", "ktest0")
     run("nft", "delete", "table", "inet", "knarr_ktest0")  # which cannot be restored without the bridge
-    async with asyncio.timeout(TIMEOUT_S):
-        while not caplog.records and not monitor.done():  # noqa: ASYNC110 - a log record has no Event
-            await asyncio.sleep(0.01)
+    await until_async(lambda: caplog.records or monitor.done(), "the failed check")
     assert not monitor.done()
     assert "cannot check the firewalls" in caplog.text
     monitor.cancel()

@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 import yaml
+from waiting import until
 
 pytestmark = pytest.mark.root
 Ctl = Callable[..., Any]
@@ -128,10 +129,14 @@ def test_exec_on_a_terminal_passes_size_and_keys(argv: list[str], container: str
 
 
 def test_stats_and_imagefsinfo(ctl: Ctl, container: str) -> None:
-    header, row = ctl("stats", "-s", "0.2", code=None).stdout.splitlines() or ["", ""]
-    if header:  # containerd samples cgroups on request; a busy host may report "not updated"
-        assert re.split(r"\s{2,}", header) == ["CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP"]
-        assert row.split()[:2] == [container[:13], "main"]
+    def sample() -> list[str]:
+        result = ctl("stats", "-s", "0.2", code=None)
+        assert result.stdout or "not updated" in result.stderr, result.stderr  # on a busy host, with containerd
+        return list(result.stdout.splitlines())
+
+    header, row = until(sample, "two samples")
+    assert re.split(r"\s{2,}", header) == ["CONTAINER", "NAME", "CPU %", "MEM", "DISK", "INODES", "SWAP"]
+    assert row.split()[:2] == [container[:13], "main"]
     assert json.loads(ctl("stats", "-o", "json").stdout)["stats"][0]["attributes"]["id"] == container
     assert json.loads(ctl("imagefsinfo").stdout)["status"]["imageFilesystems"]
 

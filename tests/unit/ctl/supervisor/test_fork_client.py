@@ -3,11 +3,11 @@
 import os
 import select
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 from ctl.local.host.processes import command_line
 from ctl.local.host.supervisor_client import MODULES, fork_server, part_of
@@ -61,11 +61,7 @@ def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Call
     pid = server.start(spec)
     assert command_line(pid) == spec.argv[:-1]  # an empty last argument is indistinguishable from the padding
     assert os.getsid(pid) == pid
-    deadline = time.monotonic() + 30
-    while not (text := Path(spec.log).read_text()):
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-    assert text == "['--flag=ü', ''] True\n"
+    assert until(Path(spec.log).read_text) == "['--flag=ü', ''] True\n"
     pidfd = os.pidfd_open(pid)
     os.kill(pid, 15)
     select.select([pidfd], [], [])

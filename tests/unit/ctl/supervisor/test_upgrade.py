@@ -1,6 +1,5 @@
 """``ctl up`` takes over what another version has started. The components are small programs."""
 
-import asyncio
 import sys
 import time
 from dataclasses import replace
@@ -8,6 +7,7 @@ from dataclasses import replace
 import pytest
 from claims import free_port
 from smallcomponents import SETTINGS, kill, server
+from waiting import until_async
 
 from ctl.local.host import processes, restart, supervisor_client
 from ctl.local.host.converge import missing
@@ -85,9 +85,7 @@ async def test_a_component_is_rolled_back_if_its_new_version_fails(
     process = processes.find(good, layout)
     assert process is not None and processes.command_line(process.pid) == list(good.argv)
     kill(process)
-    async with asyncio.timeout(30):  # the supervisor notices, and will restart it
-        while not supervisor_client.history(layout)["good"]["starts_in_s"]:  # noqa: ASYNC110 - another process
-            await asyncio.sleep(0.02)
+    await until_async(lambda: supervisor_client.history(layout)["good"]["starts_in_s"], "a scheduled restart")
 
 
 def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(

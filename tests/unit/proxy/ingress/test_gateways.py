@@ -18,6 +18,7 @@ from aiohttp.test_utils import RawTestServer
 from claims import free_port
 from gatewayapi import Objects, backend, gateway, listener, route, service, tls_secret
 from routing import certificate
+from waiting import until_async
 
 from control.api.gateway import names
 from protos.k8s.core_v1_pb2 import Service
@@ -217,10 +218,9 @@ async def serving(*manifests: Any, sources: Any = ()) -> AsyncIterator[tuple[aio
         plan["listeners"][0] |= {"port": port, "sources": sources}
         running = asyncio.create_task(serve(theirs))
         ours.sendall(json.dumps(plan).encode() + b"\n")
-        while True:
-            with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
-                break
-            await asyncio.sleep(0.01)
+        (
+            await until_async(lambda: socket.create_connection(("127.0.0.1", port)), retry_on=ConnectionRefusedError)
+        ).close()
         try:
             yield session, port
         finally:

@@ -14,6 +14,7 @@ import pytest
 from aiohttp import web
 from claims import free_port
 from routing import http_plan
+from waiting import until_async
 
 from knarr.rpc.http2 import frames
 from proxy.ingress.server import serve
@@ -69,14 +70,10 @@ async def ingress(port: int, protocol: str = "") -> AsyncIterator[int]:
     listen_port = free_port()
     plan = http_plan(listen_port, [port] * bool(port), protocol=protocol)
     writer.write(json.dumps(plan).encode() + b"\n")
-    while True:
-        try:
-            _, probe = await asyncio.open_connection("127.0.0.1", listen_port)
-        except ConnectionRefusedError:
-            await asyncio.sleep(0.01)
-        else:
-            probe.close()
-            break
+    _, probe = await until_async(
+        lambda: asyncio.open_connection("127.0.0.1", listen_port), retry_on=ConnectionRefusedError
+    )
+    probe.close()
     yield listen_port
     writer.close()
     await running
@@ -203,7 +200,7 @@ class Raw:
         block = hpack.Encoder().encode([*((f":{name}", value) for name, value in head.items()), *more], huffman=False)
         self.writer.write(frames.frame(frames.HEADERS, frames.END_HEADERS | end, stream, block))
 
-    async def until(self, *kinds: int) -> tuple[int, int, bytes]:
+    async def read_until(self, *kinds: int) -> tuple[int, int, bytes]:
         """The next frame of these kinds."""
         while True:
             upper, lower, kind, _, stream = frames.HEAD.unpack(await self.reader.readexactly(9))
@@ -229,10 +226,10 @@ async def test_requests_that_are_ambiguous_in_http1_reach_no_backend(more: list[
     async with web_server() as port, ingress(port) as at:
         client = Raw(*await asyncio.open_connection("127.0.0.1", at))
         client.ask(1, *more, end=True)
-        kind, stream, code = await client.until(frames.RST_STREAM, frames.HEADERS)
+        kind, stream, code = await client.read_until(frames.RST_STREAM, frames.HEADERS)
         assert (kind, stream, code[-1]) == (frames.RST_STREAM, 1, frames.ErrorCode.PROTOCOL_ERROR)
         client.ask(3, end=True)  # the connection stays usable
-        assert (await client.until(frames.HEADERS))[1] == 3
+        assert (await client.read_until(frames.HEADERS))[1] == 3
         client.writer.close()
 
 
@@ -248,7 +245,7 @@ async def test_a_body_must_match_its_content_length(body: bytes) -> None:
         client = Raw(*await asyncio.open_connection("127.0.0.1", at))
         client.ask(1, ("content-length", "2"))
         client.writer.write(frames.frame(frames.DATA, frames.END_STREAM, 1, body))
-        assert (await client.until(frames.RST_STREAM, frames.HEADERS))[:2] == (frames.RST_STREAM, 1)
+        assert (await client.read_until(frames.RST_STREAM, frames.HEADERS))[:2] == (frames.RST_STREAM, 1)
         client.writer.close()
     assert not received or body not in received[0]
 
@@ -258,14 +255,17 @@ async def test_a_client_that_violates_the_protocol_is_disconnected() -> None:
         for data in (frames.frame(frames.DATA, 0, 5, b"x"), frames.frame(frames.SETTINGS, 0, 1, b""), b"\xff" * 9):
             client = Raw(*await asyncio.open_connection("127.0.0.1", at))
             client.writer.write(data)
-            assert (await client.until(frames.GOAWAY))[1] == 0
+            assert (await client.read_until(frames.GOAWAY))[1] == 0
             assert await client.reader.read() == b""
             client.writer.close()
         client = Raw(*await asyncio.open_connection("127.0.0.1", at))
         for stream in range(1, 3001, 2):  # CVE-2023-44487
             client.ask(stream)
             client.writer.write(frames.reset(stream, frames.ErrorCode.CANCEL))
-        assert int.from_bytes((await client.until(frames.GOAWAY))[2][4:8], "big") == frames.ErrorCode.ENHANCE_YOUR_CALM
+        assert (
+            int.from_bytes((await client.read_until(frames.GOAWAY))[2][4:8], "big")
+            == frames.ErrorCode.ENHANCE_YOUR_CALM
+        )
         client.writer.close()
 
 
@@ -286,12 +286,12 @@ async def test_a_client_that_reads_nothing_does_not_fill_the_memory() -> None:
     async with backend(respond) as port, ingress(port) as at:
         client = Raw(*await asyncio.open_connection("127.0.0.1", at))
         client.ask(1, end=True)
-        await client.until(frames.HEADERS)
+        await client.read_until(frames.HEADERS)
         before = -1
         while before != sent:
             before = sent
             await asyncio.sleep(0.2)
         assert before < 16 << 20
         client.ask(3, end=True)  # other requests still work
-        assert (await client.until(frames.HEADERS))[1] == 3
+        assert (await client.read_until(frames.HEADERS))[1] == 3
         client.writer.close()

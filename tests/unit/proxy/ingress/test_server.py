@@ -15,6 +15,7 @@ import pytest
 from aiohttp import web
 from claims import free_port
 from routing import certificate, http_plan, route
+from waiting import until_async
 from yarl import URL
 
 from proxy.ingress.ingresses import REDIRECT_TO_TLS
@@ -50,13 +51,8 @@ async def echo(request: web.Request) -> web.StreamResponse:
 
 async def wait_until_listening(port: int) -> None:
     """Wait until the port accepts connections."""
-    while True:
-        try:
-            _, probe = await asyncio.open_connection("127.0.0.1", port)
-        except ConnectionRefusedError:
-            await asyncio.sleep(0.01)
-        else:
-            return probe.close()
+    _, probe = await until_async(lambda: asyncio.open_connection("127.0.0.1", port), retry_on=ConnectionRefusedError)
+    probe.close()
 
 
 @pytest.fixture
@@ -151,22 +147,23 @@ async def test_a_refusing_backend_is_skipped_and_errors_give_the_reason(server: 
         async with client.get(f"http://127.0.0.1:{port}/", headers={"Host": host}) as response:
             return response.status, await response.text()
 
-    async def until(status: int) -> str:
+    async def wait_for_status(status: int) -> str:
         """A new plan may take a moment to apply."""
-        while True:
+
+        async def matches() -> list[str]:
             actual, text = await get()
-            if actual == status:
-                return text
-            await asyncio.sleep(0.01)
+            return [text] if actual == status else []
+
+        return str((await until_async(matches, f"status {status}"))[0])
 
     async with backend(echo) as at, aiohttp.ClientSession() as client:
         await send_plan(free_port(), at)
         assert [(await get())[0] for _ in range(4)] == [203] * 4
         assert await get("c.test") == (404, "no route matches c.test/\n")
         await send_plan(free_port())
-        assert await until(502) == "no backend of web responds\n"
+        assert await wait_for_status(502) == "no backend of web responds\n"
         await send_plan()
-        assert await until(503) == "web has no ready endpoints\n"
+        assert await wait_for_status(503) == "web has no ready endpoints\n"
 
 
 async def test_web_sockets_pass_through(server: tuple[int, SendPlan]) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from claims import free_port
 from routing import http_plan
+from waiting import until_async
 
 from proxy.ingress.workers import Workers
 from proxy.workers import CpuMonitor
@@ -23,11 +24,7 @@ async def backend_of(port: int) -> bytes:
 async def listeners(port: int, count: int) -> None:
     """Wait until ``count`` sockets listen on the port."""
     entry = f"0100007F:{port:04X} 00000000:0000 0A"
-    for _ in range(600):
-        if Path("/proc/net/tcp").read_text().count(entry) == count:
-            return
-        await asyncio.sleep(0.05)
-    raise TimeoutError
+    await until_async(lambda: Path("/proc/net/tcp").read_text().count(entry) == count, f"{count} listeners")
 
 
 async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
