@@ -12,7 +12,7 @@ from typing import Any
 
 from control.relay import StreamFailed, exit_of
 from knarr.streams.client import unverified_tls
-from knarr.streams.spdy.codec import Data, GoneAway, Reset
+from knarr.streams.spdy.codec import Data, GoAway, Reset
 from knarr.streams.spdy.handshake import UpgradeRefused, connect
 from knarr.streams.spdy.link import SpdyLink
 from knarr.tasks import cancel_and_wait
@@ -37,7 +37,7 @@ async def command(
     sending = asyncio.create_task(_send(link, set(streams.values()), requests), name="stream-input")
     try:
         status = b""
-        while (event := await link.next_event()) is not None and not isinstance(event, GoneAway):
+        while (event := await link.next_event()) is not None and not isinstance(event, GoAway):
             if isinstance(event, Data) and event.stream == STDOUT and event.data:
                 yield pb.StreamResponse(stdout=event.data)
             elif isinstance(event, Data) and event.stream == STDERR and event.data:
@@ -102,7 +102,7 @@ async def connection(
     await link.send(error + link.codec.open(STDIN, {**headers, "streamtype": "data"}))
     sending = asyncio.create_task(_send_connection(link, requests), name="forward-input")
     try:
-        while (event := await link.next_event()) is not None and not isinstance(event, GoneAway):
+        while (event := await link.next_event()) is not None and not isinstance(event, GoAway):
             if isinstance(event, Data) and event.stream == ERROR and event.data:
                 raise StreamFailed(event.data.decode(errors="replace"))
             if isinstance(event, Data) and event.stream == STDIN and event.data:

@@ -131,7 +131,7 @@ async def serve(config: Config) -> None:
         await recover(runtime, sandboxes, containers)
         images.builder.runner = PodRunner.after_recovery(runtime)
         if config.nri_socket is not None:
-            update = functools.partial(update_resources, runtime, ask_plugins=False)
+            update = functools.partial(update_resources, runtime, notify_plugins=False)
             runtime.hooks = plugins = Plugins(runtime, update)
             await stack.enter_async_context(plugins.serving(config.nri_socket))
         stack.push_async_callback(sandboxes.aclose)

@@ -59,7 +59,7 @@ class _LoopState:
 
 _loop_states: WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopState] = WeakKeyDictionary()
 _is_limited = contextvars.ContextVar("limited", default=False)
-_began_s: float | None = None
+_started_s: float | None = None
 """The CPU time of the main thread when the function that is running in the loop started."""
 _was_interrupted = False
 """Whether ``_Interrupted`` was raised in that function."""
@@ -97,28 +97,28 @@ async def edit(message: Any, change: Callable[[Any], object]) -> None:
 
 
 async def _try_in_loop(function: Callable[[], R], run_in_thread: Callable[[Callable[[], R]], Awaitable[R]]) -> R:
-    global _began_s, _was_interrupted
+    global _started_s, _was_interrupted
     if not _is_main_thread():  # no other thread gets signals
         return await run_in_thread(function)
     state = _loop_state()
     while state.spent_s > LOOP_CPU_S:  # noqa: ASYNC110  # many short functions in one iteration are a long one
         await asyncio.sleep(0)
-    began_s, gc_enabled = time.thread_time(), gc.isenabled()
+    started_s, gc_enabled = time.thread_time(), gc.isenabled()
     gc.disable()  # a collection may take long, and the finalizers that it calls must not be interrupted
     try:
         try:
-            _began_s, _was_interrupted = began_s, False
+            _started_s, _was_interrupted = started_s, False
             signal.setitimer(signal.ITIMER_PROF, LOOP_CPU_S, LOOP_CPU_S / 2)
             return _call_uninterrupted(function)
         finally:
-            _began_s = None
+            _started_s = None
     except _Interrupted:
         sys.setswitchinterval(SWITCH_S)
     finally:
         signal.setitimer(signal.ITIMER_PROF, 0)
         if gc_enabled:
             gc.enable()
-        state.spend(time.thread_time() - began_s)
+        state.spend(time.thread_time() - started_s)
     return await run_in_thread(function)
 
 
@@ -145,7 +145,7 @@ def _loop_state() -> _LoopState:
 
 def leave_loop() -> None:
     """Within ``compute``, switch to the thread now. Call this before long-running C code, which is uninterruptible."""
-    if _began_s is not None and _is_main_thread():
+    if _started_s is not None and _is_main_thread():
         _raise_interrupted()
 
 
@@ -161,7 +161,7 @@ def _is_main_thread() -> bool:
 
 def _interrupt(number: int, frame: FrameType | None) -> None:
     """Handle the timer's signal. The timer also counts the time of other threads, so the handler reads its own."""
-    if _began_s is not None and time.thread_time() - _began_s >= LOOP_CPU_S and not _is_importing(frame):
+    if _started_s is not None and time.thread_time() - _started_s >= LOOP_CPU_S and not _is_importing(frame):
         _raise_interrupted()
 
 

@@ -8,7 +8,7 @@ from ipaddress import ip_network
 Ranges = tuple[tuple[int, int], ...]
 
 LAST = 0xFFFFFFFF
-NOWHERE: Ranges = ()
+EMPTY: Ranges = ()
 EVERYWHERE: Ranges = ((0, LAST),)
 
 
@@ -20,7 +20,7 @@ def number(address: str) -> int:
 def network(cidr: str) -> Ranges:
     """Return the addresses of a network; none for an IPv6 network. Raises ValueError."""
     parsed = ip_network(cidr, strict=False)
-    return NOWHERE if parsed.version == 6 else ((int(parsed.network_address), int(parsed.broadcast_address)),)
+    return EMPTY if parsed.version == 6 else ((int(parsed.network_address), int(parsed.broadcast_address)),)
 
 
 def addresses(texts: Iterable[str]) -> Ranges:

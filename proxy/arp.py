@@ -44,21 +44,21 @@ def announce(address: str) -> None:
             _send(device, operation, address)
 
 
-async def respond(is_here: Callable[[str, bytes], bool]) -> None:
+async def respond(is_local: Callable[[str, bytes], bool]) -> None:
     """Respond to the requests that the kernel ignores, until cancelled.
 
-    ``is_here`` gets the target address of each request, and the sender's hardware address if it was a broadcast.
+    ``is_local`` gets the target address of each request, and the sender's hardware address if it was a broadcast.
     """
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ARP)) as link:
-        loop.add_reader(link, _handle_request, link, is_here)
+        loop.add_reader(link, _handle_request, link, is_local)
         try:
             await asyncio.Event().wait()
         finally:
             loop.remove_reader(link)
 
 
-def _handle_request(link: socket.socket, is_here: Callable[[str, bytes], bool]) -> None:
+def _handle_request(link: socket.socket, is_local: Callable[[str, bytes], bool]) -> None:
     try:
         packet, (device, _, kind, *_) = link.recvfrom(PACKET.size)
         *_, operation, mac, sender, _, target = PACKET.unpack(packet)
@@ -67,7 +67,7 @@ def _handle_request(link: socket.socket, is_here: Callable[[str, bytes], bool]) 
     if operation != REQUEST or sender == target or kind not in (socket.PACKET_HOST, socket.PACKET_BROADCAST):
         return
     address, requester = socket.inet_ntoa(target), mac if kind == socket.PACKET_BROADCAST else b""
-    if is_here(address, requester) and _is_ignored(device) and device in devices_of(address):
+    if is_local(address, requester) and _is_ignored(device) and device in devices_of(address):
         _send(device, REPLY, address, (mac, sender))
 
 

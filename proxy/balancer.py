@@ -75,9 +75,9 @@ class Balancer:
         ``sessionAffinityConfig.clientIP.timeoutSeconds``)."""
         self.policy = policy
         self.affinity_s = affinity_s
-        self.returns_selves = False
+        self.allows_hairpin = False
         """Whether a client that is a backend gets itself. Set it before :meth:`update`."""
-        self._selves: dict[str, Slot] = {}
+        self._hairpin_slots: dict[str, Slot] = {}
         self._clock = clock
         self._rng = rng
         self._slots: dict[tuple[str, int], Slot] = {}
@@ -100,7 +100,7 @@ class Balancer:
         first = not self._active
         self._active = [self._slots[key] for key in desired]
         self._closed = [slot for slot in self._active if slot.backend.closed_to]
-        self._selves = {slot.backend.address: slot for slot in self._active} if self.returns_selves else {}
+        self._hairpin_slots = {slot.backend.address: slot for slot in self._active} if self.allows_hairpin else {}
         if first and self._active:  # so that the proxies of many nodes do not all begin with the same pod
             self._turn = self._rng.randrange(len(self._active))
 
@@ -117,7 +117,7 @@ class Balancer:
             address = number(client)
             denying = (slot for slot in self._closed if contains(slot.backend.closed_to, address))
             tried = (*tried, *(slot for slot in denying if slot.backend.address != client))
-        slot = self._affinity_slot(client, tried) if self.affinity_s else self._selves.get(client)
+        slot = self._affinity_slot(client, tried) if self.affinity_s else self._hairpin_slots.get(client)
         if slot in tried:
             slot = None
         slot = slot or self._choose(tried)
@@ -166,7 +166,7 @@ class Balancer:
     def _choose(self, tried: Collection[Slot]) -> Slot | None:
         active = self._active
         if self.policy is Policy.ROUND_ROBIN:
-            return self._next_in_turn(tried)
+            return self._next_round_robin(tried)
         candidates = [slot for slot in active if slot not in tried] if tried else active
         if not candidates:
             return None
@@ -177,7 +177,7 @@ class Balancer:
         one, other = self._rng.sample(healthy, 2)
         return other if other.open < one.open else one
 
-    def _next_in_turn(self, tried: Collection[Slot]) -> Slot | None:
+    def _next_round_robin(self, tried: Collection[Slot]) -> Slot | None:
         """Return the next backend in order. If all are healthy, only one has to be checked."""
         active = self._active
         now = self._clock()

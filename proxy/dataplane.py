@@ -256,7 +256,7 @@ class DataPlane:
         for entry in self._entries.values():
             if (entry.listener.address, entry.listener.port) == destination:
                 message = {"op": "avoid", "id": entry.key, "address": str(backend[0]), "port": backend[1]}
-                self.workers.tell(message)
+                self.workers.send_message(message)
 
     def _on_started(self) -> None:
         for entry in self._entries.values():

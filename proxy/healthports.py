@@ -46,7 +46,7 @@ class HealthPorts:
             self._ports[number] = Port(service, pods, asyncio.create_task(self._serve(service, number)))
 
     async def _serve(self, service: str, number: int) -> None:
-        async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     await reader.readuntil(b"\r\n\r\n")
@@ -57,7 +57,7 @@ class HealthPorts:
             finally:
                 writer.close()
 
-        async with await asyncio.start_server(answer, sock=await self._listen(service, number)) as server:
+        async with await asyncio.start_server(respond, sock=await self._listen(service, number)) as server:
             await server.serve_forever()
 
     async def _listen(self, service: str, number: int) -> socket.socket:

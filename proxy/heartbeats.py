@@ -32,7 +32,7 @@ HEAD = struct.Struct("!5sBI4sH")
 MAGIC, VERSION = b"knarr", 1
 LEAVING = 0xFFFF
 """In place of the number of addresses: the sender is leaving."""
-HEARD_MAX = 350
+REPORTED_PEERS_MAX = 350
 FRAME_BYTES = 1500
 
 
@@ -43,7 +43,7 @@ class View(NamedTuple):
     """The hosts that must not own service addresses."""
     silent: frozenset[str] = frozenset()
     """The hosts whose pods are unreachable from here. One that was never heard, or has left, may be reachable."""
-    deaf: frozenset[str] = frozenset()
+    isolated: frozenset[str] = frozenset()
     """The hosts that hear no peer, and so may assume that they are the last."""
     is_cut_off: bool = False
     """Several hosts went silent at once, and none is left: a partition of this host is the more likely cause."""
@@ -53,45 +53,47 @@ class FailureDetector:
     """Tracks the hosts that this one hears, and those that they hear. Pure: the caller passes the time."""
 
     def __init__(self) -> None:
-        self._heard: dict[str, tuple[float, frozenset[str]]] = {}
-        self._deaf_for: Counter[str] = Counter()  # host -> how many of its heartbeats in a row listed no peer
+        self._received: dict[str, tuple[float, frozenset[str]]] = {}
+        self._isolated_beats: Counter[str] = Counter()  # host -> how many of its heartbeats in a row listed no peer
         self._listens_since = float("inf")
 
-    def hear(self, sender: str, heard: Collection[str], now: float) -> None:
+    def on_heartbeat(self, sender: str, reachable: Collection[str], now: float) -> None:
         """Record the heartbeat of another host."""
-        self._heard[sender] = now, frozenset(heard)
-        self._deaf_for[sender] = 0 if heard else self._deaf_for[sender] + 1
+        self._received[sender] = now, frozenset(reachable)
+        self._isolated_beats[sender] = 0 if reachable else self._isolated_beats[sender] + 1
 
     def leave(self, sender: str) -> None:
         """Record that another host is leaving."""
-        self._heard[sender] = LEFT, frozenset()
-        del self._deaf_for[sender]
+        self._received[sender] = LEFT, frozenset()
+        del self._isolated_beats[sender]
 
-    def slept(self, now: float) -> None:
+    def reset_after_pause(self, now: float) -> None:
         """Disregard the silence until now, because this host was paused or was not listening yet."""
         self._listens_since = now
-        for host, (at, heard) in self._heard.items():
-            self._heard[host] = (now if at > LEFT else at, heard)
+        for host, (at, reachable) in self._received.items():
+            self._received[host] = (now if at > LEFT else at, reachable)
 
     def fresh(self, now: float) -> set[str]:
         """The hosts that this one currently hears."""
-        return {host for host, (at, _) in self._heard.items() if now - at <= SILENCE_S}
+        return {host for host, (at, _) in self._received.items() if now - at <= SILENCE_S}
 
-    def view(self, mine: str, now: float, others: Collection[str] = ()) -> View:
+    def view(self, local_host: str, now: float, others: Collection[str] = ()) -> View:
         """Evaluate the state of all hosts that were ever heard, of ``others``, and of this host."""
         fresh = self.fresh(now)
-        deaf = {host for host in fresh if not self._heard[host][1]}
-        known = {host for peer in fresh for host in self._heard[peer][1]}
+        isolated = {host for host in fresh if not self._received[host][1]}
+        known = {host for peer in fresh for host in self._received[peer][1]}
         expected = others if now - self._listens_since > SILENCE_S else ()
-        lost = ((self._heard.keys() | set(expected)) - fresh - known | deaf) - {mine}
-        last_heard = {host: at for host, (at, _) in self._heard.items() if at > LEFT and host not in fresh}
-        latest = max(last_heard.values(), default=LEFT)
-        long_deaf = {host for host in deaf if self._deaf_for[host] * INTERVAL_S >= SILENCE_S}  # each begins deaf
+        lost = ((self._received.keys() | set(expected)) - fresh - known | isolated) - {local_host}
+        last_seen = {host: at for host, (at, _) in self._received.items() if at > LEFT and host not in fresh}
+        latest = max(last_seen.values(), default=LEFT)
+        long_isolated = {
+            host for host in isolated if self._isolated_beats[host] * INTERVAL_S >= SILENCE_S
+        }  # each begins deaf
         return View(
-            lost=frozenset(lost | {mine} if fresh - deaf and mine not in known else lost),
-            silent=frozenset((last_heard.keys() | long_deaf) - {mine}),
-            deaf=frozenset(deaf),
-            is_cut_off=not fresh and sum(latest - at < SILENCE_S for at in last_heard.values()) > 1,
+            lost=frozenset(lost | {local_host} if fresh - isolated and local_host not in known else lost),
+            silent=frozenset((last_seen.keys() | long_isolated) - {local_host}),
+            isolated=frozenset(isolated),
+            is_cut_off=not fresh and sum(latest - at < SILENCE_S for at in last_seen.values()) > 1,
         )
 
 
@@ -103,9 +105,9 @@ class Heartbeats:
         self._cluster = zlib.crc32(cluster.encode())
         self._find_devices, self._changed = devices, changed
         self._devices: set[str] = set()
-        self._hearsay = FailureDetector()
+        self._indirect_detector = FailureDetector()
         self._socket: socket.socket | None = None
-        self.mine = ""
+        self.local_host = ""
         """The address of this host; empty while it is unknown."""
         self._others: frozenset[str] = frozenset()
         self.view = View()
@@ -121,19 +123,19 @@ class Heartbeats:
     async def run(self) -> None:
         """Send and receive heartbeats until cancelled, then announce that this host is leaving."""
         loop = asyncio.get_running_loop()
-        self._hearsay.slept(loop.time())
+        self._indirect_detector.reset_after_pause(loop.time())
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE)) as self._socket:
             self._socket.setblocking(False)
             loop.add_reader(self._socket, self._listen)
             try:
                 while True:
-                    began = loop.time()
+                    started_at = loop.time()
                     self._devices = set(self._find_devices())
                     self._update_view()
-                    self._broadcast(sorted(self._hearsay.fresh(began)))
+                    self._broadcast(sorted(self._indirect_detector.fresh(started_at)))
                     await asyncio.sleep(INTERVAL_S)
-                    if loop.time() - began > SILENCE_S:
-                        self._hearsay.slept(loop.time())
+                    if loop.time() - started_at > SILENCE_S:
+                        self._indirect_detector.reset_after_pause(loop.time())
             finally:
                 loop.remove_reader(self._socket)
                 self._broadcast(None)
@@ -145,36 +147,38 @@ class Heartbeats:
                 frame, (device, *_) = self._socket.recvfrom(FRAME_BYTES)
             except OSError:
                 break
-            if device in self._devices and (message := decode(frame, self._cluster)) and message[0] != self.mine:
-                sender, heard = message
-                if heard is None:
-                    self._hearsay.leave(sender)
+            if device in self._devices and (message := decode(frame, self._cluster)) and message[0] != self.local_host:
+                sender, reachable = message
+                if reachable is None:
+                    self._indirect_detector.leave(sender)
                 else:
-                    self._hearsay.hear(sender, heard, asyncio.get_running_loop().time())
+                    self._indirect_detector.on_heartbeat(sender, reachable, asyncio.get_running_loop().time())
         self._update_view()
 
     def _update_view(self) -> None:
-        view = self._hearsay.view(self.mine, asyncio.get_running_loop().time(), self._others)
+        view = self._indirect_detector.view(self.local_host, asyncio.get_running_loop().time(), self._others)
         if view != self.view:
             log.info("peers on the link changed", extra={"lost": sorted(view.lost), "silent": sorted(view.silent)})
             self.view = view
             self._changed()
 
-    def _broadcast(self, heard: Collection[str] | None) -> None:
+    def _broadcast(self, reachable: Collection[str] | None) -> None:
         assert self._socket is not None
-        if not self.mine:
+        if not self.local_host:
             return
         for device in self._devices:
             try:
-                self._socket.sendto(encode(self._cluster, self.mine, heard), (device, ETHERTYPE, 0, 0, BROADCAST))
+                self._socket.sendto(
+                    encode(self._cluster, self.local_host, reachable), (device, ETHERTYPE, 0, 0, BROADCAST)
+                )
             except OSError as err:
                 log.debug("cannot send a heartbeat", extra={"device": device, "cause": str(err)})
 
 
-def encode(cluster: int, sender: str, heard: Collection[str] | None) -> bytes:
+def encode(cluster: int, sender: str, reachable: Collection[str] | None) -> bytes:
     """Encode a heartbeat: ``sender`` hears these hosts, or is leaving (None). Raises OSError for IPv6. Pure."""
-    packed = [socket.inet_aton(address) for address in list(heard or ())[:HEARD_MAX]]
-    count = LEAVING if heard is None else len(packed)
+    packed = [socket.inet_aton(address) for address in list(reachable or ())[:REPORTED_PEERS_MAX]]
+    count = LEAVING if reachable is None else len(packed)
     return HEAD.pack(MAGIC, VERSION, cluster, socket.inet_aton(sender), count) + b"".join(packed)
 
 

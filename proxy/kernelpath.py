@@ -67,7 +67,7 @@ from typing import Any
 from knarr import ranges
 from knarr.linux import nft
 from knarr.linux.netlink import Request
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from proxy.balancer import Backend, Policy
 from proxy.lan import owner_of
 from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
@@ -87,7 +87,7 @@ BACKENDS = tuple(f"backends{number}" for number in range(16))
 """For each rule that uses a map, the kernel checks all of its elements. So loading 5,000 services would take 6 s with
 one map, and takes 1 s with these."""
 
-NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, SELVES, REFUSED, COUNTS, FRESH, *_ = (
+NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, HAIRPIN, REFUSED, COUNTS, FRESH, *_ = (
     "clients", "near", "services", "outside", "nodeports", "listeners", "selves", "refused", "counts",
     "fresh", *BACKENDS,
 )  # fmt: skip
@@ -114,7 +114,7 @@ class ListenerRules:
     number: int
 
     @property
-    def asked(self) -> tuple[int, int, int]:
+    def destination_key(self) -> tuple[int, int, int]:
         """Protocol, address and port, as numbers."""
         listener = self.listener
         return PROTOCOLS[listener.protocol], ranges.number(listener.address), listener.port
@@ -153,7 +153,7 @@ class ListenerRules:
         turn.append(nft.load(struct.pack("=I", self.number), nft.R3))
         translate = [nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4), nft.dnat(nft.R4, nft.R5)]
         if not listener.from_outside:
-            yield [*turn, nft.load_ipv4("source", nft.R4), _is_in(SELVES, nft.R2, is_in=False), *translate]
+            yield [*turn, nft.load_ipv4("source", nft.R4), _is_in(HAIRPIN, nft.R2, is_in=False), *translate]
             return
         allowed = (
             [_match_network("source", cidr) for cidr in listener.sources if ":" not in cidr]
@@ -172,7 +172,7 @@ class ListenerRules:
             turn, address = struct.pack("=II", at, self.number), nft.ipv4(backend.address)
             yield self.map, turn, address + nft.port(backend.port)
             if is_for_pods:
-                yield SELVES, turn + address, b""
+                yield HAIRPIN, turn + address, b""
 
     def _turns(self) -> Sequence[Backend]:
         """The backend for each turn, rotated by the chain's number, because many hosts have such a table."""
@@ -223,13 +223,13 @@ def log_group(table: str) -> int:
 
 
 def create(
-    table: str, clients: Sequence[str], near: Sequence[str], serves_pods: bool, sees_bridges: bool
+    table: str, clients: Sequence[str], near: Sequence[str], serves_pods: bool, filters_bridges: bool
 ) -> Iterator[Request]:
     """Create the table, without listeners. ``clients`` are the ranges of this host's pods.
 
     If there are ranges in ``near``, the pods keep their addresses only towards these, and are masqueraded otherwise.
-    knarr's runtime does that itself. Without ``sees_bridges``, a pod's reply to another pod on its bridge would bypass
-    the kernel's translation. Such pods see the host's address.
+    knarr's runtime does that itself. Without ``filters_bridges``, a pod's reply to another pod on its bridge would
+    bypass the kernel's translation. Such pods see the host's address.
     """
     first, source = nft.R0, nft.load_ipv4("source", nft.R0)
     yield nft.add_table(table)
@@ -249,14 +249,14 @@ def create(
     )
     yield from _base_chain(table, "postrouting", ("nat", nft.POST_ROUTING, SRCNAT))
     if serves_pods:
-        yield from _chains_for_pods(table, clients, sees_bridges)
+        yield from _chains_for_pods(table, clients, filters_bridges)
     if near:
-        is_far = [nft.load_ipv4("destination", first), _is_in(NEAR, first, is_in=False)]
-        leaves = [*nft.match_ipv4(), source, _is_in(CLIENTS, first), *is_far]
+        is_remote = [nft.load_ipv4("destination", first), _is_in(NEAR, first, is_in=False)]
+        leaves = [*nft.match_ipv4(), source, _is_in(CLIENTS, first), *is_remote]
         yield nft.add_rule(table, "postrouting", *leaves, nft.masquerade())
 
 
-def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Request]:
+def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) -> list[Request]:
     """Count the connections of pods, and skip backends that fail."""
     first, log = nft.R0, nft.log_packet(log_group(table))
     matches_listener = [*nft.load_original_destination(first), _is_in(LISTENERS, first)]
@@ -264,7 +264,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
     refused = nft.update_set(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
     # In a user namespace no rule may change a packet. The reset is dropped, and the client retries after a second.
-    spoil = [DROP] if RIGHTS.is_confined else nft.zero_tcp_ack()
+    invalidate = [DROP] if PRIVILEGES.is_confined else nft.zero_tcp_ack()
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     to_pod = [*nft.match_dnatted(), *nft.match_device("out", "lo", equal=False)]  # not redirected to the proxy
     return [
@@ -273,7 +273,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
             "forward",
             ("filter", nft.FORWARD, 0),
             [*invalid, *to_client, DROP],
-            [*nft.match_refusal(), *matches_listener, *to_client, nft.load_port(nft.R1), refused, *spoil],
+            [*nft.match_refusal(), *matches_listener, *to_client, nft.load_port(nft.R1), refused, *invalidate],
             [
                 *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN | nft.TCP_ACK),
                 *(nft.load_ipv4("source", first), _is_in(FRESH, first), *nft.match_dnatted(), log),
@@ -291,7 +291,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
             ],
         ),
         nft.add_chain(table, "served"),
-        *(nft.add_rule(table, "served", *rule) for rule in _served(clients, sees_bridges)),
+        *(nft.add_rule(table, "served", *rule) for rule in _served(clients, filters_bridges)),
         nft.add_rule(table, "postrouting", *to_pod, *matches_listener, nft.verdict(nft.JUMP, "served")),
     ]
 
@@ -305,18 +305,18 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
         yield nft.add_verdict_map(table, name, NUMBERS[name], key)
     yield nft.add_set(table, LISTENERS, NUMBERS[LISTENERS], LISTENER)
     yield from (nft.add_map(table, name, NUMBERS[name], pair, TARGET) for name in BACKENDS)
-    yield nft.add_set(table, SELVES, NUMBERS[SELVES], (*pair, nft.TYPE_IPV4))
+    yield nft.add_set(table, HAIRPIN, NUMBERS[HAIRPIN], (*pair, nft.TYPE_IPV4))
     yield nft.add_set(table, FRESH, NUMBERS[FRESH], ADDRESS)
     yield nft.add_dynamic_set(table, REFUSED, NUMBERS[REFUSED], TARGET, DYNAMIC_MAX)
     yield nft.add_dynamic_set(table, COUNTS, NUMBERS[COUNTS], LISTENER + TARGET, DYNAMIC_MAX)
 
 
-def _served(clients: Iterable[str], sees_bridges: bool) -> Iterator[list[bytes]]:
+def _served(clients: Iterable[str], filters_bridges: bool) -> Iterator[list[bytes]]:
     """Count the connection, and choose its source address."""
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
     counted = nft.update_set(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
     yield [*nft.load_original_destination(nft.R0), *pod, counted]
-    for cidr in () if sees_bridges else clients:
+    for cidr in () if filters_bridges else clients:
         yield [*_match_network("source", cidr), *_match_network("destination", cidr), nft.masquerade()]
     yield nft.keep_source()
 

@@ -43,7 +43,7 @@ class KernelTable:
     def __init__(self, name: str, serves_pods: bool, near: Sequence[str] = ()) -> None:
         self.name, self.serves_pods, self._near = name, serves_pods, near
         self.clients: tuple[str, ...] = ()
-        self._sees_bridges = False
+        self._filters_bridges = False
         self._socket: Netlink | None = None
         self._numbers = itertools.count(random.randrange(1 << 16))
         self._desired: dict[str, list[ListenerRules]] = {}
@@ -65,9 +65,9 @@ class KernelTable:
 
     def keep(self) -> None:
         """Update the kernel's table. Raises NetlinkError if the kernel rejects it; the table is then removed."""
-        sees_bridges = bridge_filtering() == "1"
-        if sees_bridges != self._sees_bridges:
-            self._sees_bridges, self._written = sees_bridges, None
+        filters_bridges = bridge_filtering() == "1"
+        if filters_bridges != self._filters_bridges:
+            self._filters_bridges, self._written = filters_bridges, None
         try:
             self._write()
         except NetlinkError:
@@ -83,7 +83,7 @@ class KernelTable:
     @property
     def is_stale(self) -> bool:
         """Whether the last write failed, or another program changed the sysctl that the table depends on."""
-        return self._written is None or (bridge_filtering() == "1") != self._sees_bridges
+        return self._written is None or (bridge_filtering() == "1") != self._filters_bridges
 
     @property
     def _is_needed(self) -> bool:
@@ -106,7 +106,7 @@ class KernelTable:
                 counts.setdefault(listener, {})[backend] = (total, 0)
             for connection in conntrack.connections(kernel) if counts else ():
                 listener, backend = (
-                    (connection.protocol, connection.asked, connection.asked_port),
+                    (connection.protocol, connection.original_address, connection.original_port),
                     (connection.server, connection.port),
                 )
                 if connection.is_open and backend in (backends := counts.get(listener, {})):
@@ -129,12 +129,12 @@ class KernelTable:
             log.warning("unresponsive pods cannot be detected and skipped", extra={"cause": cause})
             return
 
-        def hear() -> None:
+        def read_events() -> None:
             for packet in log_.read():
                 self._handle_event(parse_packet(packet), on_first, on_silent)
 
         loop = asyncio.get_running_loop()
-        loop.add_reader(log_.fileno(), hear)
+        loop.add_reader(log_.fileno(), read_events)
         try:
             await asyncio.Event().wait()
         finally:
@@ -154,7 +154,9 @@ class KernelTable:
             elif event is not None:
                 ends = (event.protocol, event.client, event.server, event.is_translated)
                 if lost := conntrack.forget_unanswered(self._kernel(), *ends):
-                    on_silent((IPv4Address(lost.asked), lost.asked_port), (IPv4Address(lost.server), lost.port))
+                    on_silent(
+                        (IPv4Address(lost.original_address), lost.original_port), (IPv4Address(lost.server), lost.port)
+                    )
 
     def close(self) -> None:
         """Close the socket. The table needs no proxy, so it stays while that restarts. ``ctl down`` removes it."""
@@ -171,7 +173,7 @@ class KernelTable:
             if written != {}:
                 self._remove()
         elif written is None or (new and not written):
-            table = create(self.name, self.clients, self._near, self.serves_pods, self._sees_bridges)
+            table = create(self.name, self.clients, self._near, self.serves_pods, self._filters_bridges)
             self._send([*self._removal(), *table, *self._add((), new)])
             self._delete_stale_flows()
         elif old != new:
@@ -212,12 +214,14 @@ class KernelTable:
         """Like ``_delete_flows``, when the previous backends are unknown because an earlier proxy was killed."""
         desired: dict[tuple[int, int, int], set[tuple[int, int]]] = {}
         for part in itertools.chain(*self._desired.values()):
-            desired.setdefault(part.asked, set()).update(part.targets)
+            desired.setdefault(part.destination_key, set()).update(part.targets)
 
         def is_stale(connection: conntrack.Connection) -> bool:
-            at_node_port = desired.get((connection.protocol, 0, connection.asked_port))
-            targets = desired.get((connection.protocol, connection.asked, connection.asked_port), at_node_port)
-            is_movable = connection.server != connection.asked and (
+            at_node_port = desired.get((connection.protocol, 0, connection.original_port))
+            targets = desired.get(
+                (connection.protocol, connection.original_address, connection.original_port), at_node_port
+            )
+            is_movable = connection.server != connection.original_address and (
                 connection.protocol == conntrack.UDP or not connection.is_open
             )
             return targets is not None and is_movable and (connection.server, connection.port) not in targets
@@ -245,7 +249,7 @@ class KernelTable:
 
 
 def _udp_ports_for_outside(parts: Iterable[ListenerRules]) -> set[tuple[int, int, int]]:
-    return {part.asked for part in parts if part.listener.from_outside and part.listener.protocol == "UDP"}
+    return {part.destination_key for part in parts if part.listener.from_outside and part.listener.protocol == "UDP"}
 
 
 def bridge_filtering() -> str:

@@ -22,7 +22,7 @@ from proxy.routes import AnyIPRoutes, RouteError
 
 log = logging.getLogger(__name__)
 
-ANNOUNCE_AGAIN_S = 2.0
+ANNOUNCE_REPEAT_S = 2.0
 """How long to repeat an announcement, seconds, since frames get lost (RFC 5227)."""
 
 
@@ -32,18 +32,18 @@ def owner_of(address: str, machines: Iterable[str]) -> str:
 
 
 class LanAddresses:
-    """The service addresses in ``network``. ``mine`` returns whether a host address belongs to this host.
+    """The service addresses in ``network``. ``is_local`` returns whether a host address belongs to this host.
 
     The hosts exchange heartbeats even without a ``network``. ``cluster`` then distinguishes the clusters on a link.
     """
 
-    def __init__(self, network: str, routes: AnyIPRoutes, mine: Callable[[str], bool], cluster: str = "") -> None:
+    def __init__(self, network: str, routes: AnyIPRoutes, is_local: Callable[[str], bool], cluster: str = "") -> None:
         self._network = ip_network(network) if network else None
-        self._routes, self._mine = routes, mine
+        self._routes, self._is_local = routes, is_local
         self._desired: set[str] = set()
         self._owned: set[str] = set()
         self._machines: list[str] = []
-        self._homes: Mapping[str, str] = {}  # node -> host
+        self._node_hosts: Mapping[str, str] = {}  # node -> host
         self._holders: dict[str, dict[str, Collection[str]]] = {}  # service -> address -> nodes with its pods
         self._neighbours = Heartbeats(network or cluster, self._devices, self._on_peers_changed)
         self._lost: frozenset[str] = frozenset()
@@ -75,12 +75,12 @@ class LanAddresses:
         if not in_range:
             self._holders.pop(service, None)
 
-    def follow(self, machines: Iterable[str], homes: Mapping[str, str] | None = None) -> None:
-        """Set the addresses of the hosts that are ready. ``homes`` has the host of each node."""
-        self._machines, self._homes = sorted(set(machines)), homes or {}
-        if not (self._neighbours.mine and self._mine(self._neighbours.mine)):
-            self._neighbours.mine = next(filter(self._mine, sorted(set(self._homes.values()))), "")
-        if len(set(self._homes.values()) - {""}) > 1:
+    def follow(self, machines: Iterable[str], node_hosts: Mapping[str, str] | None = None) -> None:
+        """Set the addresses of the hosts that are ready. ``node_hosts`` has the host of each node."""
+        self._machines, self._node_hosts = sorted(set(machines)), node_hosts or {}
+        if not (self._neighbours.local_host and self._is_local(self._neighbours.local_host)):
+            self._neighbours.local_host = next(filter(self._is_local, sorted(set(self._node_hosts.values()))), "")
+        if len(set(self._node_hosts.values()) - {""}) > 1:
             self._has_peers.set()
         self._neighbours.expect(self._machines)
         self._on_peers_changed()
@@ -102,7 +102,7 @@ class LanAddresses:
     async def _announce_again(self) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
-            if self._neighbours.view.deaf or time.monotonic() < self._announce_until:
+            if self._neighbours.view.isolated or time.monotonic() < self._announce_until:
                 for address in sorted(self._owned):
                     arp.announce(address)
 
@@ -119,7 +119,7 @@ class LanAddresses:
         return self._network is not None and ip_address(address) in self._network
 
     def _devices(self) -> list[str]:
-        address = str(self._network[0]) if self._network is not None else self._neighbours.mine
+        address = str(self._network[0]) if self._network is not None else self._neighbours.local_host
         return arp.devices_of(address) if address else []
 
     def _on_peers_changed(self) -> None:
@@ -130,7 +130,9 @@ class LanAddresses:
         self._reconcile()
         for address in before & self._owned if recovered else ():
             arp.announce(address)
-        silent = frozenset(name for node, home in self._homes.items() if home in view.silent for name in (node, home))
+        silent = frozenset(
+            name for node, home in self._node_hosts.items() if home in view.silent for name in (node, home)
+        )
         if silent != self.silent:
             self.silent = silent
             self.on_silent(silent)
@@ -140,14 +142,14 @@ class LanAddresses:
         candidates = [machine for machine in self._machines if machine not in self._lost]
         for holders in self._holders.values():
             if address in holders:
-                hosts = {self._homes.get(node) for node in holders[address]}
+                hosts = {self._node_hosts.get(node) for node in holders[address]}
                 candidates = [machine for machine in candidates if machine in hosts]
         return candidates
 
     def _reconcile(self, abandoned: Collection[str] = ()) -> None:
         """Acquire the addresses that this host owns, and release the others. No host responds for ``abandoned``."""
         owners = {address: owner_of(address, self._candidates(address)) for address in self._desired}
-        owned = {address for address, machine in owners.items() if machine and self._mine(machine)}
+        owned = {address for address, machine in owners.items() if machine and self._is_local(machine)}
         if self._neighbours.view.is_cut_off:
             owned &= {*self._owned, *abandoned}
         for address in self._owned - owned:
@@ -160,6 +162,6 @@ class LanAddresses:
                 owned.discard(address)
                 continue
             arp.announce(address)
-            self._announce_until = time.monotonic() + ANNOUNCE_AGAIN_S
+            self._announce_until = time.monotonic() + ANNOUNCE_REPEAT_S
             log.info("announcing a service address", extra={"address": address})
         self._owned = owned

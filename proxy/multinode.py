@@ -46,10 +46,10 @@ def _groups(
     has_hints = any(endpoint.HasField("hints") for slice_ in slices for endpoint in slice_.endpoints)
     if len(sites) == 1 or not (has_hints or service.spec.internalTrafficPolicy == "Local"):
         return [[*sites]]
-    homes = set(_endpoint_nodes(slices, endpoints))
+    backend_nodes = set(_endpoint_nodes(slices, endpoints))
     groups: dict[tuple[str, str], list[LocalNode]] = {}
     for site in sites:
-        groups.setdefault((site.node if site.node in homes else "", site.zone), []).append(site)
+        groups.setdefault((site.node if site.node in backend_nodes else "", site.zone), []).append(site)
     return [*groups.values()]
 
 

@@ -99,14 +99,14 @@ class NodeRoutes:
                 self._wake.clear()
                 nodes = self._nodes.list()
                 ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
-                homes = {node.metadata.name: host_address(node) for node in nodes}
-                self._addresses.follow([host_address(node) for node in ready], homes)
+                node_hosts = {node.metadata.name: host_address(node) for node in nodes}
+                self._addresses.follow([host_address(node) for node in ready], node_hosts)
                 if self._offline is not None:
-                    hosts = set(homes.values()) - {""}
-                    self._offline.keep(homes.get(self._node, "") if len(hosts) == 1 else "")
+                    hosts = set(node_hosts.values()) - {""}
+                    self._offline.keep(node_hosts.get(self._node, "") if len(hosts) == 1 else "")
                 desired = split(nodes, is_local, self._node)
                 local_addresses = {machine.address for machine in desired[0]}
-                sites = [_site(node) for node in nodes if homes[node.metadata.name] in local_addresses]
+                sites = [_site(node) for node in nodes if node_hosts[node.metadata.name] in local_addresses]
                 self._place(sites, [machine.pod_cidr for machine in desired[1]])
                 if desired != self._matched:
                     self._matched = desired

@@ -19,21 +19,21 @@ class OfflineAddress:
 
     def __init__(self, local_routes: AnyIPRoutes) -> None:
         self._routes = local_routes
-        self._kept = ""
+        self._saved = ""
 
     def keep(self, address: str) -> None:
         """Add or remove the route. ``address`` is that of the cluster's only host; empty if it has several."""
         desired = address if address and _is_offline(address) else ""
-        for stale in {self._kept, address} - {"", desired}:  # a killed proxy may have left the second
+        for stale in {self._saved, address} - {"", desired}:  # a killed proxy may have left the second
             if _is_routable(stale):
                 self._routes.remove(stale)
-        if desired and desired != self._kept:
+        if desired and desired != self._saved:
             try:
                 self._routes.make(desired)
             except RouteError as err:
                 return log.warning("cannot keep the node's address", extra={"cause": str(err)})
             log.info("this host has no network: keeping the node's address", extra={"address": desired})
-        self._kept = desired
+        self._saved = desired
         return None
 
 

@@ -103,21 +103,21 @@ class PodRoutes:
 
     def _add_routes(self, kernel: Any, here: list[Host], others: list[Host]) -> None:
         """Route the packets for pods to their host: directly on the same link, otherwise through the tunnel."""
-        far = []
+        remote = []
         for machine in others:
             with self._recording_failure(machine.address):
                 if any(host.is_rootless for host in (machine, *here)) or self._is_behind_router(
                     kernel, machine.address
                 ):
-                    far.append(machine)
+                    remote.append(machine)
                 else:
                     kernel.route("replace", dst=machine.pod_cidr, gateway=machine.address, proto=RTPROT_PODS)
-        if not far or not here:
+        if not remote or not here:
             return self._remove(kernel, self._device)
-        tunnel = self._tunnel(kernel, here[0], far[0])
-        if any(host.is_rootless for host in (*here, *far)):
+        tunnel = self._tunnel(kernel, here[0], remote[0])
+        if any(host.is_rootless for host in (*here, *remote)):
             _disable_checksum_offload(self._device)
-        for machine in far:
+        for machine in remote:
             with self._recording_failure(machine.address):
                 self._add_tunnel_route(kernel, tunnel, machine)
         return None
@@ -145,7 +145,7 @@ class PodRoutes:
         route = kernel.route("get", dst=address)[0]
         return route.get_attr("RTA_GATEWAY") is not None
 
-    def _tunnel(self, kernel: Any, own: Host, far: Host) -> int:
+    def _tunnel(self, kernel: Any, own: Host, remote: Host) -> int:
         """Create or adopt the local end of the tunnel, and return its index. One with old addresses is replaced."""
         for link in (kernel.get_links(index)[0] for index in kernel.link_lookup(ifname=self._device)):
             local = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "IFLA_VXLAN_LOCAL")
@@ -158,7 +158,7 @@ class PodRoutes:
             )
         index: int = kernel.link_lookup(ifname=self._device)[0]
         kernel.addr("replace", index=index, address=own.tunnel_ip, prefixlen=32)
-        kernel.link("set", index=index, state="up", mtu=mtu_towards(kernel, far.address) - OVERHEAD_BYTES)
+        kernel.link("set", index=index, state="up", mtu=mtu_towards(kernel, remote.address) - OVERHEAD_BYTES)
         return index
 
     def _add_tunnel_route(self, kernel: Any, tunnel: int, machine: Host) -> None:

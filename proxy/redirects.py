@@ -206,8 +206,16 @@ class Redirects:
             if endpoint.protocol == conntrack.UDP
         }
         if targets and self._socket is not None:
-            flows = (flow for flow in conntrack.connections(self._socket, conntrack.UDP) if flow.server == flow.asked)
-            stale = [flow for flow in flows if targets.get((flow.asked, flow.asked_port), flow.port) != flow.port]
+            flows = (
+                flow
+                for flow in conntrack.connections(self._socket, conntrack.UDP)
+                if flow.server == flow.original_address
+            )
+            stale = [
+                flow
+                for flow in flows
+                if targets.get((flow.original_address, flow.original_port), flow.port) != flow.port
+            ]
             conntrack.forget(self._socket, stale)
 
     def _send(self, requests: list[Request]) -> None:

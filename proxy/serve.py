@@ -178,7 +178,7 @@ async def _watch_apiserver(
             tasks.create_task(watch.follow_forwarder(forwarded_ports), name="forwarded ports")
         if dns is not None:
             await ready.wait()  # until then no name would seem to exist
-            resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, but=[dns.address]))
+            resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, exclude=[dns.address]))
             await watch.dns_turn.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 
 

@@ -57,7 +57,7 @@ class Place:
     zone: str = ""
 
 
-NOWHERE = Place()
+UNKNOWN_PLACE = Place()
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ def plan_listeners(
     endpoints: Endpoints | None = None,
     node: str = "",
     outside: bool = True,
-    place: Place = NOWHERE,
+    place: Place = UNKNOWN_PLACE,
 ) -> list[Listener]:
     """Return the listeners of one service on the node named ``node``. ``endpoints`` is used when there are no slices.
 
@@ -136,7 +136,7 @@ def _plan(
     slices: Sequence[EndpointSlice],
     endpoints: Endpoints | None,
     nodes: Callable[[str], Collection[str]],
-    place: Place = NOWHERE,
+    place: Place = UNKNOWN_PLACE,
 ) -> Iterator[Listener]:
     spec = service.spec
     if spec.type == "ExternalName" or spec.clusterIP == "None" or is_for_others(service):
@@ -251,7 +251,7 @@ def _is_local(service: Service, role: str) -> bool:
 
 
 def _usable(
-    endpoints: Iterable[Endpoint], address: str, nodes: Collection[str], place: Place = NOWHERE
+    endpoints: Iterable[Endpoint], address: str, nodes: Collection[str], place: Place = UNKNOWN_PLACE
 ) -> tuple[Backend, ...]:
     """Return the ready endpoints or, if there are none, those that still serve while they terminate (KEP-1669).
 

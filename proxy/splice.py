@@ -34,7 +34,7 @@ class Pipe:
         self.held += moved
         return moved
 
-    def pour(self, fd: int) -> None:
+    def drain_to(self, fd: int) -> None:
         """Move bytes from the pipe to ``fd``, as many as it takes. Raises BlockingIOError, OSError."""
         self.held -= os.splice(self.read_fd, fd, self.held, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
 

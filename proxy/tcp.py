@@ -73,7 +73,7 @@ class DataPath:
         """Whether no further connection may be accepted now."""
         return len(self.connections) >= self.connections_max
 
-    def wait_for_room(self, listener: "Listener") -> None:
+    def wait_for_capacity(self, listener: "Listener") -> None:
         """Resume ``listener`` when a connection has ended."""
         if listener not in self._waiting:
             self._waiting.append(listener)
@@ -85,7 +85,7 @@ class DataPath:
         if self._watchdog is None:
             self._watchdog = self.reactor.call_later(CONNECT_TIMEOUT_S, self._expire_connects)
 
-    def answered(self, connection: "Connection") -> None:
+    def cancel_connect_timeout(self, connection: "Connection") -> None:
         """Cancel the connect timeout of ``connection``: its backend has responded, or is no longer needed."""
         self._connecting.pop(connection, None)
 
@@ -161,7 +161,7 @@ class Listener:
         if not self._paused:
             self._paused = True
             self.path.reactor.modify(self._sock.fileno(), 0)
-            self.path.wait_for_room(self)
+            self.path.wait_for_capacity(self)
             self._retry = self.path.reactor.call_later(RETRY_ACCEPT_S, self.resume)
 
     def resume(self, _: None = None) -> None:
@@ -281,7 +281,7 @@ class End:
                     return self._end_of_file(peer)
                 moved += size
             try:
-                pipe.pour(peer.fd)
+                pipe.drain_to(peer.fd)
             except BlockingIOError:
                 peer.full = True
                 return None
@@ -394,7 +394,7 @@ class Connection:
             return
         if events & (select.EPOLLERR | select.EPOLLHUP):
             return self.next_backend(upstream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in NO_RESPONSE_ERRORS)
-        self.path.answered(self)
+        self.path.cancel_connect_timeout(self)
         if self.slot is not None and self.slot.is_new:
             self.slot.is_new = False
             if self.path.on_first is not None:
@@ -409,7 +409,7 @@ class Connection:
 
     def next_backend(self, is_silent: bool) -> None:
         """Abandon this backend and try another. ``is_silent``: it did not respond at all."""
-        self.path.answered(self)
+        self.path.cancel_connect_timeout(self)
         if self.upstream is not None:
             self.upstream.close()
             self.upstream = None
@@ -433,7 +433,7 @@ class Connection:
         """Close both sides. Does nothing if they are closed."""
         if self not in self.path.connections:
             return
-        self.path.answered(self)
+        self.path.cancel_connect_timeout(self)
         self.client.close()
         if self.upstream is not None:
             self.upstream.close()

@@ -73,7 +73,7 @@ class DatagramListener:
         slot = self.balancer.pick(client[0], tried)
         if slot is None:
             return None
-        self._make_room()
+        self._evict_flow()
         try:
             flow = Flow(self, client, local, slot)
         except OSError:
@@ -86,17 +86,17 @@ class DatagramListener:
             self._sweeper = self.path.reactor.call_later(IDLE_S, self._sweep)
         return flow
 
-    def _make_room(self) -> None:
+    def _evict_flow(self) -> None:
         """If there are too many flows, evict the longest idle one: of this listener if it has used its share, else of
         the listener with the most flows. So a flood at one service does not lock out the clients of another."""
         path = self.path
         if path.flows < path.flows_max or not path.flows:
             return
         has_share = len(self._flows) * len(path.datagram_listeners) >= path.flows_max
-        crowded = self if has_share else max(path.datagram_listeners, key=lambda listener: len(listener._flows))
-        crowded._forget(next(iter(crowded._flows.values())))
+        busiest = self if has_share else max(path.datagram_listeners, key=lambda listener: len(listener._flows))
+        busiest._forget(next(iter(busiest._flows.values())))
 
-    def answer(self, flow: "Flow", datagram: memoryview) -> None:
+    def send_reply(self, flow: "Flow", datagram: memoryview) -> None:
         """Send a backend's datagram to its client, from the address that the client used."""
         try:
             if flow.local:
@@ -107,9 +107,9 @@ class DatagramListener:
         except OSError:
             pass  # the datagram is lost, as UDP allows
 
-    def heard(self, flow: "Flow") -> None:
+    def touch(self, flow: "Flow") -> None:
         """Record a datagram in either direction, which keeps the flow alive."""
-        flow.heard = self.path.reactor.clock()
+        flow.last_active_at = self.path.reactor.clock()
         self._flows.move_to_end((flow.client, flow.local))
 
     def refused(self, flow: "Flow") -> None:
@@ -125,8 +125,8 @@ class DatagramListener:
         self._sweeper = None
         now = self.path.reactor.clock()
         for flow in list(self._flows.values()):
-            if now - flow.heard < IDLE_S:
-                self._sweeper = self.path.reactor.call_later(IDLE_S - (now - flow.heard), self._sweep)
+            if now - flow.last_active_at < IDLE_S:
+                self._sweeper = self.path.reactor.call_later(IDLE_S - (now - flow.last_active_at), self._sweep)
                 return
             self._forget(flow)
 
@@ -151,7 +151,7 @@ class DatagramListener:
 class Flow:
     """The datagrams between one client and one backend."""
 
-    __slots__ = ("_fd", "_send", "_sock", "client", "heard", "listener", "local", "slot")
+    __slots__ = ("_fd", "_send", "_sock", "client", "last_active_at", "listener", "local", "slot")
 
     def __init__(self, listener: DatagramListener, client: Any, local: bytes, slot: Slot) -> None:
         """Raises OSError when there are no descriptors left or there is no route."""
@@ -159,7 +159,7 @@ class Flow:
         self.client = client
         self.local = local
         self.slot = slot
-        self.heard = listener.path.reactor.clock()
+        self.last_active_at = listener.path.reactor.clock()
         self._sock = socket.socket(family_of(slot.backend.address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
             self._sock.connect((slot.backend.address, slot.backend.port))
@@ -178,7 +178,7 @@ class Flow:
             return False
         except OSError:
             return True  # no room, or too large: this one is lost
-        self.listener.heard(self)
+        self.listener.touch(self)
         return True
 
     def _on_events(self, _events: int) -> None:
@@ -190,8 +190,8 @@ class Flow:
                 break
             except OSError:
                 return self.listener.refused(self)
-            self.listener.answer(self, path.view[:size])
-        self.listener.heard(self)
+            self.listener.send_reply(self, path.view[:size])
+        self.listener.touch(self)
         return None
 
     def close(self) -> None:

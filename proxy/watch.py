@@ -206,7 +206,7 @@ class ServiceWatch:
             is_dns = service is not None and service.spec.clusterIP == (self._dns or None)
             if is_dns and service is not None:
                 await self.dns_turn.give(not _has_pods(service, slices, endpoints))
-            is_builtin_dns = is_dns and self.dns_turn.is_ours
+            is_builtin_dns = is_dns and self.dns_turn.is_owned
             is_builtin = service is not None and (is_builtin_dns or is_http_service(service))
             held = plan_listeners(service, ()) if service is not None and is_builtin else []
             self._plane.hold(key, [listener.endpoint for listener in held])
@@ -237,10 +237,12 @@ class ServiceWatch:
         holders: dict[str, set[str]] = {}
         silent = self._addresses.silent
         for listener in plan_listeners(service, slices, endpoints) if listeners or silent else ():
-            homes = {backend.node for backend in listener.backends}
-            is_out_of_reach = bool(homes) and homes <= silent  # this host cannot serve it, but another host may
+            backend_nodes = {backend.node for backend in listener.backends}
+            is_out_of_reach = (
+                bool(backend_nodes) and backend_nodes <= silent
+            )  # this host cannot serve it, but another host may
             if listener.role != "ClusterIP" and (listeners or is_out_of_reach):
-                holders.setdefault(listener.address, set()).update(homes)
+                holders.setdefault(listener.address, set()).update(backend_nodes)
         self._addresses.confine(key, holders)
         return listeners
 

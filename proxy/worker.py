@@ -118,7 +118,7 @@ class Worker:
         listener.sources = tuple(ip_network(source, strict=False) for source in message["sources"])
         listener.balancer.policy = Policy(message["policy"])
         listener.balancer.affinity_s = message["affinity_s"]
-        listener.balancer.returns_selves = message["by_kernel"]
+        listener.balancer.allows_hairpin = message["by_kernel"]
         listener.balancer.update([Backend(*backend) for backend in message["backends"]])
         if isinstance(listener, DatagramListener):
             listener.drop_draining()

@@ -72,7 +72,7 @@ class Worker:
         self._process, self._reader, self._writer = process, reader, writer
         self._waiters: deque[asyncio.Future[Message]] = deque()  # callers that wait for a report, in order
 
-    def tell(self, message: Message) -> None:
+    def send_message(self, message: Message) -> None:
         """Send a message."""
         self._writer.write(json.dumps(message, separators=(",", ":")).encode() + b"\n")
 
@@ -80,7 +80,7 @@ class Worker:
         """Return the counters of its listeners; none if it dies. It has handled all earlier messages then."""
         response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
         self._waiters.append(response)
-        self.tell({"op": "report"})
+        self.send_message({"op": "report"})
         return await response
 
     async def messages(self) -> AsyncIterator[Message]:
@@ -150,23 +150,23 @@ class Workers:
         key = message["id"]
         if message["protocol"] == "TCP" and not message["affinity_s"]:
             self._shared[key] = message
-            self.tell(message)
+            self.send_message(message)
             return
         if self._shared.pop(key, None):
             for worker in self._others:
-                worker.tell({"op": "close", "id": key})
+                worker.send_message({"op": "close", "id": key})
         if self._first is not None:
-            self._first.tell(message)
+            self._first.send_message(message)
 
     def close(self, key: int) -> None:
         """Close a listener."""
         self._shared.pop(key, None)
-        self.tell({"op": "close", "id": key})
+        self.send_message({"op": "close", "id": key})
 
-    def tell(self, message: Message) -> None:
+    def send_message(self, message: Message) -> None:
         """Send a message to all."""
         for worker in self._all():
-            worker.tell(message)
+            worker.send_message(message)
 
     async def report(self) -> Message:
         """Return the counters of all listeners. The processes have handled all earlier messages then."""
@@ -176,7 +176,7 @@ class Workers:
         """Close every listener now. Open connections have ``grace_s`` seconds to finish."""
         if not self._is_stopping:
             self._is_stopping = True
-            self.tell({"op": "drain", "grace_s": grace_s})
+            self.send_message({"op": "drain", "grace_s": grace_s})
 
     async def drained(self, grace_s: float) -> None:
         """Wait until the last connection has ended, or the time is up."""
@@ -191,7 +191,7 @@ class Workers:
         log.info("data plane started", extra={"worker_pid": process.pid})
         worker = Worker(process, reader, writer)
         if self._is_sharing:
-            worker.tell({"op": "share"})
+            worker.send_message({"op": "share"})
         return worker
 
     async def _listen(self, worker: Worker, tasks: asyncio.TaskGroup) -> None:
@@ -213,7 +213,7 @@ class Workers:
     async def _run_another(self, tasks: asyncio.TaskGroup) -> None:
         try:
             self._is_sharing = True
-            self.tell({"op": "share"})
+            self.send_message({"op": "share"})
             await self.report()  # after that, others may listen on the same addresses
             worker = await self._start()
         except OSError as err:
@@ -221,7 +221,7 @@ class Workers:
         finally:
             self._is_growing = False
         for message in self._shared.values():
-            worker.tell(message)
+            worker.send_message(message)
         self._others.append(worker)
         await self._listen(worker, tasks)
         if not self._is_stopping:

@@ -63,12 +63,12 @@ class Applier:
         if events:
             self._watches.publish(events)
         for waiter, outcome in results:
-            waiter.answer(outcome)
+            waiter.callback(outcome)
 
     def _apply_command(self, entry: Entry, events: list[Event]) -> tuple[Waiter | None, Any]:
         waiter = self._proposals.take(command.id_of(entry.data))
         if waiter is not None and waiter.kind is not None:
-            kind, request, identity = waiter.kind, waiter.request, waiter.who
+            kind, request, identity = waiter.kind, waiter.request, waiter.caller
         else:
             kind, _, request, identity = command.decode(entry.data)
         outcome, new_events = self._state_machine.apply(entry.index, entry.term, kind, request, identity)

@@ -26,7 +26,7 @@ class DiskFullRetrier:
         self._waiting = 0
 
     @property
-    def trouble(self) -> str:
+    def disk_full_message(self) -> str:
         """A message for clients while an operation waits for space; otherwise empty."""
         return f"{DISK_FULL}: writes wait for space in {self._directory}" if self._waiting else ""
 
@@ -62,13 +62,13 @@ class Checkpoints:
     """Writes the checkpoints of one member. ``README.md`` explains why they are needed."""
 
     def __init__(
-        self, state_machine: StateMachine, log_writer: LogWriter, thread: Executor, room: DiskFullRetrier
+        self, state_machine: StateMachine, log_writer: LogWriter, thread: Executor, disk_full_retrier: DiskFullRetrier
     ) -> None:
         """``thread`` is an executor with one thread, on which the database is written."""
         self._state_machine = state_machine
         self._log = log_writer
         self._thread = thread
-        self._room = room
+        self._disk_full_retrier = disk_full_retrier
         self.lock = asyncio.Lock()
         """Held while the database is written, copied or replaced."""
         self.latest: Snapshot | None = None
@@ -103,10 +103,10 @@ class Checkpoints:
         while self._state_machine.store.compact_some():  # noqa: ASYNC110 (this works and does not poll)
             await asyncio.sleep(0)
 
-    async def run(self, node: Node, outgrown: Callable[[int], Awaitable[None]]) -> None:
+    async def run(self, node: Node, on_checkpoint: Callable[[int], Awaitable[None]]) -> None:
         """Write a checkpoint when enough changes are pending, or some time after the first one. Runs until cancelled.
 
-        After each checkpoint ``outgrown`` is called with the size of the data in bytes.
+        After each checkpoint ``on_checkpoint`` is called with the size of the data in bytes.
         """
         while True:
             await self._dirty.wait()
@@ -119,7 +119,7 @@ class Checkpoints:
             self._full.clear()
             waiters, self._waiters = self._waiters, []
             await self._write(node)
-            await outgrown(self._state_machine.backend.size_bytes()[1])
+            await on_checkpoint(self._state_machine.backend.size_bytes()[1])
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(None)
@@ -133,13 +133,13 @@ class Checkpoints:
             state_machine.before_checkpoint()
             checkpoint = backend.take_checkpoint()
             write = partial(asyncio.get_running_loop().run_in_executor, self._thread, backend.write, checkpoint)
-            await self._room.retry_until_written(write(), write)
+            await self._disk_full_retrier.retry_until_written(write(), write)
             backend.finish_checkpoint()
             if conf_state is not None:
                 self.latest = Snapshot(index, term, conf_state)
         _compact_log(node, min(index, node.log.applied))
         trim = partial(self._log.trim, index)
-        await self._room.retry_until_written(trim(), trim)
+        await self._disk_full_retrier.retry_until_written(trim(), trim)
         log.debug("wrote a checkpoint", extra={"applied": index, "records": len(checkpoint.records)})
 
     async def copy(self, file: IO[bytes]) -> None:

@@ -80,15 +80,15 @@ class Command(NamedTuple):
     kind: Kind
     id: int
     request: Any
-    who: Identity
+    caller: Identity
 
 
-def encode(kind: Kind, id: int, request: bytes, who: Identity = ANONYMOUS) -> bytes:
+def encode(kind: Kind, id: int, request: bytes, caller: Identity = ANONYMOUS) -> bytes:
     """Encode a command as entry data. The proposer recognizes its entry by ``id`` when it is applied."""
-    if who is ANONYMOUS:
+    if caller is ANONYMOUS:
         return _HEAD.pack(kind, id) + request
-    user = who.user.encode()
-    return b"".join((_HEAD.pack(kind | _HAS_IDENTITY, id), _IDENTITY.pack(who.revision, len(user)), user, request))
+    user = caller.user.encode()
+    return b"".join((_HEAD.pack(kind | _HAS_IDENTITY, id), _IDENTITY.pack(caller.revision, len(user)), user, request))
 
 
 def id_of(data: bytes) -> int:
@@ -99,13 +99,13 @@ def id_of(data: bytes) -> int:
 def decode(data: bytes) -> Command:
     """Decode a command. Raises ValueError for a kind of a newer version."""
     number, id = _HEAD.unpack_from(data)
-    who, start = ANONYMOUS, _HEAD.size
+    caller, start = ANONYMOUS, _HEAD.size
     if number & _HAS_IDENTITY:
         revision, size = _IDENTITY.unpack_from(data, start)
         start += _IDENTITY.size
-        who = Identity(data[start : start + size].decode(), revision)
+        caller = Identity(data[start : start + size].decode(), revision)
         start += size
     kind = Kind(number & ~_HAS_IDENTITY)
     request = REQUESTS[kind]()
     request.ParseFromString(data[start:])
-    return Command(kind, id, request, who)
+    return Command(kind, id, request, caller)

@@ -24,7 +24,7 @@ class DriverHost(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages to other members."""
 
-    def answer_reads(self, states: Sequence[ReadState]) -> None:
+    def serve_reads(self, states: Sequence[ReadState]) -> None:
         """Serve reads, each once its index is applied."""
 
     async def install(self, snapshot: Snapshot) -> None:
@@ -64,7 +64,7 @@ class Driver:
                 while node.has_ready():
                     await self._carry_out(node.ready())
                     shell.feed()
-                shell.answer_reads(node.take_read_states())
+                shell.serve_reads(node.take_read_states())
                 shell.note_leader()
                 self._note_commit()
                 if not campaigned and node.conf_state.voters == {node.id}:
@@ -91,7 +91,7 @@ class Driver:
         shell = self._shell
         if ready.entries:
             shell.send(ready.messages)  # first, so that the other members can start on the entries
-        shell.answer_reads(ready.read_states)
+        shell.serve_reads(ready.read_states)
         if ready.snapshot is not None:
             await self._wait_for_disk(shell.install(ready.snapshot))
         saving = None
@@ -118,7 +118,7 @@ class Driver:
         self._flush_due = False
         self._shell.feed()
         self._shell.send(self._node.take_messages())
-        self._shell.answer_reads(self._node.take_read_states())
+        self._shell.serve_reads(self._node.take_read_states())
         self._shell.note_leader()
 
     def _note_commit(self) -> None:

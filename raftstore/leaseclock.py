@@ -17,10 +17,10 @@ log = logging.getLogger(__name__)
 class LeaseClock:
     """Times the leases while this member leads, from ``start`` to ``stop``."""
 
-    def __init__(self, lessor: Lessor, propose_here: Callable[[Kind, Any], Awaitable[Any]]) -> None:
-        """``propose_here`` is ``Member.propose_here``."""
+    def __init__(self, lessor: Lessor, propose_locally: Callable[[Kind, Any], Awaitable[Any]]) -> None:
+        """``propose_locally`` is ``Member.propose_locally``."""
         self._lessor = lessor
-        self._propose_here = propose_here
+        self._propose_locally = propose_locally
         self._deadlines = Deadlines()
         self._checkpointed: set[int] = set()
         """Leases with a proposed checkpoint that may not have been applied yet."""
@@ -106,7 +106,7 @@ class LeaseClock:
             return  # leadership changed while earlier leases were being revoked
         try:
             # Never forwarded: a new leader may have renewed the lease.
-            await self._propose_here(Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=id))
+            await self._propose_locally(Kind.LEASE_REVOKE, pb.LeaseRevokeRequest(ID=id))
             log.info("revoked an expired lease", extra={"lease": f"{id:x}"})
         except LeaseNotFound:
             pass  # its owner has revoked it
@@ -140,7 +140,7 @@ class LeaseClock:
         ids = {checkpoint.ID for checkpoint in due}
         self._checkpointed |= ids
         try:
-            await self._propose_here(Kind.LEASE_CHECKPOINT, pb.LeaseCheckpointRequest(checkpoints=due))
+            await self._propose_locally(Kind.LEASE_CHECKPOINT, pb.LeaseCheckpointRequest(checkpoints=due))
             self._checkpointed -= ids
         except EtcdError as err:
             log.info("cannot checkpoint leases", extra={"cause": str(err)})

@@ -36,9 +36,9 @@ class LogWriter:
         """``thread`` is an executor with one thread, used for nothing else."""
         self._wal = wal
         self._thread = thread
-        self._under_way = 0
+        self._in_flight = 0
         self._expected_s = 1.0  # assume a slow disk at first
-        self.alone = False
+        self.is_only_member = False
         """Whether this is the only member."""
 
     def append(
@@ -58,12 +58,12 @@ class LogWriter:
         await self._submit(self._wal.trim, index)
 
     def _can_write_inline(self, entries: Sequence[Entry], log_start: Index | None) -> bool:
-        bytes_max = SINGLE_MEMBER_BYTES if self.alone else SMALL_BYTES
+        bytes_max = SINGLE_MEMBER_BYTES if self.is_only_member else SMALL_BYTES
         return (
-            not self._under_way
+            not self._in_flight
             and self._expected_s < FAST_DISK_S
             and log_start is None
-            and (self.alone or len(entries) <= SMALL_ENTRIES)
+            and (self.is_only_member or len(entries) <= SMALL_ENTRIES)
             and sum([len(entry.data) for entry in entries]) <= bytes_max
             and self._wal.has_room(2 * bytes_max)
         )
@@ -71,15 +71,15 @@ class LogWriter:
     def _append(self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None) -> None:
         started = monotonic()
         self._wal.append(hard_state, entries, log_start)
-        took_s = monotonic() - started
-        counted_s = took_s if took_s > STALL_S else min(took_s, OUTLIER_CAP_S)
+        elapsed_s = monotonic() - started
+        counted_s = elapsed_s if elapsed_s > STALL_S else min(elapsed_s, OUTLIER_CAP_S)
         self._expected_s += _WEIGHT * (counted_s - self._expected_s)
 
     def _submit(self, work: Callable[..., None], *args: Any) -> "asyncio.Future[None]":
-        self._under_way += 1
+        self._in_flight += 1
         future = asyncio.get_running_loop().run_in_executor(self._thread, work, *args)
         future.add_done_callback(self._note_done)
         return future
 
     def _note_done(self, _: object) -> None:
-        self._under_way -= 1
+        self._in_flight -= 1

@@ -69,9 +69,9 @@ async def open_member(config: Config) -> AsyncIterator["Member"]:
         directory = await asyncio.to_thread(lock_directory, config.data_dir, resources)
         owner = await find_identity(config, directory / "wal")
         member = await asyncio.to_thread(Member, config, resources, directory, owner)
-        if not member.born:
+        if not member.is_bootstrapped:
             for other in (await find_members(config)).members:
-                member.neighbours.meet(other.ID, other.peerURLs)
+                member.neighbours.learn_urls(other.ID, other.peerURLs)
         async with asyncio.TaskGroup() as tasks:
             running = tasks.create_task(member.run(), name="member")
             try:
@@ -109,13 +109,13 @@ class Member:
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
         """Allows only one watch stream per event loop iteration to replay history, since a thousand may need to."""
-        self.room = DiskFullRetrier(config.data_dir)
-        self.checkpoints = Checkpoints(self.state_machine, self._log, storage_thread, self.room)
+        self.disk_full_retrier = DiskFullRetrier(config.data_dir)
+        self.checkpoints = Checkpoints(self.state_machine, self._log, storage_thread, self.disk_full_retrier)
         self.node = recover(config, self._wal, self.state_machine, lambda: self.checkpoints.latest)
         self._driver = Driver(self.node, self)
         self._proposals = Proposals(self.node, config)
         self._reads = Reads(random.getrandbits(63), max(500 // config.heartbeat_interval_ms, 2))
-        self.leases = LeaseClock(self.lessor, self.propose_here)
+        self.leases = LeaseClock(self.lessor, self.propose_locally)
 
         self.identity = raft_pb2.Identity(cluster_id=self.cluster_id, member_id=self.id)
         copy, notify = self.checkpoints.copy, self._driver.notify
@@ -150,7 +150,7 @@ class Member:
         """Whether this member has stopped serving because its disk is full."""
 
     @property
-    def born(self) -> bool:
+    def is_bootstrapped(self) -> bool:
         """Whether this member knows its cluster, from its own files or because it is an initial member."""
         return self.state_machine.membership.conf_state is not None or self.node.log.last_index > 0
 
@@ -246,25 +246,25 @@ class Member:
 
     # -- requests ------------------------------------------------------------------------------------------------
 
-    async def propose(self, kind: Kind, request: Any, who: Identity = ANONYMOUS) -> Any:
-        """Have the cluster apply ``request`` on behalf of ``who``. Returns the response with its header.
+    async def propose(self, kind: Kind, request: Any, caller: Identity = ANONYMOUS) -> Any:
+        """Have the cluster apply ``request`` on behalf of ``caller``. Returns the response with its header.
 
         Raises the error of the state machine, TooLarge or TooManyRequests. After Unavailable, the request may or may
         not have been applied.
         """
         future = asyncio.get_running_loop().create_future()
-        self.submit(kind, request, request.SerializeToString(), who, partial(complete, future))
+        self.submit(kind, request, request.SerializeToString(), caller, partial(complete, future))
         return await future
 
-    def submit(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: ResultCallback) -> None:
-        """Like ``propose``, without waiting: ``answer`` is called with the response or the error.
+    def submit(self, kind: Kind, request: Any, encoded: bytes, caller: Identity, callback: ResultCallback) -> None:
+        """Like ``propose``, without waiting: ``callback`` is called with the response or the error.
 
         ``encoded`` is the serialized ``request``.
         """
-        self._proposals.enter(kind, request, encoded, who, answer)
+        self._proposals.enter(kind, request, encoded, caller, callback)
         self._driver.notify()
 
-    async def propose_here(self, kind: Kind, request: Any) -> Any:
+    async def propose_locally(self, kind: Kind, request: Any) -> Any:
         """Propose a request of the cluster itself, only if this member leads now. The entry is never forwarded.
 
         Raises NotLeader.
@@ -378,7 +378,7 @@ class Member:
         """See DriverHost."""
         self._proposals.offer()
         self._sync_lease_clock()
-        self._reads.ask(self.node.read_index, self._ticks)
+        self._reads.request_read_index(self.node.read_index, self._ticks)
 
     def send(self, messages: Sequence[Message]) -> None:
         """See DriverHost."""
@@ -392,10 +392,10 @@ class Member:
             else:
                 self.node.report_unreachable(message.to)
 
-    def answer_reads(self, states: Sequence[ReadState]) -> None:
+    def serve_reads(self, states: Sequence[ReadState]) -> None:
         """See DriverHost."""
         for state in states:
-            self._reads.answer(state)
+            self._reads.on_read_index(state)
         self._reads.applied(self.state_machine.applied_index)
 
     def save(self, ready: Ready) -> Awaitable[None] | None:
@@ -405,7 +405,7 @@ class Member:
         return None if attempt is None else self._finish_save(attempt, write)
 
     async def _finish_save(self, attempt: Awaitable[None], retry: Callable[[], Awaitable[None] | None]) -> None:
-        await self.room.retry_until_written(attempt, retry, self._suspend)
+        await self.disk_full_retrier.retry_until_written(attempt, retry, self._suspend)
         if self._suspended and not self._stopping:
             self._suspended = self.draining = False
             self._proposals.resume()

@@ -75,7 +75,7 @@ async def promote(member: Member, request: pb.MemberPromoteRequest) -> pb.Member
 async def update(member: Member, request: pb.MemberUpdateRequest) -> pb.MemberUpdateResponse:
     """Change the peer URLs of a member."""
     member.state_machine.membership.get(request.ID)
-    _check_urls(member, list(request.peerURLs), but=request.ID)
+    _check_urls(member, list(request.peerURLs), exclude=request.ID)
     return await member.propose(Kind.MEMBER_UPDATE, request, CLUSTER)
 
 
@@ -89,7 +89,7 @@ def _new_id(member: Member, urls: list[str]) -> MemberId:
     return next(id for id in ids if id not in membership.members and id not in membership.removed)
 
 
-def _check_urls(member: Member, urls: list[str], but: MemberId = 0) -> None:
+def _check_urls(member: Member, urls: list[str], exclude: MemberId = 0) -> None:
     if not urls:
         raise BadMemberURLs("a member needs a peer URL")
     for url in urls:
@@ -98,7 +98,10 @@ def _check_urls(member: Member, urls: list[str], but: MemberId = 0) -> None:
         except ValueError as err:
             raise BadMemberURLs(str(err)) from err
     taken = {
-        url for other in member.state_machine.membership.members.values() if but != other.ID for url in other.peerURLs
+        url
+        for other in member.state_machine.membership.members.values()
+        if exclude != other.ID
+        for url in other.peerURLs
     }
     if taken & set(urls):
         raise PeerURLExists("another member has that peer URL")

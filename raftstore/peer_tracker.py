@@ -30,16 +30,16 @@ class PeerTracker:
         state_machine: StateMachine,
         log: LogWriter,
         copy: Callable[[IO[bytes]], Awaitable[None]],
-        stir: Callable[[], None],
+        wake: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        """``copy`` writes the database to a file, ``stir`` is ``Driver.notify``, and ``fail`` stops this member."""
+        """``copy`` writes the database to a file, ``wake`` is ``Driver.notify``, and ``fail`` stops this member."""
         self._config = config
         self._id = identity.member_id
         self._node = node
         self._state_machine = state_machine
         self._log = log
-        self._notify = stir
+        self._notify = wake
         self._fail = fail
         context = LinkContext(config, identity, self._unreachable, self.on_removed, self.reported, copy)
         self.peers = Peers(context)
@@ -61,9 +61,9 @@ class PeerTracker:
             else:
                 urls[id] = [*dict.fromkeys([*member.peerURLs, *urls.get(id, ())])]
         self.peers.use(pb.Member(ID=id, peerURLs=known) for id, known in urls.items())
-        self._log.alone = members.keys() == {self._id}
+        self._log.is_only_member = members.keys() == {self._id}
 
-    def meet(self, id: MemberId, urls: Sequence[str]) -> None:
+    def learn_urls(self, id: MemberId, urls: Sequence[str]) -> None:
         """Learn the peer URLs of a member that is not in the applied membership yet, or has moved.
 
         It may be the leader, added after everything that is applied here. Without its URLs this member could not

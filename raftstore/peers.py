@@ -110,7 +110,7 @@ class Link:
 
     id: MemberId
     urls: tuple[str, ...]
-    around: LinkContext
+    context: LinkContext
     connected_at: float = 0.0
     """When the current stream was opened; 0 if there is none."""
     traffic: Traffic = field(default_factory=Traffic)
@@ -155,11 +155,11 @@ class Link:
             finally:
                 self._note_lost()
             if REMOVED in cause:
-                self.around.removed()
-            lived_s = time.monotonic() - started
-            pause_s = 0.05 if lived_s > PEER_RETRY_S_MAX else min(2 * pause_s, PEER_RETRY_S_MAX)
+                self.context.removed()
+            uptime_s = time.monotonic() - started
+            pause_s = 0.05 if uptime_s > PEER_RETRY_S_MAX else min(2 * pause_s, PEER_RETRY_S_MAX)
             kind = cause.partition(":")[0]  # the rest of gRPC's message differs each time
-            if kind != logged_kind or lived_s > PEER_RETRY_S_MAX:
+            if kind != logged_kind or uptime_s > PEER_RETRY_S_MAX:
                 logged_kind = kind
                 log.info("no connection to a member", extra={"peer": f"{self.id:x}", "url": url, "cause": cause})
             with suppress(TimeoutError):
@@ -167,7 +167,7 @@ class Link:
                     await self._contacted.wait()
                     pause_s = 0.05
 
-    def answer(self) -> None:
+    def reconnect_now(self) -> None:
         """Reconnect at once, since the member has contacted this one.
 
         It is reachable, and may be waiting for a response, for example to win an election.
@@ -179,16 +179,16 @@ class Link:
         self.connected_at = 0.0
         self._channel = self._stream = None
         if was_connected:
-            self.around.unreachable(self.id)
+            self.context.unreachable(self.id)
 
     async def _run_stream(self, url: str) -> str:
         """Open the stream and keep it until it ends. Returns the reason."""
-        identity = self.around.identity
-        async with open_peer(self.around.config, url) as channel:
+        identity = self.context.identity
+        async with open_peer(self.context.config, url) as channel:
             probe = pb.ProbeRequest(sender=identity, to=self.id)
-            metadata = [(PEER_URLS, ",".join(self.around.config.initial_advertise_peer_urls))]
+            metadata = [(PEER_URLS, ",".join(self.context.config.initial_advertise_peer_urls))]
             await rpc.RaftStub(channel).Probe(probe, timeout=_PROBE_TIMEOUT_S, metadata=metadata)
-            tls = self.around.config.peer_tls if url.startswith("https:") else None
+            tls = self.context.config.peer_tls if url.startswith("https:") else None
             async with asyncio.timeout(_PROBE_TIMEOUT_S):
                 stream = await open_stream(url, _STEP, tls, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
             try:
@@ -214,16 +214,16 @@ class Link:
             log.warning("cannot send a snapshot", extra={"peer": f"{self.id:x}", "cause": str(err)})
         finally:
             if self._transfer is current:
-                self.around.reported(self.id, arrived)
+                self.context.reported(self.id, arrived)
 
     async def _stream_snapshot(self, message: MsgSnap) -> bool:
-        with TemporaryFile(dir=self.around.config.data_dir / "member") as file:
-            await self.around.copy(file)
+        with TemporaryFile(dir=self.context.config.data_dir / "member") as file:
+            await self.context.copy(file)
             stub = self.stub()
             if stub is None:
                 return False
             size = os.fstat(file.fileno()).st_size
-            head = pb.SnapshotHeader(sender=self.around.identity, message=encode(message), size_bytes=size)
+            head = pb.SnapshotHeader(sender=self.context.identity, message=encode(message), size_bytes=size)
             call = stub.Snapshot()
             with suppress(asyncio.InvalidStateError):  # the call has ended early; ``await call`` raises the reason
                 await _write(call, header=head)
@@ -258,8 +258,8 @@ async def _write(call: Any, **part: Any) -> None:
 class Peers:
     """The connections to all other members."""
 
-    def __init__(self, around: LinkContext) -> None:
-        self._context = around
+    def __init__(self, context: LinkContext) -> None:
+        self._context = context
         self.links: dict[MemberId, Link] = {}
         self._traffic: dict[MemberId, Traffic] = {}
         self._tasks: asyncio.TaskGroup | None = None
@@ -310,9 +310,9 @@ class Peers:
         return True
 
     def called_by(self, id: MemberId) -> None:
-        """Called when the member has opened a stream to this one; see ``Link.answer``."""
+        """Called when the member has opened a stream to this one; see ``Link.reconnect_now``."""
         if link := self.links.get(id):
-            link.answer()
+            link.reconnect_now()
 
     def connected(self, id: MemberId) -> bool:
         """Whether a stream to the member is open."""

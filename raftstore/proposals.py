@@ -28,15 +28,15 @@ ResultCallback = Callable[[Any], None]
 class Waiter:
     """A proposal that has not been applied yet. It keeps the request, which saves decoding the log entry."""
 
-    __slots__ = ("answer", "deadline", "kind", "request", "term", "who")
+    __slots__ = ("callback", "caller", "deadline", "kind", "request", "term")
 
     def __init__(
-        self, kind: Kind | None, request: Any, who: Identity, answer: ResultCallback, deadline: int, term: int
+        self, kind: Kind | None, request: Any, caller: Identity, callback: ResultCallback, deadline: int, term: int
     ) -> None:
         self.kind = kind
         self.request = request
-        self.who = who
-        self.answer = answer
+        self.caller = caller
+        self.callback = callback
         self.deadline = deadline  # in ticks
         self.term = term
 
@@ -67,7 +67,7 @@ class Proposals:
         self._next_id = (self._next_id + 1) & 0xFFFFFFFFFFFFFFFF
         return self._next_id
 
-    def enter(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: ResultCallback) -> None:
+    def enter(self, kind: Kind, request: Any, encoded: bytes, caller: Identity, callback: ResultCallback) -> None:
         """Add a write, which ``offer`` will propose. ``encoded`` is the serialized ``request``.
 
         Raises Stopped, TooManyRequests, TooLarge.
@@ -77,11 +77,11 @@ class Proposals:
         if len(self._waiting) >= limits.PROPOSALS_MAX:
             raise TooManyRequests(f"{limits.PROPOSALS_MAX} writes are in flight")
         id = self.new_id()
-        data = command.encode(kind, id, encoded, who)
+        data = command.encode(kind, id, encoded, caller)
         if len(data) > self._bytes_max:
             raise TooLarge(f"{len(data)} bytes, {self._bytes_max} are allowed")
         self._new[id] = data
-        self._waiting[id] = Waiter(kind, request, who, answer, self._ticks + self._timeout_ticks, self._node.term)
+        self._waiting[id] = Waiter(kind, request, caller, callback, self._ticks + self._timeout_ticks, self._node.term)
 
     def expect(self, id: int, kind: Kind | None, request: Any) -> "asyncio.Future[Any]":
         """A future for the outcome of an entry that the cluster itself has proposed under ``id``."""
@@ -115,7 +115,7 @@ class Proposals:
             try:
                 self._node.propose([data])
             except ProposalDropped as err:
-                self._waiting.pop(id).answer(err)
+                self._waiting.pop(id).callback(err)
 
     def requeue(self, message: MsgProp) -> None:
         """Take back proposals that were certainly not sent.
@@ -144,21 +144,21 @@ class Proposals:
             if waiter.term < term and id not in self._new:
                 del self._waiting[id]
                 self.failed += 1
-                waiter.answer(LeaderChanged("the leader changed before the write was confirmed"))
+                waiter.callback(LeaderChanged("the leader changed before the write was confirmed"))
 
     def on_snapshot_installed(self) -> None:
         """Fail all proposed writes with an unknown outcome, since the snapshot may have skipped their entries."""
         for id, waiter in list(self._waiting.items()):
             if id not in self._new:
                 del self._waiting[id]
-                waiter.answer(RequestTimeout("this member fell behind, so the outcome of the write is unknown"))
+                waiter.callback(RequestTimeout("this member fell behind, so the outcome of the write is unknown"))
 
     def stop(self) -> None:
         """Reject new writes, and fail the pending ones with Stopped."""
         self._stopped = True
         waiting, self._waiting, self._new = self._waiting, {}, {}
         for waiter in waiting.values():
-            waiter.answer(Stopped("the member stopped"))
+            waiter.callback(Stopped("the member stopped"))
 
     def resume(self) -> None:
         """Accept writes again."""
@@ -174,7 +174,7 @@ class Proposals:
             del self._waiting[id]
             self._new.pop(id, None)
             self.failed += 1
-            waiter.answer(RequestTimeout("the write was not committed in time"))
+            waiter.callback(RequestTimeout("the write was not committed in time"))
 
 
 def complete(future: "asyncio.Future[Any]", outcome: Any) -> None:

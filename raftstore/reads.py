@@ -1,7 +1,7 @@
 """Pending linearizable reads. Each waits for a leader to ask, for the read index, and until that index is applied.
 
-All reads that arrive between two calls of ``ask`` share one request for a read index. Without I/O; the results are
-futures.
+All reads that arrive between two calls of ``request_read_index`` share one request for a read index. Without I/O; the
+results are futures.
 """
 
 import heapq
@@ -30,7 +30,7 @@ class Reads:
         """Add a read."""
         self._new.append((future, deadline_tick))
 
-    def ask(self, read_index: Callable[[int], Index | None], tick: int) -> None:
+    def request_read_index(self, read_index: Callable[[int], Index | None], tick: int) -> None:
         """Request a read index for all new reads. They stay new if there is no leader to ask."""
         if not self._new:
             return
@@ -45,11 +45,11 @@ class Reads:
         else:
             heapq.heappush(self._confirmed, (index, self._context, reads))
 
-    def answer(self, state: ReadState) -> None:
+    def on_read_index(self, state: ReadState) -> None:
         """The read index for an earlier request is known."""
-        asked = self._requested.pop(state.context, None)
-        if asked is not None:
-            heapq.heappush(self._confirmed, (state.index, state.context, asked[1]))
+        requested = self._requested.pop(state.context, None)
+        if requested is not None:
+            heapq.heappush(self._confirmed, (state.index, state.context, requested[1]))
 
     def applied(self, index: Index) -> None:
         """Complete the reads whose read index is at most ``index``, which is applied."""
@@ -67,7 +67,7 @@ class Reads:
     def tick(self, tick: int) -> None:
         """Repeat requests that got no response for some time, and time out old reads."""
         for context in [
-            context for context, (asked, _) in self._requested.items() if tick - asked >= self._retry_ticks
+            context for context, (requested, _) in self._requested.items() if tick - requested >= self._retry_ticks
         ]:
             self._new += self._requested.pop(context)[1]
         self._new = _still_waiting(self._new, tick)

@@ -87,9 +87,9 @@ def _check_continuity(config: Config, wal: Wal, state_machine: StateMachine, ent
     cluster gets no snapshots, so in that case the log is missing.
     """
     applied, conf_state = state_machine.applied_index, state_machine.membership.conf_state
-    alone = conf_state is not None and conf_state.members == {wal.identity.member_id}
-    alone |= not wal.recovered.hard_state.term and config.initial_cluster_state == "new"
-    if (entries and entries[0].index > applied + 1) or (alone and wal.last_index < applied):
+    is_only_member = conf_state is not None and conf_state.members == {wal.identity.member_id}
+    is_only_member |= not wal.recovered.hard_state.term and config.initial_cluster_state == "new"
+    if (entries and entries[0].index > applied + 1) or (is_only_member and wal.last_index < applied):
         first = entries[0].index if entries else applied + 1
         raise StorageError(
             f"{config.data_dir}: the database holds the log up to {applied}, but the log has "

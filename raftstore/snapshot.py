@@ -176,8 +176,8 @@ def salvage(data_dir: Path, path: Path, scratch: Path) -> None:
         if all(entry.term == term for entry in entries if entry.index == applied):
             for entry in entries:
                 if entry.index > applied and entry.data and entry.kind is not EntryKind.CONF_CHANGE:
-                    kind, _, request, who = command.decode(entry.data)
-                    state_machine.apply(entry.index, entry.term, kind, request, who)
+                    kind, _, request, caller = command.decode(entry.data)
+                    state_machine.apply(entry.index, entry.term, kind, request, caller)
         _save(state_machine, path)
 
 

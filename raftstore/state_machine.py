@@ -71,9 +71,9 @@ class StateMachine:
         self._load_metadata()
 
     def apply(
-        self, index: int, term: int, kind: Kind, request: Any, who: Identity = ANONYMOUS
+        self, index: int, term: int, kind: Kind, request: Any, caller: Identity = ANONYMOUS
     ) -> tuple[Any, list[Event]]:
-        """Apply the command of the entry at ``index``, which ``who`` requested.
+        """Apply the command of the entry at ``index``, which ``caller`` requested.
 
         Returns the events, and the response or the error, which are the same on every member. The caller adds the
         member's part of the response header.
@@ -84,7 +84,7 @@ class StateMachine:
             if self.alarms and kind in _CHANGES:
                 self._check_healthy()
             if self.auth.enabled:
-                self.guard.check_command(who, kind, request)
+                self.guard.check_command(caller, kind, request)
             response = self._handlers[kind](request, write)
         except EtcdError as err:
             return err, []

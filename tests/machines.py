@@ -89,7 +89,7 @@ class Machines:
         self._stack = ExitStack()
 
     def __enter__(self) -> list[Machine]:
-        lab = Lab(Path(tempfile.mkdtemp(prefix="km", dir="/tmp")), is_linked=False, tells=False)
+        lab = Lab(Path(tempfile.mkdtemp(prefix="km", dir="/tmp")), is_linked=False, is_verbose=False)
         self._stack.callback(lab.remove)
         try:
             lab.start(self._count)

@@ -96,7 +96,7 @@ class Options:
     encryption: Path | None = None
     auditor: Auditor = field(default_factory=Auditor)
     collector: str = ""
-    kept: Retention = field(default_factory=Retention)
+    retention: Retention = field(default_factory=Retention)
     seats: int = SEATS
 
 
@@ -273,7 +273,7 @@ def options_of(args: argparse.Namespace) -> Options:
         encryption=args.encryption_provider_config,
         auditor=_auditor(args),
         collector=args.otlp_endpoint,
-        kept=Retention(args.history, args.history_max_size),
+        retention=Retention(args.history, args.history_max_size),
         seats=args.max_requests_inflight,
     )
 
@@ -400,7 +400,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
         storage = ConvertingStorage(etcd, sealer, webhook_client)
         registry = VersionedRegistry(storage, feed, allocator, EventLeases(storage), signer)
         registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
-        registry.auditor, registry.kept_s = options.auditor, max(options.kept.history_s, INTERVAL_S)
+        registry.auditor, registry.retention_s = options.auditor, max(options.retention.history_s, INTERVAL_S)
         registry.auditor.fairness = Fairness(feed, options.seats) if options.seats else None
         background = [
             tasks.create_task(feed.run(), name="feed"),
@@ -411,7 +411,9 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             tasks.create_task(run_quota_counting(registry), name="quotas"),
             tasks.create_task(run_unsupported_events(registry), name="unsupported fields"),
             tasks.create_task(storage.journal.run(), name="journal"),
-            tasks.create_task(run_compaction(etcd, journal=storage.journal, kept=options.kept), name="compaction"),
+            tasks.create_task(
+                run_compaction(etcd, journal=storage.journal, retention=options.retention), name="compaction"
+            ),
         ]
         await feed.ready.wait()
         if registry.auditor.fairness is not None:

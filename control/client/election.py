@@ -150,8 +150,8 @@ class LeaderElector:
                     renewed = await self._attempt()
                 if renewed:
                     # The slower the server responds, the earlier the next renewal must start.
-                    took_s, renewed_at = loop.time() - tried_at, tried_at
-                    pause_s = max(0.0, self._renew_deadline_s * RENEW_AT - 2 * took_s)
+                    elapsed_s, renewed_at = loop.time() - tried_at, tried_at
+                    pause_s = max(0.0, self._renew_deadline_s * RENEW_AT - 2 * elapsed_s)
                     continue
                 pause_s = self._retry_s
                 if self._observed is not None and self._observed[0] not in ("", self.identity):

@@ -37,16 +37,16 @@ class Failover:
     """Has the methods of the cluster API, and calls them on the current one of several servers.
 
     Each of ``stubs`` returns the methods of one server. ``pause`` sleeps for a number of seconds; if it is None, every
-    server is tried once, without waiting. ``look`` is called after a failure, and may append servers to ``stubs``.
+    server is tried once, without waiting. ``on_check`` is called after a failure, and may append servers to ``stubs``.
     """
 
     def __init__(
         self,
         stubs: Sequence[Callable[[], Any]],
         pause: Callable[[float], Any] | None,
-        look: Callable[[], None] | None = None,
+        on_check: Callable[[], None] | None = None,
     ) -> None:
-        self._stubs, self._pause, self._reload_servers = stubs, pause, look
+        self._stubs, self._pause, self._reload_servers = stubs, pause, on_check
         self._current = 0
 
     def __getattr__(self, name: str) -> Any:
@@ -101,7 +101,7 @@ class Attempt:
 
     def __init__(self, servers: Failover, timeout_s: float | None) -> None:
         self._servers, self._timeout_s = servers, timeout_s
-        self._began = time.monotonic()
+        self._started_at = time.monotonic()
         self.restart()
 
     def restart(self) -> None:
@@ -113,7 +113,7 @@ class Attempt:
         """The time that the call has left."""
         if self._timeout_s is None:
             return None
-        return max(self._timeout_s - (time.monotonic() - self._began), 0.001)
+        return max(self._timeout_s - (time.monotonic() - self._started_at), 0.001)
 
     def stub(self) -> Any:
         """The methods of the server to call."""

@@ -96,7 +96,7 @@ class Informer(Generic[T]):
         """List and watch until cancelled, and retry after server errors. An exception in a handler propagates."""
         loop, backoff_s, short_watches = asyncio.get_running_loop(), BACKOFF_S, 0
         while True:
-            began = loop.time()
+            started_at = loop.time()
             try:
                 if not self.resource_version:
                     await self._list()
@@ -104,7 +104,7 @@ class Informer(Generic[T]):
             except errors.Expired:
                 self.resource_version = ""
             except errors.ApiError as err:
-                if loop.time() - began > BACKOFF_S_MAX:  # it worked for a while: this is a new failure
+                if loop.time() - started_at > BACKOFF_S_MAX:  # it worked for a while: this is a new failure
                     backoff_s, self._logged_failure = BACKOFF_S, ""
                 self._log(err, backoff_s)
                 await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
@@ -112,7 +112,7 @@ class Informer(Generic[T]):
                 continue
             # A watch may end, or its version expire, at any time. If that happens several times in a row, pause before
             # the next request.
-            short_watches = short_watches + 1 if loop.time() - began < BACKOFF_S_MAX else 0
+            short_watches = short_watches + 1 if loop.time() - started_at < BACKOFF_S_MAX else 0
             if short_watches > 1:
                 await asyncio.sleep(min(BACKOFF_S * 2 ** min(short_watches - 2, 10), BACKOFF_S_MAX))
 

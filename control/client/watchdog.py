@@ -95,7 +95,7 @@ class Steps(Generic[R]):
         resume, value = self._work.send, None
         try:
             while True:
-                began = time.perf_counter()
+                started_at = time.perf_counter()
                 try:
                     with Turn():
                         awaited = resume(value)
@@ -103,7 +103,7 @@ class Steps(Generic[R]):
                     result: R = end.value
                     return result
                 finally:
-                    self.held_s += time.perf_counter() - began
+                    self.held_s += time.perf_counter() - started_at
                 try:
                     resume, value = self._work.send, (yield awaited)
                 except BaseException as err:  # the coroutine must get every exception, cancellation too

@@ -39,8 +39,8 @@ class HollowWorker(PodWorker):
 
     def __init__(self, services: Services, runtime: HollowRuntime, uid: str) -> None:
         super().__init__(services, uid)
-        self._executor = HollowExecutor(self.subject, runtime, self.poke)
-        self._prober = HollowProber(services.runtime, services.http, self.poke, self._tell_probe)
+        self._executor = HollowExecutor(self.subject, runtime, self.wake)
+        self._prober = HollowProber(services.runtime, services.http, self.wake, self._record_probe_event)
 
     async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
         """Write the status only when no action is in progress. Actions finish instantly, so steps are not reported."""
@@ -91,7 +91,7 @@ class HollowReporter(NodeReporter):
     def forget(self) -> None:
         """Read the node again after another client has changed it, and register it if it is gone."""
         self.node = None
-        self.poke()
+        self.wake()
 
     async def _list_images(self) -> None:
         """A hollow node has no images."""

@@ -170,7 +170,7 @@ class HollowExecutor(Executor):
 class HollowProber(Prober):
     """Every probe passes on the first attempt, and is not repeated."""
 
-    async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
+    async def _run_probe(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
         return ProbeResult(True)
 
     async def _follow(self, spec: core.Container, container: Container, ip: str, kind: str, probe: core.Probe) -> None:

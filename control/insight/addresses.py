@@ -74,11 +74,11 @@ def sockets_in(line: str) -> list[Address]:
     return [_address(match) for pattern in SOCKETS for match in pattern.finditer(line)]
 
 
-def configured(pod: core.Pod, spec: core.Container, world: ClusterView) -> Iterator[Address]:
+def configured(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Address]:
     """The addresses in the variables and the arguments of a container."""
     values = {
         name: setting.value[:VALUE_MAX].decode(errors="replace")
-        for name, setting in variables(pod, spec, world).items()
+        for name, setting in variables(pod, spec, cluster).items()
     }
     for text in (*values.values(), *spec.command, *spec.args):
         yield from map(_address, URL.finditer(text[:VALUE_MAX]))

@@ -11,7 +11,7 @@ from control.insight.formatting import Step, flag_for, join_names
 from protos.k8s.core_v1_pb2 import Secret
 
 
-def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], world: ClusterView) -> None:
+def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], cluster: ClusterView) -> None:
     """Check that each host has a certificate in one of ``secrets``, and that all are valid now."""
     from cryptography import x509
 
@@ -23,11 +23,11 @@ def check(checks: Checklist, secrets: Sequence[Secret], hosts: Sequence[str], wo
         certificate, name = x509.load_pem_x509_certificate(secret.data["tls.crt"]), secret.metadata.name
         steps = [store_certificate(secret.metadata.namespace, name, replace=True)]
         start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
-        if end.timestamp() < world.now:
+        if end.timestamp() < cluster.now:
             checks.issues.append(
                 Issue(f"has a certificate that expired on {end:%F at %H:%M} UTC, in Secret {name}", steps)
             )
-        elif start.timestamp() > world.now:
+        elif start.timestamp() > cluster.now:
             checks.issues.append(
                 Issue(f"has a certificate that is not valid until {start:%F %H:%M} UTC, in Secret {name}", steps)
             )

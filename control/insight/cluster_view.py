@@ -67,14 +67,14 @@ class ClusterView:
     """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970.
 
     Logs, sockets and probes come from the nodes. An explanation that needs them gets nothing at first, and its
-    query is added to ``questions``. The caller may query the nodes, store the results in ``answers``, and run the
+    query is added to ``questions``. The caller may query the nodes, store the results in ``responses``, and run the
     explanation again.
     """
 
     def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN, allows: Allows = lambda *_: False) -> None:
         self._read, self.now, self._kinds, self.allows = read, now, kinds, allows
         self.questions: dict[NodeQuery, None] = {}
-        self.answers: dict[NodeQuery, Any] = {}
+        self.responses: dict[NodeQuery, Any] = {}
         self.denied: set[str] = set()
         """The topics of queries that the caller is not permitted to make."""
         self._computed: dict[Any, Any] = {}
@@ -182,9 +182,9 @@ class ClusterView:
 
     def _query(self, topic: str, obj: Any, container: str, **details: Any) -> Any:
         question = NodeQuery(topic, obj.metadata.namespace, obj.metadata.name, container, **details)
-        if question not in self.answers:
+        if question not in self.responses:
             self.questions[question] = None
-        return self.answers.get(question)
+        return self.responses.get(question)
 
     def _objects(self, plural: str, namespace: str) -> Mapping[str, Any]:
         objects = self._load(plural, namespace)

@@ -53,40 +53,40 @@ def describe_exit(last: Any) -> str:
     return f"{prefix}, {EXIT_CODES.get(last.exitCode, 'which the program chose: check its logs for the reason')}."
 
 
-def why_exited(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> pb.WhyResponse:
+def why_exited(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a container that has failed permanently, or that exits after each start."""
     last, previous = last_termination(status), status.state.HasField("running")
     spec = remedies.container_named(pod, status.name)
     is_final = pod.status.phase == "Failed" or not should_restart(spec, pod.spec, last.exitCode)
     start = f"Pod {pod.metadata.name} {'has failed' if is_final else 'is crash-looping'}: "
     start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
-    lines, reasons, checks = logs.last_lines(pod, status.name, world, previous), [describe_exit(last)], Checklist()
-    logs.check_log(checks, pod, status.name, world, previous)
-    logs.check_mounts(checks, pod, status.name, world)
-    configuration.check_optional(checks, pod, spec, world)
+    lines, reasons, checks = logs.last_lines(pod, status.name, cluster, previous), [describe_exit(last)], Checklist()
+    logs.check_log(checks, pod, status.name, cluster, previous)
+    logs.check_mounts(checks, pod, status.name, cluster)
+    configuration.check_optional(checks, pod, spec, cluster)
     if not is_final:
         reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
     steps = [remedies.logs(pod, status.name, "show the logs of the terminated container", previous)]
-    killing = world.last_event(pod, "Killing")
+    killing = cluster.last_event(pod, "Killing")
     kind = re.search(f"{status.name} failed (liveness|startup) probe", killing.message) if killing else None
-    hook = world.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
+    hook = cluster.last_event(pod, "FailedPostStartHook") if spec.lifecycle.HasField("postStart") else None
     limit = resources.amounts(spec.resources.limits).get("memory")
     shared = resources.amounts(pod.spec.resources.limits).get("memory")
     if last.reason == "OOMKilled" and shared and (not limit or limit >= shared):
         text = f"{start} was killed at the pod's memory limit of {amount('memory', shared)}."
-        steps.insert(0, remedies.manifest(pod, world, "raise the pod's resources.limits.memory"))
+        steps.insert(0, remedies.manifest(pod, cluster, "raise the pod's resources.limits.memory"))
     elif last.reason == "OOMKilled" and limit:
         text = f"{start} exceeded its memory limit of {amount('memory', limit)}."
         arguments = f"-c {status.name} --limits=memory={resources.text_of('memory', 2 * limit)}"
-        steps.insert(0, remedies.change(pod, world, "set resources", arguments, "double the limit"))
+        steps.insert(0, remedies.change(pod, cluster, "set resources", arguments, "double the limit"))
     elif killing is not None and kind and abs(killing.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
-        cause, fixes = failing_probe(pod, status.name, kind[1], world)
+        cause, fixes = failing_probe(pod, status.name, kind[1], cluster)
         text, steps = sentence(f"{start} was killed, because {cause}"), [*fixes, *steps]
     elif hook is not None and abs(hook.lastTimestamp.seconds - last.finishedAt.seconds) < RECENT_S:
         text = sentence(
             f"{start} was killed, because its postStart hook failed: {hook.message.partition('failed: ')[2]}"
         )
-        steps.insert(0, remedies.manifest(pod, world, "check its lifecycle.postStart"))
+        steps.insert(0, remedies.manifest(pod, cluster, "check its lifecycle.postStart"))
     elif checks.issues:
         issue = checks.issues.pop(0)
         text, steps = f"{start} exited with code {last.exitCode}, and {issue.text}.", [*issue.steps, *steps]
@@ -100,13 +100,13 @@ def why_exited(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) 
     return explanation
 
 
-def probe_event(pod: core.Pod, kind: str, world: ClusterView) -> Any | None:
+def probe_event(pod: core.Pod, kind: str, cluster: ClusterView) -> Any | None:
     """The newest event about a failure of the pod's ``liveness``, ``readiness`` or ``startup`` probes."""
-    failures = (event for event in reversed(world.events(pod)) if event.reason == "Unhealthy")
+    failures = (event for event in reversed(cluster.events(pod)) if event.reason == "Unhealthy")
     return next((event for event in failures if event.message.lower().startswith(kind)), None)
 
 
-def failing_probe(pod: core.Pod, name: str, kind: str, world: ClusterView) -> Finding:
+def failing_probe(pod: core.Pod, name: str, kind: str, cluster: ClusterView) -> Finding:
     """Why a probe of a container fails, and the steps that fix the probe."""
     spec, field = remedies.container_named(pod, name), f"{kind}Probe"
     handler = getattr(spec, field).handler
@@ -119,28 +119,32 @@ def failing_probe(pod: core.Pod, name: str, kind: str, world: ClusterView) -> Fi
     if (
         port
         and not getattr(getattr(handler, mechanism), "host", "")
-        and (problem := port_problem(pod, port, "TCP", world))
+        and (problem := port_problem(pod, port, "TCP", cluster))
     ):
-        fixes = [{field: {mechanism: {"port": other}}} for other in open_ports(pod, "TCP", world)][:1]
-        steps = [remedies.patch_container(pod, world, name, fix, "probe the port that it listens on") for fix in fixes]
-        if kind == "liveness" and not world.sockets(pod) and not spec.HasField("startupProbe"):
+        fixes = [{field: {mechanism: {"port": other}}} for other in open_ports(pod, "TCP", cluster)][:1]
+        steps = [
+            remedies.patch_container(pod, cluster, name, fix, "probe the port that it listens on") for fix in fixes
+        ]
+        if kind == "liveness" and not cluster.sockets(pod) and not spec.HasField("startupProbe"):
             startup = {"startupProbe": {"tcpSocket": {"port": port}, "periodSeconds": 2, "failureThreshold": 150}}
-            steps.append(remedies.patch_container(pod, world, name, startup, "if it starts slowly, allow it 5 minutes"))
+            steps.append(
+                remedies.patch_container(pod, cluster, name, startup, "if it starts slowly, allow it 5 minutes")
+            )
             problem += " yet, and there is no startupProbe to delay the check"
         return f"its {kind} probe uses port {port}, but {problem}", steps
     if mechanism == "httpGet" and port and not handler.httpGet.host:
         scheme = handler.httpGet.scheme or "HTTP"
-        result = world.probe(pod, port, scheme.lower(), "", handler.httpGet.path)
-        if result is not None and (spoken := result.protocol.upper()) in {"HTTP", "HTTPS"} - {scheme}:
+        result = cluster.probe(pod, port, scheme.lower(), "", handler.httpGet.path)
+        if result is not None and (protocol := result.protocol.upper()) in {"HTTP", "HTTPS"} - {scheme}:
             step = remedies.patch_container(
-                pod, world, name, {field: {mechanism: {"scheme": spoken}}}, "use that scheme"
+                pod, cluster, name, {field: {mechanism: {"scheme": protocol}}}, "use that scheme"
             )
-            return f"its {kind} probe uses {scheme}, but port {port} speaks {spoken}", [step]
-    event = probe_event(pod, kind, world)
+            return f"its {kind} probe uses {scheme}, but port {port} speaks {protocol}", [step]
+    event = probe_event(pod, kind, cluster)
     detail = event.message.partition("failed: ")[2] if event is not None else ""
     if mechanism == "httpGet" and re.search(r"\b404\b", detail):
         step = remedies.patch_container(
-            pod, world, name, {field: {mechanism: {"path": "PATH"}}}, "probe a path that exists"
+            pod, cluster, name, {field: {mechanism: {"path": "PATH"}}}, "probe a path that exists"
         )
         return f"its {kind} probe requests {handler.httpGet.path}, and the program responds with 404 Not Found", [step]
     if event is None:

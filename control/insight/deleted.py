@@ -25,7 +25,7 @@ TERMINATION_REASONS = (
 )
 
 
-def why_deleted(last: Any, versions: Sequence[pb.Version], world: ClusterView) -> pb.WhyResponse:
+def why_deleted(last: Any, versions: Sequence[pb.Version], cluster: ClusterView) -> pb.WhyResponse:
     """Explain who deleted an object and why. ``last`` is its last state, ``versions`` its history, newest first."""
     name, deletion = f"{kind_name(last)} {last.metadata.name}", versions[0]
     request = next((version for version in versions if version.verb == "update deletion"), deletion)
@@ -38,7 +38,7 @@ def why_deleted(last: Any, versions: Sequence[pb.Version], world: ClusterView) -
         [c for c in getattr(last.status, "conditions", ()) if c.type == "DisruptionTarget"] if _has_status(last) else []
     )
     reasons += [because(sentence(condition.message)) for condition in target if condition.message]
-    events = [event for event in world.events(last) if event.reason in TERMINATION_REASONS or event.type == "Warning"]
+    events = [event for event in cluster.events(last) if event.reason in TERMINATION_REASONS or event.type == "Warning"]
     if events:
         reasons.append(because("Its last events:", [sentence(event.message) for event in events[-4:]]))
     steps = [(f"ctl history {object_arg(last)}{namespace_flag(last)}", "show its full history")]

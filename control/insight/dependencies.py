@@ -21,17 +21,17 @@ LOOPBACK = ("localhost", "127.0.0.1")
 HOSTS_MAX = 5
 
 
-def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], world: ClusterView) -> None:
+def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], cluster: ClusterView) -> None:
     """Add an issue for each failed lookup or connection in a log that would fail again now."""
     lookups = [line for line in reversed(log) if addresses.LOOKUP_FAILED.search(line)]
     connections = [line for line in reversed(log) if addresses.CONNECTION_FAILED.search(line) and line not in lookups]
     if not (lookups or connections):
         return
-    if world.visible("services", pod.metadata.namespace) is None:
+    if cluster.visible("services", pod.metadata.namespace) is None:
         checks.skip("the hosts in its log", "you may not list Services")
         return
     checks.checked.append("the hosts in its log")
-    configured = list(addresses.configured(pod, remedies.container_named(pod, container), world))
+    configured = list(addresses.configured(pod, remedies.container_named(pod, container), cluster))
     named = [address for line in lookups for address in addresses.unresolved_in(line)]
     for host in [*dict.fromkeys(address.host for address in named or (configured if lookups else ()))][:HOSTS_MAX]:
         start = (
@@ -39,14 +39,14 @@ def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], 
             if named
             else f"its log reports a failed lookup, and it is configured to use {host}"
         )
-        if finding := _check_name(checks, pod, host, world):
+        if finding := _check_name(checks, pod, host, cluster):
             checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
     found = [address for line in connections for address in addresses.sockets_in(line)]
-    named = [address for address in found if address.host in LOOPBACK or _service_at(pod, address.host, world)]
+    named = [address for address in found if address.host in LOOPBACK or _service_at(pod, address.host, cluster)]
     for address in [*dict.fromkeys(named or (configured if connections else ()))][:HOSTS_MAX]:
-        service = _service_at(pod, address.host, world)
+        service = _service_at(pod, address.host, cluster)
         ports = [
-            item.port for item in configured if service is not None and _service_at(pod, item.host, world) is service
+            item.port for item in configured if service is not None and _service_at(pod, item.host, cluster) is service
         ]
         port = address.port or (ports[0] if len(set(ports)) == 1 else 0)
         target = f"{address.host}:{port}" if port else address.host
@@ -57,9 +57,9 @@ def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], 
         )
         if address.host in LOOPBACK:
             is_refused = any("refused" in line.lower() for line in connections)
-            finding = _check_loopback(pod, port, world) if is_refused else None
+            finding = _check_loopback(pod, port, cluster) if is_refused else None
         else:
-            finding = _check_service(pod, service, port, world) if service is not None else None
+            finding = _check_service(pod, service, port, cluster) if service is not None else None
         if finding:
             checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
 
@@ -73,39 +73,47 @@ def service_key(host: str, namespace: str) -> tuple[str, str] | None:
     return {1: (namespace, labels[0]), 2: (labels[-1], labels[0])}.get(len(labels))
 
 
-def _service_at(pod: core.Pod, host: str, world: ClusterView) -> core.Service | None:
+def _service_at(pod: core.Pod, host: str, cluster: ClusterView) -> core.Service | None:
     """The Service with this DNS name or cluster IP."""
     if key := service_key(host, pod.metadata.namespace):
-        return world.peek("services", "/".join(key))
+        return cluster.peek("services", "/".join(key))
     return next(
-        (item for item in world.nearby("services", pod.metadata.namespace) if host in item.spec.clusterIPs), None
+        (item for item in cluster.nearby("services", pod.metadata.namespace) if host in item.spec.clusterIPs), None
     )
 
 
-def _check_name(checks: Checklist, pod: core.Pod, host: str, world: ClusterView) -> Finding | None:
+def _check_name(checks: Checklist, pod: core.Pod, host: str, cluster: ClusterView) -> Finding | None:
     """Why a name does not resolve; None if no cause is known."""
     aliases = {name for alias in pod.spec.hostAliases for name in alias.hostnames}
     if host in (*LOOPBACK, *aliases, pod.spec.hostname, pod.metadata.name) or host.replace(".", "").isdecimal():
         return None
-    if (service := _service_at(pod, host, world)) is not None:
+    if (service := _service_at(pod, host, cluster)) is not None:
         if pod.spec.dnsPolicy == "Default" or (pod.spec.hostNetwork and pod.spec.dnsPolicy == "ClusterFirst"):
-            step = remedies.patch(pod, world, {"dnsPolicy": "ClusterFirstWithHostNet"}, "use the cluster's DNS")
+            step = remedies.patch(pod, cluster, {"dnsPolicy": "ClusterFirstWithHostNet"}, "use the cluster's DNS")
             return "the Service exists, but the pod uses the node's DNS servers (dnsPolicy, hostNetwork)", [step]
-        return _check_service(pod, service, 0, world) if service.spec.clusterIP == "None" else None
-    finding = missing_service(pod, host, world)
+        return _check_service(pod, service, 0, cluster) if service.spec.clusterIP == "None" else None
+    finding = missing_service(pod, host, cluster)
     if finding is None and host.count("."):
         checks.skip(host, "it is not the name of a Service that you may list, and other names are not looked up")
     return finding
 
 
-def missing_service(obj: Any, host: str, world: ClusterView) -> Finding | None:
+def missing_service(obj: Any, host: str, cluster: ClusterView) -> Finding | None:
     """The name to use instead of ``host``, if it is the name of a Service that does not exist. ``obj`` uses it."""
     own, key = obj.metadata.namespace, service_key(host, obj.metadata.namespace)
-    if key is None or world.visible("services", key[0]) is None or world.peek("services", "/".join(key)) is not None:
+    if (
+        key is None
+        or cluster.visible("services", key[0]) is None
+        or cluster.peek("services", "/".join(key)) is not None
+    ):
         return None
-    (namespace, name), services = key, world.nearby("services", own)
+    (namespace, name), services = key, cluster.nearby("services", own)
     namesakes = [service.metadata.namespace for service in services if service.metadata.name == name]
-    if host.count(".") == 1 and not world.peek("namespaces", namespace) and not get_close_matches(namespace, namesakes):
+    if (
+        host.count(".") == 1
+        and not cluster.peek("namespaces", namespace)
+        and not get_close_matches(namespace, namesakes)
+    ):
         return None  # such as example.com
     neighbors = sorted(service.metadata.name for service in services if service.metadata.namespace == namespace)
     similar = [*get_close_matches(name, neighbors, 1), *(other for other in neighbors if name in other.split("-"))]
@@ -114,26 +122,26 @@ def missing_service(obj: Any, host: str, world: ClusterView) -> Finding | None:
         other, where = (name, namesakes[0]) if namesakes else (similar[0], namespace)
         text += f", but namespace {where} has one" if namesakes else f", but it has {other}"
         correct = other if where == own else f"{other}.{where}"
-        steps.insert(0, remedies.manifest(obj, world, f"replace {host} with {correct} in its configuration"))
+        steps.insert(0, remedies.manifest(obj, cluster, f"replace {host} with {correct} in its configuration"))
         text += f" (use {correct})"
-    elif world.peek("deployments", f"{namespace}/{name}") is not None:
+    elif cluster.peek("deployments", f"{namespace}/{name}") is not None:
         text += f", only a Deployment {name}"
         steps.insert(0, (f"ctl expose deployment/{name} -n {namespace} --port=PORT", "create a Service for it"))
     return text, steps
 
 
-def _check_loopback(pod: core.Pod, port: int, world: ClusterView) -> Finding | None:
+def _check_loopback(pod: core.Pod, port: int, cluster: ClusterView) -> Finding | None:
     """Whether nothing in the pod listens on a port of localhost, and which Service may be meant."""
-    sockets = world.sockets(pod)
+    sockets = cluster.sockets(pod)
     is_alone = sockets is None and len(pod.spec.containers) == 1 and not pod.spec.hostNetwork
     if not port or (not is_alone and (sockets is None or any(socket.port == port for socket in sockets))):
         return None
     text = "in a pod, localhost is the pod itself"
-    for service in world.visible("services", pod.metadata.namespace) or ():
+    for service in cluster.visible("services", pod.metadata.namespace) or ():
         is_own = service.spec.selector and service.spec.selector.items() <= dict(pod.metadata.labels).items()
         if find_port(service, port) is not None and not is_own:
             name = service.metadata.name
-            step = remedies.manifest(pod, world, f"replace localhost with {name} in its configuration")
+            step = remedies.manifest(pod, cluster, f"replace localhost with {name} in its configuration")
             return f"{text}, and it is Service {name} that has port {port}", [step]
     if sockets is None:
         return None
@@ -141,25 +149,25 @@ def _check_loopback(pod: core.Pod, port: int, world: ClusterView) -> Finding | N
     return f"{text}, and nothing in it listens on port {port}", [step]
 
 
-def _check_service(pod: core.Pod, service: core.Service, number: int, world: ClusterView) -> Finding | None:
+def _check_service(pod: core.Pod, service: core.Service, number: int, cluster: ClusterView) -> Finding | None:
     """Why a pod cannot connect to a port of a Service, or to any port if ``number`` is 0."""
     name, is_headless = f"Service {service.metadata.name}", service.spec.clusterIP == "None"
     steps = [(f"ctl why {object_arg(service)}{namespace_flag(service)}", "check the Service")]
     port = find_port(service, number) if number else service.spec.ports[0] if len(service.spec.ports) == 1 else None
     if number and service.spec.ports and not is_headless and all(item.port != number for item in service.spec.ports):
         available = join_names([str(item.port) for item in service.spec.ports])
-        step = remedies.manifest(pod, world, f"use port {service.spec.ports[0].port} in its configuration")
+        step = remedies.manifest(pod, cluster, f"use port {service.spec.ports[0].port} in its configuration")
         return f"{name} has no port {number}, only {available}", [step, *steps]
-    if not service.spec.selector or world.visible("pods", service.metadata.namespace) is None:
+    if not service.spec.selector or cluster.visible("pods", service.metadata.namespace) is None:
         return None
-    backends = ready_pods(service, world)
+    backends = ready_pods(service, cluster)
     if not backends:
         return f"{name} has no ready pods", steps
     backend = backends[0]
     target = number if is_headless else target_port(port, backend) if port is not None else None
     protocol = port.protocol or "TCP" if port is not None else "TCP"
-    if target and (problem := port_problem(backend, target, protocol, world)):
+    if target and (problem := port_problem(backend, target, protocol, cluster)):
         return f"{name} leads to port {target}, but in pod {backend.metadata.name} {problem}", steps
-    if target and (denial := network_policies.denial(pod, backend, protocol, target, world)):
+    if target and (denial := network_policies.denial(pod, backend, protocol, target, cluster)):
         return denial
     return None

@@ -12,12 +12,12 @@ from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
 
-def selected_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
+def selected_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]:
     """The pods that a service selects."""
     if not service.spec.selector:
         return []
     selector = from_labels(service.spec.selector)
-    return [pod for pod in world.list("pods", service.metadata.namespace) if selector.matches(pod.metadata.labels)]
+    return [pod for pod in cluster.list("pods", service.metadata.namespace) if selector.matches(pod.metadata.labels)]
 
 
 def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
@@ -34,13 +34,13 @@ def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
     return ""
 
 
-def traffic(pod: core.Pod, world: ClusterView) -> Iterator[pb.Reason]:
+def traffic(pod: core.Pod, cluster: ClusterView) -> Iterator[pb.Reason]:
     """Which services send requests to a pod."""
     namespace = pod.metadata.namespace
-    services = [s for s in world.list("services", namespace) if s.spec.selector and pod in _filter_selected(s, [pod])]
+    services = [s for s in cluster.list("services", namespace) if s.spec.selector and pod in _filter_selected(s, [pod])]
     if not services:
-        if "services" not in world.hidden:
-            near = [text for s in world.list("services", namespace) if (text := describe_near_match(s, pod))]
+        if "services" not in cluster.hidden:
+            near = [text for s in cluster.list("services", namespace) if (text := describe_near_match(s, pod))]
             yield because("No service sends it requests, because none selects its labels.", near)
         return
     for service in services:
@@ -67,6 +67,6 @@ def describe_near_match(service: core.Service, pod: core.Pod) -> str:
     return f"Service {service.metadata.name} requires {join_names(lacks)}."
 
 
-def ready_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
+def ready_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]:
     """The pods that a service sends requests to."""
-    return [pod for pod in selected_pods(service, world) if not exclusion_reason(service, pod)]
+    return [pod for pod in selected_pods(service, cluster) if not exclusion_reason(service, pod)]

@@ -56,9 +56,9 @@ def edit_step(obj: Any, purpose: str) -> Step:
     return f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", purpose
 
 
-def grant_step(obj: Any, target: Reference, world: ClusterView) -> Step:
+def grant_step(obj: Any, target: Reference, cluster: ClusterView) -> Step:
     """The step that creates a ReferenceGrant for a reference of ``obj``."""
-    kind, namespace, grants = kind_name(obj), obj.metadata.namespace, world.custom_kind(names.GRANTS)
+    kind, namespace, grants = kind_name(obj), obj.metadata.namespace, cluster.custom_kind(names.GRANTS)
     manifest = {
         "apiVersion": grants.api_version if grants else f"{names.GROUP}/v1beta1",
         "kind": "ReferenceGrant",
@@ -75,9 +75,9 @@ def grant_step(obj: Any, target: Reference, world: ClusterView) -> Step:
 # -- GatewayClasses --------------------------------------------------------------------------------------------------
 
 
-def why_class(gateway_class: Any, world: ClusterView) -> pb.WhyResponse:
+def why_class(gateway_class: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether a GatewayClass is accepted, and list its Gateways."""
-    gateways = gateways_of(gateway_class, world)
+    gateways = gateways_of(gateway_class, cluster)
     reasons = [because(f"Gateway {meta.key(gateway)} uses it.", about=gateway) for gateway in gateways[:10]]
     steps = [(f"ctl tree {object_arg(gateway_class)}", "show its Gateways and their routes")] if gateways else []
     healthy = f"is accepted by the controller {spec_of(gateway_class).get('controllerName')}"
@@ -95,92 +95,94 @@ def class_issues(gateway_class: Any) -> list[Issue]:
     return []
 
 
-def gateways_of(gateway_class: Any, world: ClusterView) -> list[Any]:
+def gateways_of(gateway_class: Any, cluster: ClusterView) -> list[Any]:
     """The Gateways of a class; none if the caller may not list those of all namespaces."""
-    gateways = world.visible(names.GATEWAYS) or ()
+    gateways = cluster.visible(names.GATEWAYS) or ()
     return [gateway for gateway in gateways if spec_of(gateway).get("gatewayClassName") == gateway_class.metadata.name]
 
 
-def class_of(gateway: Any, world: ClusterView) -> Any | None:
+def class_of(gateway: Any, cluster: ClusterView) -> Any | None:
     """The GatewayClass of a Gateway, if it exists and the caller may see it."""
     name = spec_of(gateway).get("gatewayClassName")
-    return next((obj for obj in world.visible(names.CLASSES) or () if obj.metadata.name == name), None)
+    return next((obj for obj in cluster.visible(names.CLASSES) or () if obj.metadata.name == name), None)
 
 
-def controller_of(gateway: Any, world: ClusterView) -> str:
+def controller_of(gateway: Any, cluster: ClusterView) -> str:
     """The name of a Gateway's controller; "" if it is not known."""
-    gateway_class = class_of(gateway, world)
+    gateway_class = class_of(gateway, cluster)
     return str(spec_of(gateway_class).get("controllerName", "")) if gateway_class is not None else ""
 
 
 # -- Gateways --------------------------------------------------------------------------------------------------------
 
 
-def why_gateway(gateway: Any, world: ClusterView) -> pb.WhyResponse:
+def why_gateway(gateway: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Gateway: its class, listeners, certificates and addresses."""
     reasons, listeners = [], listeners_of(gateway)
-    if controller := controller_of(gateway, world):
+    if controller := controller_of(gateway, cluster):
         text = f"GatewayClass {spec_of(gateway)['gatewayClassName']} belongs to the controller {controller}."
-        reasons.append(because(text, about=class_of(gateway, world)))
+        reasons.append(because(text, about=class_of(gateway, cluster)))
     for listener in listeners:
         if listener.status.is_true("Programmed") and not (listener.failure or listener.status.outdated):
             routes = listener.status.entry.get("attachedRoutes")
             attached = f", with {count(routes, 'route')}" if isinstance(routes, int) else ""
             reasons.append(because(f"Listener {listener} is programmed{attached}."))
-    issues, service = list(gateway_issues(gateway, listeners, world)), service_of(gateway, world)
-    if service is not None and not addresses_of(gateway) and world.visible("events", gateway.metadata.namespace):
-        for event in [event for event in world.events(service) if event.type == "Warning"][-2:]:
-            text = f"Service {service.metadata.name}, {ago(event.lastTimestamp, world.now)}: {sentence(event.message)}"
+    issues, service = list(gateway_issues(gateway, listeners, cluster)), service_of(gateway, cluster)
+    if service is not None and not addresses_of(gateway) and cluster.visible("events", gateway.metadata.namespace):
+        for event in [event for event in cluster.events(service) if event.type == "Warning"][-2:]:
+            text = (
+                f"Service {service.metadata.name}, {ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}"
+            )
             reasons.append(because(text, about=service))
     steps = [(f"ctl url {object_arg(gateway)}{namespace_flag(gateway)}", "print its URL")]
     checks = Checklist(issues, reasons=reasons, checked=["status conditions"])
     for listener in listeners if not issues else ():
-        check_listener(checks, gateway, listener, [listener.hostname] * ("*" not in listener.hostname), world)
+        check_listener(checks, gateway, listener, [listener.hostname] * ("*" not in listener.hostname), cluster)
     return checks.report(gateway, f"is programmed at {join_names(addresses_of(gateway))}", steps)
 
 
 def check_listener(
-    checks: Checklist, gateway: Any, listener: Listener, hosts: Sequence[str], world: ClusterView
+    checks: Checklist, gateway: Any, listener: Listener, hosts: Sequence[str], cluster: ClusterView
 ) -> None:
     """Connect to a listener, and check that its certificates are valid for ``hosts``."""
-    if (service := service_of(gateway, world)) is not None:
-        check_connection(checks, service, listener.port, world)
+    if (service := service_of(gateway, cluster)) is not None:
+        check_connection(checks, service, listener.port, cluster)
     else:
         checks.skip("listener", "the Gateway has no Service of knarr that you may list")
-    secrets = [world.peek("secrets", ref.key) for ref in listener.certificates]
+    secrets = [cluster.peek("secrets", ref.key) for ref in listener.certificates]
     if any(secret is None for secret in secrets):
         checks.skip("certificate", "you may not list its Secret")
     else:
-        certificates.check(checks, [secret for secret in secrets if secret is not None], hosts, world)
+        certificates.check(checks, [secret for secret in secrets if secret is not None], hosts, cluster)
 
 
-def service_of(gateway: Any, world: ClusterView) -> Any | None:
+def service_of(gateway: Any, cluster: ClusterView) -> Any | None:
     """The Service that knarr has created for a Gateway."""
-    service = world.peek("services", service_key(gateway))
+    service = cluster.peek("services", service_key(gateway))
     return service if service is not None and meta.is_controlled_by(service, gateway) else None
 
 
-def gateway_issues(gateway: Any, listeners: Sequence[Listener], world: ClusterView) -> Iterator[Issue]:
+def gateway_issues(gateway: Any, listeners: Sequence[Listener], cluster: ClusterView) -> Iterator[Issue]:
     """The problems of a Gateway that affect some of its listeners, the root cause first."""
     status = own_status(gateway)
     if meta.is_deleting(gateway):
         yield Issue("is being deleted")
-    elif issue := _check_class(gateway, status, world) or check_freshness(status, controller_of(gateway, world)):
+    elif issue := _check_class(gateway, status, cluster) or check_freshness(status, controller_of(gateway, cluster)):
         yield issue
     elif (failure := status.failure("Accepted")) and status.reason("Accepted") != "ListenersNotValid":
         yield Issue(f"is not accepted: {failure}", [edit_step(gateway, "correct its spec")])
     else:
-        yield from _serving_issues(gateway, status, listeners, world)
+        yield from _serving_issues(gateway, status, listeners, cluster)
 
 
-def _check_class(gateway: Any, status: Status, world: ClusterView) -> Issue | None:
-    name, gateway_class = spec_of(gateway).get("gatewayClassName", ""), class_of(gateway, world)
+def _check_class(gateway: Any, status: Status, cluster: ClusterView) -> Issue | None:
+    name, gateway_class = spec_of(gateway).get("gatewayClassName", ""), class_of(gateway, cluster)
     if gateway_class is not None:
         is_working = status.is_true("Programmed") and not status.outdated
         if not is_working and class_issues(gateway_class):
             return Issue(f"is not served, because its class {name} is not accepted", cause=gateway_class)
         return None
-    classes = world.visible(names.CLASSES)
+    classes = cluster.visible(names.CLASSES)
     if classes is None:
         return None
     existing = sorted(obj.metadata.name for obj in classes)
@@ -192,13 +194,15 @@ def _check_class(gateway: Any, status: Status, world: ClusterView) -> Issue | No
     return Issue(text, [*steps, ("ctl get gatewayclasses", "list the classes")])
 
 
-def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener], world: ClusterView) -> Iterator[Issue]:
-    is_programmed, service = status.is_true("Programmed"), service_of(gateway, world)
+def _serving_issues(
+    gateway: Any, status: Status, listeners: Sequence[Listener], cluster: ClusterView
+) -> Iterator[Issue]:
+    is_programmed, service = status.is_true("Programmed"), service_of(gateway, cluster)
     # While the Gateway is not programmed, its listeners only repeat that.
     types = ("Conflicted", "Accepted", "ResolvedRefs", *(["Programmed"] if is_programmed else []))
     failures = [(listener, failure) for listener in listeners if (failure := listener.status.failure(*types))]
     for listener, failure in failures:
-        steps = [*_certificate_steps(gateway, listener, world), edit_step(gateway, "correct the listener")]
+        steps = [*_certificate_steps(gateway, listener, cluster), edit_step(gateway, "correct the listener")]
         yield Issue(f"has a problem with listener {listener}: {failure}", steps)
     steps = [(f"ctl describe {object_arg(service or gateway)}{namespace_flag(gateway)}", "show its events")]
     if not is_programmed and not (failures and status.reason("Programmed") == "Invalid"):
@@ -207,17 +211,17 @@ def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener],
     elif is_programmed and not addresses_of(gateway):
         yield Issue("has no address", steps)
     if service is not None:
-        for text, steps in listen_failures(service, world, [listener.port for listener in listeners]):
+        for text, steps in listen_failures(service, cluster, [listener.port for listener in listeners]):
             yield Issue(f"has a port that is not open: {text}", steps)
 
 
-def _certificate_steps(gateway: Any, listener: Listener, world: ClusterView) -> Iterator[Step]:
+def _certificate_steps(gateway: Any, listener: Listener, cluster: ClusterView) -> Iterator[Step]:
     reason = listener.status.reason("ResolvedRefs") if listener.status.failure("ResolvedRefs") else ""
     for ref in listener.certificates:
         if reason == "RefNotPermitted" and ref.namespace != gateway.metadata.namespace:
-            yield grant_step(gateway, ref, world)
+            yield grant_step(gateway, ref, cluster)
         elif reason == "InvalidCertificateRef" and ref.full_kind == "Secret":
-            secret = world.peek("secrets", ref.key)
+            secret = cluster.peek("secrets", ref.key)
             if secret is None or certificate_problem(secret):
                 command, _ = certificates.store_certificate(ref.namespace, ref.name, replace=secret is not None)
                 yield command, f"store a certificate and its key in {name_from(gateway, ref)}"

@@ -29,14 +29,14 @@ BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
 """Suffixes of the condition types that report a problem when they are True."""
 
 
-def why_claim(claim: core.PersistentVolumeClaim, world: ClusterView) -> pb.WhyResponse:
+def why_claim(claim: core.PersistentVolumeClaim, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a claim with the plan of its controller."""
     name = f"Claim {claim.metadata.name}"
     if claims.is_bound(claim) and claim.status.phase == "Bound":
         return build_response(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
-    volumes = list(world.list("persistentvolumes"))
-    storage_class = world.get("storageclasses", claim.spec.storageClassName)
-    actions = plan(claim, volumes, storage_class, _reachability_check(claim, world))
+    volumes = list(cluster.list("persistentvolumes"))
+    storage_class = cluster.get("storageclasses", claim.spec.storageClassName)
+    actions = plan(claim, volumes, storage_class, _reachability_check(claim, cluster))
     if actions.volume is not None:
         text = f"{name} is about to be bound to volume {actions.volume.metadata.name}."
         return build_response(claim, text, is_problem=False)
@@ -44,7 +44,7 @@ def why_claim(claim: core.PersistentVolumeClaim, world: ClusterView) -> pb.WhyRe
         because(f"Volume {v.metadata.name} does not match: {claims.mismatch_reason(v, claim)}.") for v in volumes
     ]
     if actions.reason == "WaitForFirstConsumer":
-        users = [p for p in world.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
+        users = [p for p in cluster.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
         if not users:
             text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first consumer."
             return build_response(claim, text, is_problem=False)
@@ -52,25 +52,25 @@ def why_claim(claim: core.PersistentVolumeClaim, world: ClusterView) -> pb.WhyRe
     steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
     class_name, cause = claim.spec.storageClassName, sentence(actions.message)
     if actions.reason == "ProvisioningFailed" and storage_class is None:
-        cause = f"its storage class {class_name} does not exist." if world.lacks("storageclasses", class_name) else ""
+        cause = f"its storage class {class_name} does not exist." if cluster.lacks("storageclasses", class_name) else ""
     return build_response(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
 
 
 def _reachability_check(
-    claim: core.PersistentVolumeClaim, world: ClusterView
+    claim: core.PersistentVolumeClaim, cluster: ClusterView
 ) -> Callable[[core.PersistentVolume], bool]:
     name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
-    node = world.get("nodes", name) if name else None
+    node = cluster.get("nodes", name) if name else None
     labels = dict(node.metadata.labels) if node is not None else {}
     return lambda volume: not name or claims.is_reachable(volume, labels, name)
 
 
-def why_node(node: core.Node, world: ClusterView) -> pb.WhyResponse:
+def why_node(node: core.Node, cluster: ClusterView) -> pb.WhyResponse:
     """Explain the conditions of a node."""
     name = f"Node {node.metadata.name}"
     ready = meta.find_condition(node.status.conditions, "Ready")
-    lease = world.get("leases", f"{LEASES}/{node.metadata.name}")
-    last_report = [f"Its kubelet last reported {ago(lease.spec.renewTime, world.now)}."] if lease is not None else []
+    lease = cluster.get("leases", f"{LEASES}/{node.metadata.name}")
+    last_report = [f"Its kubelet last reported {ago(lease.spec.renewTime, cluster.now)}."] if lease is not None else []
     pressures = [c for c in node.status.conditions if c.type.endswith("Pressure") and c.status == "True"]
     reasons = [because(f"{c.type}: {sentence(c.message or c.reason)}") for c in pressures]
     if ready is None or ready.status == "Unknown":
@@ -102,14 +102,14 @@ def why_node(node: core.Node, world: ClusterView) -> pb.WhyResponse:
     return build_response(node, f"{name} is ready.", last_report, is_problem=False)
 
 
-def why_namespace(namespace: core.Namespace, world: ClusterView, kinds: Iterable[str]) -> pb.WhyResponse:
+def why_namespace(namespace: core.Namespace, cluster: ClusterView, kinds: Iterable[str]) -> pb.WhyResponse:
     """Explain why a namespace is still terminating. ``kinds`` are the plurals of all namespaced kinds."""
     name = f"Namespace {namespace.metadata.name}"
     if not meta.is_deleting(namespace):
         return build_response(namespace, f"{name} is active.", is_problem=False)
     reasons, steps = [], {}
     for plural in kinds:
-        remaining = list(world.list(plural, namespace.metadata.name))
+        remaining = list(cluster.list(plural, namespace.metadata.name))
         if not remaining or plural.startswith("events"):
             continue
         finalizers = Counter(finalizer for obj in remaining for finalizer in obj.metadata.finalizers)
@@ -132,7 +132,7 @@ def why_namespace(namespace: core.Namespace, world: ClusterView, kinds: Iterable
     return build_response(namespace, text, reasons, list(steps.items())[:3])
 
 
-def why_generic(obj: Any, world: ClusterView) -> pb.WhyResponse:
+def why_generic(obj: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
     if meta.is_deleting(obj):
@@ -149,8 +149,8 @@ def why_generic(obj: Any, world: ClusterView) -> pb.WhyResponse:
         for condition in conditions
         if hasattr(condition, "status") and (condition.status == "True") == condition.type.endswith(BAD_IF_TRUE)
     ]
-    warnings = [event for event in world.events(obj) if event.type == "Warning"][-3:]
-    problems += [because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings]
+    warnings = [event for event in cluster.events(obj) if event.type == "Warning"][-3:]
+    problems += [because(f"{ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}") for event in warnings]
     if problems:
         return build_response(obj, f"{name} reports a problem.", problems)
     return build_response(obj, f"{name} reports no problems.", is_problem=False)

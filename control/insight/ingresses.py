@@ -23,11 +23,11 @@ PATHS_MAX = 20
 """The maximum number of paths for which a request is sent."""
 
 
-def why_ingress(ingress: Ingress, world: ClusterView) -> pb.WhyResponse:
+def why_ingress(ingress: Ingress, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether requests reach the pods behind an Ingress."""
-    classes = {ingress_class.metadata.name: ingress_class for ingress_class in world.list("ingressclasses")}
+    classes = {ingress_class.metadata.name: ingress_class for ingress_class in cluster.list("ingressclasses")}
     checks, class_name = Checklist(), ingress.spec.ingressClassName
-    if "ingressclasses" in world.hidden:
+    if "ingressclasses" in cluster.hidden:
         checks.skip("class, listener and route precedence", "you may not list IngressClasses")
     elif class_name not in classes:
         cause = f"its class {class_name} does not exist" if class_name else "it has no class"
@@ -37,47 +37,49 @@ def why_ingress(ingress: Ingress, world: ClusterView) -> pb.WhyResponse:
         return build_response(ingress, f"Ingress {ingress.metadata.name} is not served: {cause}.", steps=steps)
     elif is_served(ingress, classes):
         checks.checked.append("class")
-        _check_listener(checks, ingress, world)
-        _check_annotations(checks, ingress, world)
-        shadowing.check_ingress(checks, ingress, world)
+        _check_listener(checks, ingress, cluster)
+        _check_annotations(checks, ingress, cluster)
+        shadowing.check_ingress(checks, ingress, cluster)
     else:
         checks.skip("listener and route precedence", f"the controller {classes[class_name].spec.controller} serves it")
-    _check_tls(checks, ingress, world)
-    _check_backends(checks, ingress, is_served(ingress, classes), world)
+    _check_tls(checks, ingress, cluster)
+    _check_backends(checks, ingress, is_served(ingress, classes), cluster)
     if not ingress.status.loadBalancer.ingress:
         checks.issues.append(Issue("has no address yet", [("ctl status", "check that the controllers are running")]))
     return checks.report(ingress, "sends requests to its services")
 
 
-def _check_listener(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
-    if world.visible("services", NAMESPACE) is None:
+def _check_listener(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
+    if cluster.visible("services", NAMESPACE) is None:
         checks.skip("listener", f"you may not list the Services of {NAMESPACE}")
-    elif (shared := world.peek("services", f"{NAMESPACE}/{NAME}")) is not None:
+    elif (shared := cluster.peek("services", f"{NAMESPACE}/{NAME}")) is not None:
         ports = [port.port for port in shared.spec.ports if ingress.spec.tls or port.name != "https"]
-        listeners.check_ports(checks, shared, world, ports)
+        listeners.check_ports(checks, shared, cluster, ports)
         for port in ports if not checks.issues else ():
-            listeners.check_connection(checks, shared, port, world)
+            listeners.check_connection(checks, shared, port, cluster)
 
 
-def _check_annotations(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+def _check_annotations(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
     steps = [(f"ctl edit {object_arg(ingress)}{namespace_flag(ingress)}", "correct its annotations")]
     try:
-        if "realm" in restrictions(ingress) and world.visible("secrets", ingress.metadata.namespace) is not None:
-            access_of(ingress, partial(world.peek, "secrets"))
+        if "realm" in restrictions(ingress) and cluster.visible("secrets", ingress.metadata.namespace) is not None:
+            access_of(ingress, partial(cluster.peek, "secrets"))
     except AccessError as err:
         checks.issues.append(Issue(f"responds to all requests with status 503: {err}", steps))
     checks.warnings += [Issue(text, steps) for text in ignored_annotations(ingress)]
 
 
-def _check_tls(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+def _check_tls(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
     namespace = ingress.metadata.namespace
     if not ingress.spec.tls:
         return
-    if world.visible("secrets", namespace) is None:
+    if cluster.visible("secrets", namespace) is None:
         checks.skip("certificate", "you may not list Secrets")
         return
-    for name, error in certificate_errors(ingress, partial(world.peek, "secrets")):
-        step = certificates.store_certificate(namespace, name, world.peek("secrets", f"{namespace}/{name}") is not None)
+    for name, error in certificate_errors(ingress, partial(cluster.peek, "secrets")):
+        step = certificates.store_certificate(
+            namespace, name, cluster.peek("secrets", f"{namespace}/{name}") is not None
+        )
         checks.issues.append(Issue(f"has no certificate: its secret {name} {error}", [step]))
     hosts = [*dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules if rule.host)]
     listed = {host.lower() for entry in ingress.spec.tls for host in entry.hosts or [""]}
@@ -93,16 +95,16 @@ def _check_tls(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
         else:
             checks.warnings.append(Issue(f"its spec.tls has no certificate for {join_names(unlisted)}", steps))
     for host in [host for host in hosts if host not in unlisted] if hosts else sorted(listed):
-        if (secret := _served_secret(ingress, host, world)) is not None:
-            certificates.check(checks, [secret], [host], world)
+        if (secret := _served_secret(ingress, host, cluster)) is not None:
+            certificates.check(checks, [secret], [host], cluster)
 
 
-def _served_secret(ingress: Ingress, host: str, world: ClusterView) -> core.Secret | None:
+def _served_secret(ingress: Ingress, host: str, cluster: ClusterView) -> core.Secret | None:
     """The Secret that a client gets for a host: the first usable one for the most specific pattern, of any Ingress."""
-    served = world.cached(shadowing.visible_ingresses, ingress.metadata.namespace)
+    served = cluster.cached(shadowing.visible_ingresses, ingress.metadata.namespace)
     owners = served if any(meta.key(other) == meta.key(ingress) for other in served) else [ingress]
     secrets = (
-        world.peek("secrets", f"{owner.metadata.namespace}/{entry.secretName}")
+        cluster.peek("secrets", f"{owner.metadata.namespace}/{entry.secretName}")
         for pattern in patterns_of(host)
         for owner in owners
         for entry in owner.spec.tls
@@ -142,16 +144,16 @@ def _use_protocol(ingress: Ingress, protocol: str) -> Step:
     return _annotate(ingress, f"{NGINX}backend-protocol", value, "use the protocol that the pod speaks")
 
 
-def targets(ingress: Ingress, world: ClusterView) -> Iterator[tuple[str, str, core.Service | None]]:
+def targets(ingress: Ingress, cluster: ClusterView) -> Iterator[tuple[str, str, core.Service | None]]:
     """Host and path of each route, the name of its service, and the service if it exists."""
     for request, _, backend in _routes(ingress):
-        yield request.label, backend.name, world.get("services", f"{ingress.metadata.namespace}/{backend.name}")
+        yield request.label, backend.name, cluster.get("services", f"{ingress.metadata.namespace}/{backend.name}")
 
 
-def _check_backends(checks: Checklist, ingress: Ingress, is_ours: bool, world: ClusterView) -> None:
-    """``is_ours``: knarr serves the Ingress, so it is known which request the pods get."""
-    by_name = {item.metadata.name: item for item in world.list("services", ingress.metadata.namespace)}
-    if "services" in world.hidden:
+def _check_backends(checks: Checklist, ingress: Ingress, is_owned: bool, cluster: ClusterView) -> None:
+    """``is_owned``: knarr serves the Ingress, so it is known which request the pods get."""
+    by_name = {item.metadata.name: item for item in cluster.list("services", ingress.metadata.namespace)}
+    if "services" in cluster.hidden:
         checks.skip("backends", "you may not list Services")
         return
     routes = list(_routes(ingress))
@@ -167,7 +169,7 @@ def _check_backends(checks: Checklist, ingress: Ingress, is_ours: bool, world: C
         else:
             service = by_name[backend.name]
             port = find_port(service, backend.port.name or backend.port.number)
-            if not services.check_backend(checks, service, port, request, world, is_ours and index < PATHS_MAX):
+            if not services.check_backend(checks, service, port, request, cluster, is_owned and index < PATHS_MAX):
                 checks.issues.append(
                     Issue(f"sends {request.label} to service {backend.name}, which needs attention", cause=service)
                 )

@@ -14,19 +14,19 @@ LISTEN_FAILURES_S = 75
 
 
 def check_ports(
-    checks: Checklist, service: core.Service, world: ClusterView, ports: Collection[int] | None = None
+    checks: Checklist, service: core.Service, cluster: ClusterView, ports: Collection[int] | None = None
 ) -> None:
     """Add an issue for each port that a proxy reports as not open."""
     checks.issues += [
-        Issue(f"has a port that is not open: {text}", steps) for text, steps in listen_failures(service, world, ports)
+        Issue(f"has a port that is not open: {text}", steps) for text, steps in listen_failures(service, cluster, ports)
     ]
 
 
-def check_connection(checks: Checklist, service: core.Service, port: int, world: ClusterView, node: str = "") -> None:
+def check_connection(checks: Checklist, service: core.Service, port: int, cluster: ClusterView, node: str = "") -> None:
     """Connect to a TCP port of a Service's cluster IP, from ``node`` or else from any node."""
-    result = world.probe_listener(service, port, node)
+    result = cluster.probe_listener(service, port, node)
     if result is None:
-        checks.skip("listener", world.why_unknown("listener"))
+        checks.skip("listener", cluster.why_unknown("listener"))
         return
     checks.checked.append("listener")
     if result.error:
@@ -36,21 +36,21 @@ def check_connection(checks: Checklist, service: core.Service, port: int, world:
 
 
 def listen_failures(
-    service: core.Service, world: ClusterView, ports: Collection[int] | None = None
+    service: core.Service, cluster: ClusterView, ports: Collection[int] | None = None
 ) -> Iterator[Finding]:
     """The addresses of a Service that a proxy cannot open. ``ports`` limits the check."""
-    if not world.visible("events", service.metadata.namespace):
+    if not cluster.visible("events", service.metadata.namespace):
         return
     checked = [port for port in service.spec.ports if ports is None or port.port in ports]
     numbers = {number for port in checked for number in (port.port, port.nodePort)}
-    events = world.events(service)
+    events = cluster.events(service)
     opened = {
         (event.source.host, event.message.rpartition(" ")[2]): event.lastTimestamp.seconds
         for event in events
         if event.reason == LISTENING
     }
     for event in reversed(events):
-        is_recent = world.now - event.lastTimestamp.seconds < LISTEN_FAILURES_S
+        is_recent = cluster.now - event.lastTimestamp.seconds < LISTEN_FAILURES_S
         is_current = is_recent and event.reason in (PORT_IN_USE, LISTEN_FAILED)
         match = re.search(r"(\S+:(\d+)): (.*)", event.message) if is_current else None
         if (
@@ -59,6 +59,6 @@ def listen_failures(
             and opened.get((event.source.host, match[1]), 0) < event.lastTimestamp.seconds
         ):
             host = f"node {event.source.host}" if event.source.host else "a node"
-            text = f"{ago(event.lastTimestamp, world.now)}, {host} could not listen on {match[1]} ({match[3]})"
+            text = f"{ago(event.lastTimestamp, cluster.now)}, {host} could not listen on {match[1]} ({match[3]})"
             purpose = f"on {host}, find the process that uses the port; the proxy binds it as soon as it is free"
             yield text, [(f"ss -ltnp 'sport = {match[2]}'", purpose)]

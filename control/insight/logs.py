@@ -37,9 +37,9 @@ FORBIDDEN = re.compile(
 """The API server's message for status 403. Logs are untrusted, so only safe characters are copied into a command."""
 
 
-def last_lines(pod: core.Pod, container: str, world: ClusterView, previous: bool = False) -> list[str]:
+def last_lines(pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> list[str]:
     """The last lines of a log, without repetitions and control characters; none if the caller may not read it."""
-    groups = groupby(line for line in _read(pod, container, world, previous) if line.strip())
+    groups = groupby(line for line in _read(pod, container, cluster, previous) if line.strip())
     lines = [line for line, _ in groups][-LINES_MAX:]
     return [line if len(line) <= LINE_MAX else line[: LINE_MAX - 3] + "..." for line in lines]
 
@@ -50,37 +50,37 @@ def has_errors(lines: Sequence[str]) -> bool:
     return any(ERROR.search(line) or addresses.LOOKUP_FAILED.search(line) for line in relevant)
 
 
-def _read(pod: core.Pod, container: str, world: ClusterView, previous: bool) -> list[str]:
-    lines = (re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX]) for line in world.log(pod, container, previous))
+def _read(pod: core.Pod, container: str, cluster: ClusterView, previous: bool) -> list[str]:
+    lines = (re.sub(r"\x1b\[[0-9;]*m", "", line[:SCANNED_MAX]) for line in cluster.log(pod, container, previous))
     return ["".join(char if char.isprintable() else " " for char in line).rstrip() for line in lines]
 
 
-def check_log(checks: Checklist, pod: core.Pod, container: str, world: ClusterView, previous: bool = False) -> None:
+def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView, previous: bool = False) -> None:
     """Add the causes that a log points to, and mounts of keys that do not exist. Their texts are complete clauses."""
-    log, spec = _read(pod, container, world, previous), remedies.container_named(pod, container)
+    log, spec = _read(pod, container, cluster, previous), remedies.container_named(pod, container)
     if log:
         checks.checked.append("log")
-    elif "log" in world.denied:
-        checks.skip("log", world.why_unknown("log"))
-    findings = [_missing_role(pod, log, world), *configuration.missing_sub_paths(pod, spec, world)]
+    elif "log" in cluster.denied:
+        checks.skip("log", cluster.why_unknown("log"))
+    findings = [_missing_role(pod, log, cluster), *configuration.missing_sub_paths(pod, spec, cluster)]
     checks.issues += [Issue(*finding) for finding in findings if finding]
-    dependencies.check(checks, pod, container, log, world)
+    dependencies.check(checks, pod, container, log, cluster)
     recent = [line for line in log[-LINES_MAX:] if not HARMLESS.search(line)]
     findings = [
-        _id_limit(pod, container, recent, world),
-        hidden_file(pod, container, [line for line in recent if MISSING_FILE.search(line)], world),
-        *spec_mistakes.find(pod, spec, recent, world),
+        _id_limit(pod, container, recent, cluster),
+        hidden_file(pod, container, [line for line in recent if MISSING_FILE.search(line)], cluster),
+        *spec_mistakes.find(pod, spec, recent, cluster),
     ]
     # A container that has become ready may well have coped with these.
     is_ready = not previous and any(item.ready for item in pod.status.containerStatuses if item.name == container)
     (checks.warnings if is_ready else checks.issues).extend(Issue(*finding) for finding in findings if finding)
 
 
-def _id_limit(pod: core.Pod, container: str, log: Sequence[str], world: ClusterView) -> Finding | None:
+def _id_limit(pod: core.Pod, container: str, log: Sequence[str], cluster: ClusterView) -> Finding | None:
     """The limit of a rootless node, if the log reports that a change of a user or an owner has failed."""
     if not any(ID_CHANGE.search(line) and ID_ERROR.search(line) for line in log):
         return None
-    facts = world.container(pod, container)
+    facts = cluster.container(pod, container)
     if facts is None or facts.user_ids != 1:
         return None
     text = (
@@ -88,13 +88,13 @@ def _id_limit(pod: core.Pod, container: str, log: Sequence[str], world: ClusterV
         "subordinate IDs (/etc/subuid), so containers have a single user ID"
     )
     purpose = "start as a user other than root, so that the program does not try to become one"
-    step = remedies.patch_container(pod, world, container, {"securityContext": {"runAsUser": 1000}}, purpose)
+    step = remedies.patch_container(pod, cluster, container, {"securityContext": {"runAsUser": 1000}}, purpose)
     return text, [step, ("ctl doctor", "show how to get subordinate IDs")]
 
 
-def hidden_file(pod: core.Pod, container: str, errors: Sequence[str], world: ClusterView) -> Finding | None:
+def hidden_file(pod: core.Pod, container: str, errors: Sequence[str], cluster: ClusterView) -> Finding | None:
     """The mount that hides a file of the image, if one of the error messages names that file."""
-    facts = world.container(pod, container) if errors else None
+    facts = cluster.container(pod, container) if errors else None
     for hidden in facts.hidden_files if facts is not None else ():
         for name in hidden.names:
             # A module is named without its extension, in quotes.
@@ -102,17 +102,17 @@ def hidden_file(pod: core.Pod, container: str, errors: Sequence[str], world: Clu
             file = rf"{path}|(?<![\w./-])(\./)?{re.escape(name)}" if "." in name else rf"{path}|\./{re.escape(name)}"
             if any(re.search(rf"({file})(?![\w.-])|[\"'](\./)?{module}[\"'.]", line) for line in errors):
                 volume = _volume_at(pod, container, hidden.mount_path)
-                step = remedies.manifest(pod, world, "mount it on another directory, or single files with subPath")
+                step = remedies.manifest(pod, cluster, "mount it on another directory, or single files with subPath")
                 return f"{volume}, mounted on {hidden.mount_path}, hides {hidden.mount_path}/{name} of the image", [
                     step
                 ]
     return None
 
 
-def check_mounts(checks: Checklist, pod: core.Pod, container: str, world: ClusterView) -> None:
+def check_mounts(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView) -> None:
     """Add a reason for each mount that hides files of the image. That may be intended."""
     mounts = {mount.mountPath.rstrip("/") for mount in remedies.container_named(pod, container).volumeMounts}
-    facts = world.container(pod, container) if mounts else None
+    facts = cluster.container(pod, container) if mounts else None
     if facts is None or not facts.has_files:
         return
     checks.checked.append("mounts")
@@ -127,7 +127,7 @@ def _volume_at(pod: core.Pod, container: str, path: str) -> str:
     return next((f"volume {mount.name}" for mount in mounts if mount.mountPath.rstrip("/") == path), "a volume")
 
 
-def _missing_role(pod: core.Pod, log: Sequence[str], world: ClusterView) -> Finding | None:
+def _missing_role(pod: core.Pod, log: Sequence[str], cluster: ClusterView) -> Finding | None:
     """The permission that the pod's service account lacks, if the log contains a Forbidden error of the API server."""
     name = pod.spec.serviceAccountName or "default"
     account = f"{pod.metadata.namespace}:{name}"
@@ -136,7 +136,7 @@ def _missing_role(pod: core.Pod, log: Sequence[str], world: ClusterView) -> Find
         if match is None or match["account"] != account:
             continue
         verb, resource, group, namespace = match["verb"], match["resource"], match["group"], match["namespace"] or ""
-        if world.allows(f"system:serviceaccount:{account}", verb, group, resource, namespace):
+        if cluster.allows(f"system:serviceaccount:{account}", verb, group, resource, namespace):
             continue
         plural, slash, part = resource.partition("/")
         qualified, role = f"{plural}{'.' if group else ''}{group}{slash}{part}", f"{name}-{verb}-{plural}"

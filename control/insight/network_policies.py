@@ -19,17 +19,20 @@ CLIENTS_MAX = 100
 """How many of the denied pods are searched for a reference to the Service."""
 
 
-def _isolation(world: ClusterView, namespace: str) -> Isolation | None:
+def _isolation(cluster: ClusterView, namespace: str) -> Isolation | None:
     """The effect of the policies on the pods that the caller may list; None if it depends on hidden objects."""
-    policies, namespaces = world.nearby("networkpolicies", namespace), world.visible("namespaces")
+    policies, namespaces = cluster.nearby("networkpolicies", namespace), cluster.visible("namespaces")
     peers = [peer for policy in policies for rule in policy.spec.ingress for peer in getattr(rule, "from")]
     peers += [peer for policy in policies for rule in policy.spec.egress for peer in rule.to]
-    if world.visible("networkpolicies", namespace) is None:
+    if cluster.visible("networkpolicies", namespace) is None:
         return None
-    if any(peer.HasField("namespaceSelector") for peer in peers) and None in (namespaces, world.visible("pods")):
+    if any(peer.HasField("namespaceSelector") for peer in peers) and None in (namespaces, cluster.visible("pods")):
         return None
     return isolate(
-        policies, world.nearby("pods", namespace) if policies else (), namespaces or (), world.visible("nodes") or ()
+        policies,
+        cluster.nearby("pods", namespace) if policies else (),
+        namespaces or (),
+        cluster.visible("nodes") or (),
     )
 
 
@@ -46,8 +49,8 @@ def _denied(
     ]
 
 
-def _policies(pod: core.Pod, direction: str, world: ClusterView) -> list[Any]:
-    policies = world.visible("networkpolicies", pod.metadata.namespace) or ()
+def _policies(pod: core.Pod, direction: str, cluster: ClusterView) -> list[Any]:
+    policies = cluster.visible("networkpolicies", pod.metadata.namespace) or ()
     return [
         policy
         for policy in policies
@@ -68,46 +71,46 @@ def _describe(policy: Any) -> tuple[str, str]:
     )
 
 
-def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, world: ClusterView) -> Finding | None:
+def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, cluster: ClusterView) -> Finding | None:
     """The policies that deny a connection between two pods."""
-    isolation = world.cached(_isolation, client.metadata.namespace)
+    isolation = cluster.cached(_isolation, client.metadata.namespace)
     if isolation is None or not _has_own_address(target) or not _denied([client], target, protocol, port, isolation):
         return None
     source, destination = (ranges.number(pod.status.podIP) for pod in (client, target))
     is_egress = not isolation.allows_egress(source, destination, protocol, port)
-    policies = _policies(client, "Egress", world) if is_egress else _policies(target, "Ingress", world)
+    policies = _policies(client, "Egress", cluster) if is_egress else _policies(target, "Ingress", cluster)
     text = f"{'egress' if is_egress else 'ingress'} from pod {client.metadata.name} "
     text += f"to port {port} of pod {target.metadata.name}"
     return (f"{text} is not allowed by {_name(policies)}", [_describe(policies[0])]) if policies else None
 
 
-def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod], world: ClusterView) -> None:
+def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod], cluster: ClusterView) -> None:
     """Check which pods may connect to a Service. ``backends`` are some of its ready pods."""
     namespace = service.metadata.namespace
-    isolation, backends = world.cached(_isolation, namespace), [pod for pod in backends if _has_own_address(pod)]
+    isolation, backends = cluster.cached(_isolation, namespace), [pod for pod in backends if _has_own_address(pod)]
     if isolation is None:
         checks.skip("network policies", "you may not list them, or the pods and namespaces that they select")
         return
     checks.checked.append("network policies")
     if not backends or not (isolation.ingress or isolation.egress):
         return
-    policies = _policies(backends[0], "Ingress", world)
-    if all(_is_closed(_policies(pod, "Ingress", world)) for pod in backends):
+    policies = _policies(backends[0], "Ingress", cluster)
+    if all(_is_closed(_policies(pod, "Ingress", cluster)) for pod in backends):
         checks.issues.append(_closed_issue(service, policies))
         return
     selector = service.spec.selector.items()
     clients = [
         pod
-        for pod in world.nearby("pods", namespace)
+        for pod in cluster.nearby("pods", namespace)
         if _has_own_address(pod) and not selector <= dict(pod.metadata.labels).items()
     ]
     for port in service.spec.ports:
         denied, protocol, number = clients, port.protocol or "TCP", target_port(port, backends[0]) or 0
         for backend in backends:
             denied = _denied(denied, backend, protocol, target_port(port, backend) or 0, isolation)
-        client = next((pod for pod in denied[:CLIENTS_MAX] if _refers_to(pod, service, port.port, world)), None)
+        client = next((pod for pod in denied[:CLIENTS_MAX] if _refers_to(pod, service, port.port, cluster)), None)
         openings = isolation.ingress_openings(ranges.number(backends[0].status.podIP))
-        if client is not None and (finding := denial(client, backends[0], protocol, number, world)):
+        if client is not None and (finding := denial(client, backends[0], protocol, number, cluster)):
             checks.issues.append(
                 Issue(f"is not reachable by a pod that is configured to use it: {finding[0]}", finding[1])
             )
@@ -125,13 +128,13 @@ def _is_closed(policies: Sequence[Any]) -> bool:
     return bool(policies) and not any(policy.spec.ingress for policy in policies)
 
 
-def _refers_to(pod: core.Pod, service: core.Service, port: int, world: ClusterView) -> bool:
+def _refers_to(pod: core.Pod, service: core.Service, port: int, cluster: ClusterView) -> bool:
     name = f"{service.metadata.name}.{service.metadata.namespace}"
     short = service.metadata.name if pod.metadata.namespace == service.metadata.namespace else name
     return any(
         address.host.partition(".svc")[0] in (name, short) and address.port in (0, port)
         for spec in pod.spec.containers
-        for address in addresses.configured(pod, spec, world)
+        for address in addresses.configured(pod, spec, cluster)
     )
 
 

@@ -21,12 +21,12 @@ EXPLAINED_MAX = 200
 """The maximum number of objects to check. Each may cost a scheduler run or requests to a node."""
 
 
-def overview(world: ClusterView, namespace: str, plural: str = "") -> pb.WhyResponse:
+def overview(cluster: ClusterView, namespace: str, plural: str = "") -> pb.WhyResponse:
     """The problems in a namespace ("" for all), or only those of one kind. A workload represents its pods."""
-    objects = sorted(_objects(world, namespace, plural), key=lambda obj: not state_of(obj, world)[1])
-    results = [(obj, explain_with_causes(obj, world)) for obj in objects[:EXPLAINED_MAX]]
+    objects = sorted(_objects(cluster, namespace, plural), key=lambda obj: not state_of(obj, cluster)[1])
+    results = [(obj, explain_with_causes(obj, cluster)) for obj in objects[:EXPLAINED_MAX]]
     problems = sorted(
-        ((obj, result) for obj, result in results if result.is_problem), key=lambda it: _rank(it[0], world)
+        ((obj, result) for obj, result in results if result.is_problem), key=lambda it: _rank(it[0], cluster)
     )
     where = f"in namespace {namespace}" if namespace else "in the cluster"
     text = f"{count(len(problems), 'object')} {where} {'needs' if len(problems) == 1 else 'need'} attention."
@@ -39,29 +39,29 @@ def overview(world: ClusterView, namespace: str, plural: str = "") -> pb.WhyResp
     )
     if len(objects) > EXPLAINED_MAX:
         response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
-    if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in world.hidden]:
+    if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in cluster.hidden]:
         response.reasons.append(
             because(f"You may not list {join_names(hidden, len(hidden))}, so they were not checked.")
         )
     return response
 
 
-def _objects(world: ClusterView, namespace: str, plural: str) -> Iterator[Any]:
+def _objects(cluster: ClusterView, namespace: str, plural: str) -> Iterator[Any]:
     if plural:
-        yield from world.list(plural, namespace)
+        yield from cluster.list(plural, namespace)
         return
     for resource in PLURALS:
-        objects = world.list(resource, "" if resource == "nodes" else namespace)
-        yield from (obj for obj in objects if remedies.top_owner(obj, world) is obj)
+        objects = cluster.list(resource, "" if resource == "nodes" else namespace)
+        yield from (obj for obj in objects if remedies.top_owner(obj, cluster) is obj)
     if not namespace:  # in a namespace, a GatewayClass shows up as the cause for its Gateways
-        yield from world.list(gateway_api.CLASSES)
+        yield from cluster.list(gateway_api.CLASSES)
 
 
-def _rank(obj: Any, world: ClusterView) -> int:
+def _rank(obj: Any, cluster: ClusterView) -> int:
     """Sort key: unready nodes, workloads without a ready pod, objects that refer to pods, then partial failures."""
     kind = kind_name(obj)
     if kind == "Node":
         return 3 if meta.condition_is(obj.status.conditions, "Ready") else 0
     if kind in REPLICATED_KINDS:
-        return 3 if workloads.count_ready(workloads.pods_of(obj, world)) else 1
+        return 3 if workloads.count_ready(workloads.pods_of(obj, cluster)) else 1
     return 1 if kind in ("Pod", "Job", "CronJob") else 2

@@ -37,17 +37,17 @@ FAILING_RUN_S = 600
 """Failures after longer runs do not count as a crash loop, in seconds. The kubelet then resets its back-off, too."""
 
 
-def why_pod(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
+def why_pod(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     """Explain the state of a pod. ``placement``: the scheduler's decision, if the caller may see nodes."""
     if meta.is_deleting(pod):
-        return _explain_terminating(pod, world)
+        return _explain_terminating(pod, cluster)
     if pod.status.phase in ("Succeeded", "Failed"):
-        return _explain_finished(pod, world)
+        return _explain_finished(pod, cluster)
     if not pod.spec.nodeName:
-        return _explain_unscheduled(pod, world, placement)
-    if blocked := _explain_not_running(pod, world):
+        return _explain_unscheduled(pod, cluster, placement)
+    if blocked := _explain_not_running(pod, cluster):
         return blocked
-    return _explain_running(pod, world, placement)
+    return _explain_running(pod, cluster, placement)
 
 
 def _name(pod: core.Pod) -> str:
@@ -57,7 +57,7 @@ def _name(pod: core.Pod) -> str:
 # -- not scheduled ----------------------------------------------------------------------------------------------------
 
 
-def _explain_unscheduled(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
+def _explain_unscheduled(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     if gates := [gate.name for gate in pod.spec.schedulingGates]:
         text = f"{_name(pod)} is pending: it has the scheduling gate {join_names(gates)}."
         command = (
@@ -68,7 +68,7 @@ def _explain_unscheduled(pod: core.Pod, world: ClusterView, placement: Placement
     scheduler = pod.spec.schedulerName or "default-scheduler"
     if scheduler != "default-scheduler":
         text = f"{_name(pod)} is pending: it specifies the scheduler {scheduler}, which has not scheduled it."
-        step = remedies.patch(pod, world, {"schedulerName": "default-scheduler"}, "use the default scheduler")
+        step = remedies.patch(pod, cluster, {"schedulerName": "default-scheduler"}, "use the default scheduler")
         return build_response(pod, text, ["The default scheduler ignores such pods."], [step])
     if placement is None:
         condition = meta.find_condition(pod.status.conditions, "PodScheduled")
@@ -95,25 +95,25 @@ def _explain_unscheduled(pod: core.Pod, world: ClusterView, placement: Placement
 # -- scheduled, but not running ---------------------------------------------------------------------------------------
 
 
-def _explain_not_running(pod: core.Pod, world: ClusterView) -> pb.WhyResponse | None:
+def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse | None:
     """Why the containers of a pod are not running; None if they are."""
     name = pod.spec.nodeName
-    node = world.get("nodes", name)
+    node = cluster.get("nodes", name)
     if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
         return build_response(pod, f"{_name(pod)} is on a node that is not ready.", cause=node)
-    if world.lacks("nodes", name):
+    if cluster.lacks("nodes", name):
         steps = [("ctl get nodes", "list the nodes; pods on nodes that do not exist are deleted after a while")]
         return build_response(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
         if status.state.waiting.reason not in NORMAL_WAITING_REASONS:
-            return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, world)
+            return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, cluster)
         if status.state.terminated.reason == "ContainerStatusUnknown":
             return _explain_missing_container(pod)
-        if _is_crashing(pod, status, world.now):
-            return _explain_exit(pod, status, world)
+        if _is_crashing(pod, status, cluster.now):
+            return _explain_exit(pod, status, cluster)
     if pod.status.phase in ("", "Pending") or any(s.state.HasField("waiting") for s in pod.status.containerStatuses):
-        return _explain_starting(pod, world)
-    return _explain_missing_container(pod) if world.is_absent(pod) else None
+        return _explain_starting(pod, cluster)
+    return _explain_missing_container(pod) if cluster.is_absent(pod) else None
 
 
 def _explain_missing_container(pod: core.Pod) -> pb.WhyResponse:
@@ -138,31 +138,31 @@ def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> boo
     return is_fresh or state.waiting.reason == "CrashLoopBackOff"
 
 
-def _explain_exit(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> pb.WhyResponse:
+def _explain_exit(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> pb.WhyResponse:
     last = container_failures.last_termination(status)
     if last.reason in ("StartError", "ContainerCannotRun"):
-        return why_stuck(pod, status.name, last.reason, last.message, world)
-    return container_failures.why_exited(pod, status, world)
+        return why_stuck(pod, status.name, last.reason, last.message, cluster)
+    return container_failures.why_exited(pod, status, cluster)
 
 
-def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
+def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     if name := next(
         (status.name for status in pod.status.initContainerStatuses if status.state.HasField("running")), ""
     ):
         text = f"{_name(pod)} is starting: its init container {name} is running, and the others are waiting for it."
         checks, steps = Checklist(), [remedies.logs(pod, name, "show its logs")]
-        logs.check_log(checks, pod, name, world)
+        logs.check_log(checks, pod, name, cluster)
         for issue in checks.issues[:1]:
             text, steps = (
                 f"{_name(pod)} is waiting for its init container {name}, and {issue.text}.",
                 [*issue.steps, *steps],
             )
         explanation = build_response(pod, text, steps=steps, is_problem=bool(checks.issues))
-        attach_log(explanation, logs.last_lines(pod, name, world))
+        attach_log(explanation, logs.last_lines(pod, name, cluster))
         return explanation
-    events = world.events(pod)
+    events = cluster.events(pod)
     if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
-        return why_stuck(pod, pod.spec.containers[0].name, events[-1].reason, events[-1].message, world)
+        return why_stuck(pod, pod.spec.containers[0].name, events[-1].reason, events[-1].message, cluster)
     text = f"{_name(pod)} is starting on node {pod.spec.nodeName}."
     return build_response(pod, text, [sentence(event.message) for event in events[-1:]], is_problem=False)
 
@@ -170,12 +170,12 @@ def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
 # -- running ----------------------------------------------------------------------------------------------------------
 
 
-def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
+def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     checks, steps, lines = Checklist(checked=["readiness", "restarts"]), list[Step](), list[str]()
     for status in pod.status.containerStatuses:
         if status.state.HasField("running"):
-            known, log = len(checks.issues), logs.last_lines(pod, status.name, world)
-            _check_container(checks, pod, status, world)
+            known, log = len(checks.issues), logs.last_lines(pod, status.name, cluster)
+            _check_container(checks, pod, status, cluster)
             if len(checks.issues) > known:
                 steps.append(remedies.logs(pod, status.name, "show the container's logs"))
             if not lines and (len(checks.issues) > known or checks.warnings or logs.has_errors(log)):
@@ -183,7 +183,7 @@ def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | N
         if status.restartCount and status.lastState.HasField("terminated"):
             last = status.lastState.terminated
             text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
-            text += f", most recently {ago(last.finishedAt, world.now)}."
+            text += f", most recently {ago(last.finishedAt, cluster.now)}."
             checks.reasons.append(because(text, [container_failures.describe_exit(last)]))
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
@@ -191,7 +191,7 @@ def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | N
         running = [status.name for status in pod.status.containerStatuses if status.state.HasField("running")]
         text = f"container {join_names(exited)} has exited, and the pod completes only when {join_names(running)} does"
         purpose = "if that is a sidecar, move it to initContainers and give it restartPolicy: Always"
-        checks.issues += [Issue(text, [remedies.manifest(pod, world, purpose)])] if running else []
+        checks.issues += [Issue(text, [remedies.manifest(pod, cluster, purpose)])] if running else []
     if not meta.pod_is_ready(pod) and not checks.issues:
         gates = [gate.conditionType for gate in pod.spec.readinessGates]
         unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
@@ -200,7 +200,7 @@ def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | N
     reasons = [
         *(because(sentence(f"Also, {_as_clause(issue.text)}")) for issue in checks.issues[1:]),
         *checks.reasons,
-        *traffic(pod, world),
+        *traffic(pod, cluster),
     ]
     if placement is not None:
         node = pod.spec.nodeName
@@ -225,20 +225,20 @@ def _as_clause(text: str) -> str:
     return f"it {text}" if text.startswith("is ") else text
 
 
-def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> None:
+def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> None:
     """Check a running container. The text of each issue follows "is running, but"."""
     name, spec = status.name, remedies.container_named(pod, status.name)
-    configuration.check_current(checks, pod, name, world)
-    configuration.check_optional(checks, pod, spec, world)
-    logs.check_log(checks, pod, name, world)
-    logs.check_mounts(checks, pod, name, world)
-    event = container_failures.probe_event(pod, "liveness", world) if spec.HasField("livenessProbe") else None
+    configuration.check_current(checks, pod, name, cluster)
+    configuration.check_optional(checks, pod, spec, cluster)
+    logs.check_log(checks, pod, name, cluster)
+    logs.check_mounts(checks, pod, name, cluster)
+    event = container_failures.probe_event(pod, "liveness", cluster) if spec.HasField("livenessProbe") else None
     if not status.ready:
         kind = "startup" if spec.HasField("startupProbe") and not status.started else "readiness"
-        cause, steps = container_failures.failing_probe(pod, name, kind, world)
+        cause, steps = container_failures.failing_probe(pod, name, kind, cluster)
         checks.issues.append(Issue(f"is not ready: {cause}", [*steps, remedies.describe(pod, "show its probes")]))
-    elif event is not None and world.now - event.lastTimestamp.seconds < container_failures.RECENT_S:
-        cause, steps = container_failures.failing_probe(pod, name, "liveness", world)
+    elif event is not None and cluster.now - event.lastTimestamp.seconds < container_failures.RECENT_S:
+        cause, steps = container_failures.failing_probe(pod, name, "liveness", cluster)
         if steps:  # otherwise the program may only have been slow once
             checks.issues.append(Issue(cause, [*steps, remedies.describe(pod, "show its probes")]))
 
@@ -246,31 +246,31 @@ def _check_container(checks: Checklist, pod: core.Pod, status: core.ContainerSta
 # -- terminated -------------------------------------------------------------------------------------------------------
 
 
-def _explain_finished(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
+def _explain_finished(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     if pod.status.phase == "Succeeded":
         text = f"{_name(pod)} has completed: all its containers exited successfully."
         return build_response(pod, text, steps=[remedies.logs(pod, "", "show its logs")], is_problem=False)
     if pod.status.reason == "Evicted":
-        return _explain_eviction(pod, world)
+        return _explain_eviction(pod, cluster)
     statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     failed = next((status for status in statuses if status.state.terminated.exitCode), None)
     if failed is not None and not pod.status.reason:
-        return _explain_exit(pod, failed, world)
+        return _explain_exit(pod, failed, cluster)
     text = f"{_name(pod)} has failed: {sentence(pod.status.message or pod.status.reason or 'its node gave no reason')}"
     return build_response(pod, text, steps=[remedies.describe(pod, "show its events")])
 
 
-def _explain_eviction(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
+def _explain_eviction(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
     start, message = f"{_name(pod)} was evicted:", pod.status.message
     if match := re.search(r'EmptyDir volume "(.+)" exceeds the limit "(\d+(?:[KMGT]i|[kMGT])?)"', message):
         double = resources.text_of("memory", 2 * resources.amount("memory", match[2]))
         volume = {"name": match[1], "emptyDir": {"sizeLimit": double}}
-        step = remedies.patch(pod, world, {"volumes": [volume]}, "double the limit")
+        step = remedies.patch(pod, cluster, {"volumes": [volume]}, "double the limit")
         return build_response(
             pod, f"{start} its emptyDir {match[1]} exceeded its size limit of {match[2]}.", steps=[step]
         )
     if re.search("exceeds the (total )?limit|exceeded its local", message):
-        step = remedies.manifest(pod, world, "check its storage limits, and raise them")
+        step = remedies.manifest(pod, cluster, "check its storage limits, and raise them")
         return build_response(pod, f"{start} it exceeded its ephemeral storage limit.", [sentence(message)], [step])
     if not re.search("low on resource|had condition", message):
         return build_response(
@@ -284,9 +284,9 @@ def _explain_eviction(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     return build_response(pod, f"{start} node {node} was low on a resource.", notes, steps)
 
 
-def _explain_terminating(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
-    remaining_s = pod.metadata.deletionTimestamp.seconds - world.now
-    node = world.get("nodes", pod.spec.nodeName) if pod.spec.nodeName else None
+def _explain_terminating(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
+    remaining_s = pod.metadata.deletionTimestamp.seconds - cluster.now
+    node = cluster.get("nodes", pod.spec.nodeName) if pod.spec.nodeName else None
     target = meta.find_condition(pod.status.conditions, "DisruptionTarget")
     reasons: list[str | pb.Reason] = [sentence(target.message)] if target is not None and target.message else []
     steps: list[Step] = []

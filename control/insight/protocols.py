@@ -62,13 +62,13 @@ def _mismatch(result: Any, expected: str) -> str:
 
 
 def check_declared(
-    checks: Checklist, service: core.Service, port: core.ServicePort, pod: core.Pod, world: ClusterView
+    checks: Checklist, service: core.Service, port: core.ServicePort, pod: core.Pod, cluster: ClusterView
 ) -> None:
     """Check the protocol that a port declares with ``appProtocol``, or suggests with its name or the number 443."""
     declared = "h2c" if port.appProtocol == H2C else port.appProtocol.lower()
     expected = declared or (port.name if port.name in NAMES else "https" if port.port == 443 else "")
     number = target_port(port, pod) or 0
-    if expected not in NAMES or (result := world.probe(pod, number, expected, service.metadata.name, "/")) is None:
+    if expected not in NAMES or (result := cluster.probe(pod, number, expected, service.metadata.name, "/")) is None:
         return
     checks.checked.append("protocol")
     target, steps = f"port {number} of pod {pod.metadata.name}", [remedies.logs(pod, "", "show the container's logs")]
@@ -81,18 +81,18 @@ def check_declared(
         )
     elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR and result.status not in EXPECTED_STATUSES:
         text = f"pod {pod.metadata.name} responds to GET / with {_status(result.status)}"
-        checks.warnings.append(Issue(text, steps, log=_log(pod, number, world)))
+        checks.warnings.append(Issue(text, steps, log=_log(pod, number, cluster)))
 
 
 def check_request(
-    checks: Checklist, request: Request, port: core.ServicePort, pod: core.Pod, world: ClusterView
+    checks: Checklist, request: Request, port: core.ServicePort, pod: core.Pod, cluster: ClusterView
 ) -> None:
     """Send a pod the request that the HTTP proxy would send it."""
     expected, number = request.protocol or ("h2c" if port.appProtocol == H2C else "http"), target_port(port, pod) or 0
     host, name = request.host.replace("**", "*").replace("*", "www"), f"pod {pod.metadata.name}"
-    result = world.probe(pod, number, expected, host, request.path or "/")
+    result = cluster.probe(pod, number, expected, host, request.path or "/")
     if result is None:
-        checks.skip("a request to the pod", world.why_unknown("probe"))
+        checks.skip("a request to the pod", cluster.why_unknown("probe"))
         return
     checks.checked.append("a request to the pod")
     steps = [remedies.logs(pod, "", "show the container's logs")]
@@ -107,14 +107,14 @@ def check_request(
         checks.reasons.append(because(f"Pod {pod.metadata.name} {text}.", about=pod))
     elif result.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
         checks.issues.append(
-            Issue(f"sends {request.label} to {name}, which {text}", steps, log=_log(pod, number, world))
+            Issue(f"sends {request.label} to {name}, which {text}", steps, log=_log(pod, number, cluster))
         )
     else:
-        root = world.probe(pod, number, expected, host, "/") if result.status == HTTPStatus.NOT_FOUND else None
+        root = cluster.probe(pod, number, expected, host, "/") if result.status == HTTPStatus.NOT_FOUND else None
         if root is not None and 0 < root.status < HTTPStatus.BAD_REQUEST:
             text, steps = f"{text}, and to GET / with {_status(root.status)}", [request.strip_path, *steps]
-        checks.warnings.append(Issue(f"{name} {text}", steps, log=_log(pod, number, world)))
-        logs.check_mounts(checks, pod, _container_at(pod, number), world)
+        checks.warnings.append(Issue(f"{name} {text}", steps, log=_log(pod, number, cluster)))
+        logs.check_mounts(checks, pod, _container_at(pod, number), cluster)
 
 
 def _status(code: int) -> str:
@@ -128,5 +128,5 @@ def _container_at(pod: core.Pod, port: int) -> str:
     ).name
 
 
-def _log(pod: core.Pod, port: int, world: ClusterView) -> list[str]:
-    return logs.last_lines(pod, _container_at(pod, port), world)
+def _log(pod: core.Pod, port: int, cluster: ClusterView) -> list[str]:
+    return logs.last_lines(pod, _container_at(pod, port), cluster)

@@ -18,27 +18,27 @@ KEEPS_PODS = ("ReplicaSet", "ReplicationController", "StatefulSet")
 """These kinds do not replace a broken pod when their template changes."""
 
 
-def top_owner(obj: Any, world: ClusterView) -> Any:
+def top_owner(obj: Any, cluster: ClusterView) -> Any:
     """The top-level workload that owns an object and is visible to the caller; the object itself if there is none."""
     for _ in range(2):  # a Deployment's ReplicaSet, or a CronJob's Job, is between it and its pods
         owner = meta.controller_of(obj)
         plural = OWNERS.get(owner.kind) if owner is not None else None
-        parent = world.get(plural, f"{obj.metadata.namespace}/{owner.name}") if owner and plural else None
+        parent = cluster.get(plural, f"{obj.metadata.namespace}/{owner.name}") if owner and plural else None
         if parent is None:
             break
         obj = parent
     return obj
 
 
-def change(obj: Any, world: ClusterView, verb: str, arguments: str, purpose: str) -> Step:
+def change(obj: Any, cluster: ClusterView, verb: str, arguments: str, purpose: str) -> Step:
     """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with any extra commands that its kind needs."""
-    top, flag = top_owner(obj, world), namespace_flag(obj)
+    top, flag = top_owner(obj, cluster), namespace_flag(obj)
     kind, command = kind_name(top), f"ctl {verb} {object_arg(top)}{flag} {arguments}"
     if (owner := meta.controller_of(top)) is not None:
         ref = quote(f"{owner.kind.lower()}/{owner.name}")
         return f"ctl edit {ref}{flag}", f"{purpose}; this owner would revert a change to {object_arg(top)}"
     if kind == "Job":
-        return manifest(obj, world, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
+        return manifest(obj, cluster, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
     if kind == "Pod" and verb != "set image":
         changed = f"ctl get {object_arg(top)}{flag} -o yaml | ctl {verb} --local -f - {arguments} -o yaml"
         return f"{changed} | ctl replace --force -f -", f"{purpose}; a pod is immutable, so this replaces it"
@@ -47,18 +47,18 @@ def change(obj: Any, world: ClusterView, verb: str, arguments: str, purpose: str
     return command, purpose
 
 
-def patch(obj: Any, world: ClusterView, spec: dict[str, Any], purpose: str) -> Step:
+def patch(obj: Any, cluster: ClusterView, spec: dict[str, Any], purpose: str) -> Step:
     """The step that merges ``spec`` into the spec of a pod, or into the template that it comes from."""
-    kind, data = kind_name(top_owner(obj, world)), dict[str, Any](spec=spec)
+    kind, data = kind_name(top_owner(obj, cluster)), dict[str, Any](spec=spec)
     for field in {"Pod": (), "CronJob": ("template", "jobTemplate")}.get(kind, ("template",)):
         data = {"spec": {field: data}}
-    return change(obj, world, "patch", as_patch(data), purpose)
+    return change(obj, cluster, "patch", as_patch(data), purpose)
 
 
-def patch_container(pod: core.Pod, world: ClusterView, name: str, fields: dict[str, Any], purpose: str) -> Step:
+def patch_container(pod: core.Pod, cluster: ClusterView, name: str, fields: dict[str, Any], purpose: str) -> Step:
     """The step that merges ``fields`` into one container."""
     group = "initContainers" if is_init(pod, name) else "containers"
-    return patch(pod, world, {group: [{"name": name, **fields}]}, purpose)
+    return patch(pod, cluster, {group: [{"name": name, **fields}]}, purpose)
 
 
 def set_field(obj: Any, path: str, value: Any, purpose: str) -> Step:
@@ -67,9 +67,9 @@ def set_field(obj: Any, path: str, value: Any, purpose: str) -> Step:
     return f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=json {patch}", purpose
 
 
-def restart(pod: core.Pod, world: ClusterView, purpose: str) -> Step:
+def restart(pod: core.Pod, cluster: ClusterView, purpose: str) -> Step:
     """The step that replaces a pod with a new one."""
-    top, flag = top_owner(pod, world), namespace_flag(pod)
+    top, flag = top_owner(pod, cluster), namespace_flag(pod)
     if kind_name(top) in ("Deployment", "StatefulSet", "DaemonSet"):
         return f"ctl rollout restart {object_arg(top)}{flag}", purpose
     if meta.controller_of(pod) is not None:
@@ -90,9 +90,9 @@ def without_finalizers(obj: Any) -> Step:
     return command, "only if the finalizer's controller is permanently gone: this skips its cleanup"
 
 
-def manifest(obj: Any, world: ClusterView, purpose: str) -> Step:
+def manifest(obj: Any, cluster: ClusterView, purpose: str) -> Step:
     """The step that shows the user-written manifest from which an object derives."""
-    return f"ctl get {object_arg(top_owner(obj, world))}{namespace_flag(obj)} -o yaml", purpose
+    return f"ctl get {object_arg(top_owner(obj, cluster))}{namespace_flag(obj)} -o yaml", purpose
 
 
 def describe(pod: core.Pod, purpose: str) -> Step:

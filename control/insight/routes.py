@@ -48,21 +48,21 @@ Check = Issue | pb.Reason
 """The result of a check: a problem, or a fact."""
 
 
-def why_route(route: Any, world: ClusterView) -> pb.WhyResponse:
+def why_route(route: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain whether a route is served, and where it sends requests."""
     parents, checks = parents_of(route), Checklist(checked=["status conditions"])
-    _add(checks, (check for parent in parents for check in _check_parent(route, parent, world)))
+    _add(checks, (check for parent in parents for check in _check_parent(route, parent, cluster)))
     if not parents:
         steps = [(f"ctl get {names.GATEWAYS} -A", "list the Gateways"), edit_step(route, "name one in spec.parentRefs")]
         checks.issues.append(Issue("is not attached to a Gateway: it has no parentRefs", steps))
     if not checks.issues:
         for parent in parents:
-            gateway = gateway_of(parent, world)
+            gateway = gateway_of(parent, cluster)
             for listener in candidate_listeners(route, parent, gateway) if gateway is not None else ():
                 hosts = [host for host in hostnames_on(route, listener) if "*" not in host]
-                check_listener(checks, gateway, listener, hosts, world)
-        shadowing.check_route(checks, route, names.ROUTES[gateway_kind(route)], world)
-    _add(checks, _check_rules(checks, route, parents, world))
+                check_listener(checks, gateway, listener, hosts, cluster)
+        shadowing.check_route(checks, route, names.ROUTES[gateway_kind(route)], cluster)
+    _add(checks, _check_rules(checks, route, parents, cluster))
     healthy = f"is accepted by {join_names([*dict.fromkeys(name_from(route, parent.target) for parent in parents)])}"
     return checks.report(route, healthy, [(f"ctl url {object_arg(route)}{namespace_flag(route)}", "print its URL")])
 
@@ -75,35 +75,35 @@ def _add(checks: Checklist, results: Iterator[Check]) -> None:
             checks.reasons.append(result)
 
 
-def gateway_of(parent: Parent, world: ClusterView) -> Any | None:
+def gateway_of(parent: Parent, cluster: ClusterView) -> Any | None:
     """The Gateway that a parentRef names, if it exists and the caller may see it."""
-    return world.peek(names.GATEWAYS, parent.target.key) if parent.is_gateway else None
+    return cluster.peek(names.GATEWAYS, parent.target.key) if parent.is_gateway else None
 
 
-def is_missing(parent: Parent, world: ClusterView) -> bool:
+def is_missing(parent: Parent, cluster: ClusterView) -> bool:
     """Whether a parentRef names a Gateway that is known not to exist."""
-    is_visible = parent.is_gateway and world.visible(names.GATEWAYS, parent.target.namespace) is not None
-    return is_visible and gateway_of(parent, world) is None
+    is_visible = parent.is_gateway and cluster.visible(names.GATEWAYS, parent.target.namespace) is not None
+    return is_visible and gateway_of(parent, cluster) is None
 
 
-def routes_of(gateway: Any, world: ClusterView) -> list[Any]:
+def routes_of(gateway: Any, cluster: ClusterView) -> list[Any]:
     """The routes that name a Gateway: those of all namespaces if the caller may list them, else those of its own."""
     routes = [
         route
         for resource in names.ROUTES.values()
-        for route in world.visible(resource) or world.visible(resource, gateway.metadata.namespace) or ()
+        for route in cluster.visible(resource) or cluster.visible(resource, gateway.metadata.namespace) or ()
     ]
     return [route for route in routes if any(is_parent(gateway, parent) for parent in parents_of(route))]
 
 
-def add_routes(response: pb.WhyResponse, gateway: Any, world: ClusterView) -> None:
+def add_routes(response: pb.WhyResponse, gateway: Any, cluster: ClusterView) -> None:
     """Extend the explanation of a Gateway with the state of its routes."""
-    routes = routes_of(gateway, world)
-    results = [(route, why_route(route, world)) for route in routes[:ROUTES_MAX]]
+    routes = routes_of(gateway, cluster)
+    results = [(route, why_route(route, cluster)) for route in routes[:ROUTES_MAX]]
     response.reasons.extend(because(result.summary, about=route) for route, result in results)
     if len(routes) > ROUTES_MAX:
         response.reasons.append(because(f"{ROUTES_MAX} of its {len(routes)} routes were checked."))
-    if any(world.visible(resource) is None for resource in names.ROUTES.values()):
+    if any(cluster.visible(resource) is None for resource in names.ROUTES.values()):
         response.reasons.append(because("You may not list the routes of all namespaces, so some may be missing."))
     failing = [route for route, result in results if result.is_problem]
     if failing and not response.is_problem:
@@ -117,16 +117,19 @@ def add_routes(response: pb.WhyResponse, gateway: Any, world: ClusterView) -> No
 # -- parents ---------------------------------------------------------------------------------------------------------
 
 
-def _check_parent(route: Any, parent: Parent, world: ClusterView) -> Iterator[Check]:
-    name, status, gateway = name_from(route, parent.target), parent.status, gateway_of(parent, world)
-    if is_missing(parent, world):
-        yield Issue(f"refers to {name}, which does not exist", _suggest_gateways(route, parent, world))
+def _check_parent(route: Any, parent: Parent, cluster: ClusterView) -> Iterator[Check]:
+    name, status, gateway = name_from(route, parent.target), parent.status, gateway_of(parent, cluster)
+    if is_missing(parent, cluster):
+        yield Issue(f"refers to {name}, which does not exist", _suggest_gateways(route, parent, cluster))
         return
     listeners, controller = [], str(status.entry.get("controllerName", ""))
     if gateway is not None:
-        listeners, controller = candidate_listeners(route, parent, gateway), controller_of(gateway, world) or controller
+        listeners, controller = (
+            candidate_listeners(route, parent, gateway),
+            controller_of(gateway, cluster) or controller,
+        )
     is_accepted = status.is_true("Accepted") and not status.outdated
-    if gateway is not None and any(gateway_issues(gateway, listeners, world)):
+    if gateway is not None and any(gateway_issues(gateway, listeners, cluster)):
         yield Issue(f"is not {'fully ' if is_accepted else ''}served by {name}", cause=gateway)
         if not status.is_reported:
             return
@@ -146,14 +149,14 @@ def _check_parent(route: Any, parent: Parent, world: ClusterView) -> Iterator[Ch
         yield because(f"{name} has the address {join_names(addresses_of(gateway))}{on}.", about=gateway)
 
 
-def _suggest_gateways(route: Any, parent: Parent, world: ClusterView) -> list[Step]:
+def _suggest_gateways(route: Any, parent: Parent, cluster: ClusterView) -> list[Step]:
     target, steps = parent.target, []
-    for gateway in world.visible(names.GATEWAYS) or ():
+    for gateway in cluster.visible(names.GATEWAYS) or ():
         if gateway.metadata.name == target.name:
             namespace = gateway.metadata.namespace
             purpose = f"use the Gateway of this name in namespace {namespace}"
             steps.append(set_field(route, f"{parent.pointer}/namespace", namespace, purpose))
-    existing = sorted(gateway.metadata.name for gateway in world.visible(names.GATEWAYS, target.namespace) or ())
+    existing = sorted(gateway.metadata.name for gateway in cluster.visible(names.GATEWAYS, target.namespace) or ())
     for name in get_close_matches(target.name, existing, 1):
         steps.append(set_field(route, f"{parent.pointer}/name", name, "use the Gateway with a similar name"))
     return [*steps[:2], (f"ctl get {names.GATEWAYS} -A", "list the Gateways")]
@@ -177,13 +180,13 @@ def _suggest_acceptance(route: Any, parent: Parent, gateway: Any | None) -> list
 # -- backends --------------------------------------------------------------------------------------------------------
 
 
-def _check_rules(checks: Checklist, route: Any, parents: list[Parent], world: ClusterView) -> Iterator[Check]:
+def _check_rules(checks: Checklist, route: Any, parents: list[Parent], cluster: ClusterView) -> Iterator[Check]:
     rules = list(rules_of(route))
     for status in (parent.status for parent in parents if not parent.status.outdated):
         if failure := status.failure("ResolvedRefs"):
             backends = (backend for rule in rules for backend in rule.backends)
             reason = status.reason("ResolvedRefs")
-            steps = [step for backend in backends for step in _suggest_backend(route, backend, reason, world)]
+            steps = [step for backend in backends for step in _suggest_backend(route, backend, reason, cluster)]
             yield Issue(f"has an invalid reference: {failure}", steps or [edit_step(route, "correct the reference")])
     is_resolved = not any(parent.status.failure("ResolvedRefs") for parent in parents if not parent.status.outdated)
     if not rules:
@@ -196,39 +199,41 @@ def _check_rules(checks: Checklist, route: Any, parents: list[Parent], world: Cl
             text = f"has no backend{' with a weight above 0' if rule.backends else ''} for {requests}"
             yield Issue(text, [edit_step(route, "correct the backendRefs of this rule")])
         for backend in rule.backends:
-            yield from _check_backend(checks, route, rule, backend, is_resolved, world)
+            yield from _check_backend(checks, route, rule, backend, is_resolved, cluster)
 
 
 def _check_backend(
-    checks: Checklist, route: Any, rule: Rule, backend: Backend, is_resolved: bool, world: ClusterView
+    checks: Checklist, route: Any, rule: Rule, backend: Backend, is_resolved: bool, cluster: ClusterView
 ) -> Iterator[Check]:
     """``is_resolved``: no condition reports an invalid reference."""
     target, name, requests = backend.target, name_from(route, backend.target), describe_requests(route, rule, backend)
     if target.full_kind != "Service":
         yield because(f"{requests}: {name} was not checked, because it is not a Service.")
-    elif world.visible("services", target.namespace) is None:
+    elif cluster.visible("services", target.namespace) is None:
         yield because(f"{requests}: {name} was not checked, because you may not list the Services of its namespace.")
-    elif (service := world.peek("services", target.key)) is None:
-        issue = Issue(f"sends {requests} to {name}, which does not exist", _suggest_backend(route, backend, "", world))
+    elif (service := cluster.peek("services", target.key)) is None:
+        issue = Issue(
+            f"sends {requests} to {name}, which does not exist", _suggest_backend(route, backend, "", cluster)
+        )
         yield issue if is_resolved else because(f"{requests}: {name} does not exist.")
     elif service_insight.intended_port(service, backend.port) is not None:
-        steps = _suggest_backend(route, backend, "", world)
+        steps = _suggest_backend(route, backend, "", cluster)
         issue = Issue(f"sends {requests} to {name}, which has no port {backend.port}", steps)
         yield issue if is_resolved else because(f"{requests}: {name} has no port {backend.port}.", about=service)
-    elif world.visible("pods", target.namespace) is None:
+    elif cluster.visible("pods", target.namespace) is None:
         yield because(f"{requests}: {name} exists. You may not list its pods.", about=service)
     else:
         port = find_port(service, backend.port) or ServicePort()
         request = _request(route, rule, requests, service, port)
-        send = bool(backend.share and port.port) and _is_ours(route)
+        send = bool(backend.share and port.port) and _is_owned(route)
         if (
-            not service_insight.check_backend(checks, service, port if port.port else None, request, world, send)
+            not service_insight.check_backend(checks, service, port if port.port else None, request, cluster, send)
             and backend.share
         ):
             yield Issue(f"sends {requests} to {name}, which needs attention", cause=service)
 
 
-def _is_ours(route: Any) -> bool:
+def _is_owned(route: Any) -> bool:
     return any(parent.status.entry.get("controllerName") == names.CONTROLLER for parent in parents_of(route))
 
 
@@ -244,11 +249,11 @@ def _request(route: Any, rule: Rule, label: str, service: Any, port: ServicePort
     return protocols.Request(label, protocol, host, path, partial(protocols.set_app_protocol, service, port), strip)
 
 
-def _suggest_backend(route: Any, backend: Backend, reason: str, world: ClusterView) -> list[Step]:
+def _suggest_backend(route: Any, backend: Backend, reason: str, cluster: ClusterView) -> list[Step]:
     target = backend.target
     if reason == "RefNotPermitted":
-        return [grant_step(route, target, world)] if target.namespace != route.metadata.namespace else []
-    services = world.visible("services", target.namespace)
+        return [grant_step(route, target, cluster)] if target.namespace != route.metadata.namespace else []
+    services = cluster.visible("services", target.namespace)
     if services is None or target.full_kind != "Service":
         return []
     by_name = {service.metadata.name: service for service in services}

@@ -40,8 +40,8 @@ CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
 class Placement:
     """The scheduler's decision for a pod in a given cluster state, and the inputs of that decision."""
 
-    def __init__(self, pod: core.Pod, world: ClusterView) -> None:
-        self.world = world
+    def __init__(self, pod: core.Pod, cluster: ClusterView) -> None:
+        self.world = cluster
         self.pod = pod
         if pod.spec.nodeName:  # evaluate the pod as it was before it was scheduled
             self.pod = meta.copy_of(pod)
@@ -49,7 +49,7 @@ class Placement:
         self.infos = {info.name: info for info in self._nodes()}
         self.record = self._record()
         nodes = list(self.infos.values())
-        self.decision: Decision = decide(self.pod, self.record, nodes, enough=len(nodes) or 1)
+        self.decision: Decision = decide(self.pod, self.record, nodes, feasible_max=len(nodes) or 1)
 
     def _nodes(self) -> Iterable[NodeInfo]:
         cache, own = Cache(), meta.key(self.pod)
@@ -168,11 +168,11 @@ class Placement:
         the cause."""
         order = [check.__name__ for check in FILTERS]
 
-        def nearness(verdict: Any) -> tuple[bool, int]:
+        def similarity(verdict: Any) -> tuple[bool, int]:
             matches_affinity = not affinity(self.pod, self.record, self.infos[verdict.node])
             return matches_affinity, order.index(verdict.refused_by)
 
-        verdict = max(self.decision.verdicts, key=nearness)
+        verdict = max(self.decision.verdicts, key=similarity)
         info = self.infos[verdict.node]
         filter_, reasons = verdict.refused_by, verdict.reasons
         if mismatch := affinity(self.pod, self.record, info):  # no node matches the pod's selector and affinity
@@ -204,7 +204,7 @@ class Placement:
         return None
 
     def _steps(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
-        pod, world = self.pod, self.world
+        pod, cluster = self.pod, self.world
         lacks = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
         if filter_ == "unschedulable":
             yield f"ctl uncordon {info.name}", "make the node schedulable"
@@ -215,7 +215,7 @@ class Placement:
                 *(toleration for toleration in existing if "tolerationSeconds" not in toleration),
                 {"key": key, "operator": "Exists"},
             ]
-            yield remedies.patch(pod, world, {"tolerations": tolerations}, "tolerate the taint")
+            yield remedies.patch(pod, cluster, {"tolerations": tolerations}, "tolerate the taint")
             yield f"ctl taint node {info.name} {key}-", "or remove the taint for all pods"
         elif filter_ == "affinity":
             if lacks and not any(label.partition("=")[0] in info.labels for label in lacks):
@@ -225,15 +225,15 @@ class Placement:
             yield from self._reduce_requests(reasons, info)
             yield f"ctl describe node/{info.name}", "show what its pods have reserved; only requests count"
         elif filter_ in ("ports", "neighbours"):
-            top = remedies.top_owner(pod, world)
-            pods = world.list("pods", pod.metadata.namespace)
-            placed = sum(bool(other.spec.nodeName) and remedies.top_owner(other, world) is top for other in pods)
+            top = remedies.top_owner(pod, cluster)
+            pods = cluster.list("pods", pod.metadata.namespace)
+            placed = sum(bool(other.spec.nodeName) and remedies.top_owner(other, cluster) is top for other in pods)
             if placed and hasattr(top.spec, "replicas") and placed < top.spec.replicas:
                 yield (
                     f"ctl scale {object_arg(top)}{namespace_flag(top)} --replicas={placed}",
                     "scale down to the pods that fit",
                 )
-        yield remedies.manifest(pod, world, "show its requirements")
+        yield remedies.manifest(pod, cluster, "show its requirements")
 
     def _reduce_requests(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
         """The step that lowers the largest container's requests to a quarter of what is free."""

@@ -48,45 +48,45 @@ SIMILARITY = 0.85
 """How similar, from 0 to 1, the labels of other pods must be to be suggested as a correction of a selector."""
 
 
-def why_service(service: core.Service, world: ClusterView, port: core.ServicePort | None = None) -> pb.WhyResponse:
+def why_service(service: core.Service, cluster: ClusterView, port: core.ServicePort | None = None) -> pb.WhyResponse:
     """Follow the path of a connection to a Service: listener, endpoints, the pods' sockets, and network policies.
 
     With ``port``, follow only the path that the HTTP proxy takes to that port. It connects to the pods directly.
     """
     checks = Checklist(checked=["endpoints"])
     if service.spec.type == "ExternalName":
-        return _explain_alias(service, world)
+        return _explain_alias(service, cluster)
     if not service.spec.selector:
-        return _explain_no_selector(service, world)
-    pods, ready = selected_pods(service, world), ready_pods(service, world)
+        return _explain_no_selector(service, cluster)
+    pods, ready = selected_pods(service, cluster), ready_pods(service, cluster)
     if not pods:
-        return _explain_no_pods(service, world)
+        return _explain_no_pods(service, cluster)
     checks.reasons += [
         because(f"Pod {pod.metadata.name} receives no requests: {reason}.", about=pod)
         for pod in pods
         if (reason := exclusion_reason(service, pod))
     ][:10]
     if port is None:
-        listeners.check_ports(checks, service, world)
-    examined = examined_pods(service, world)
+        listeners.check_ports(checks, service, cluster)
+    examined = examined_pods(service, cluster)
     for service_port in service.spec.ports if port is None else [port]:
-        reachable = _check_target_port(checks, service, service_port, examined, world)
+        reachable = _check_target_port(checks, service, service_port, examined, cluster)
         if reachable is not None and port is None:
             if service.spec.clusterIP != "None" and not checks.issues:
-                listeners.check_connection(checks, service, service_port.port, world, reachable.spec.nodeName)
-            protocols.check_declared(checks, service, service_port, reachable, world)
+                listeners.check_connection(checks, service, service_port.port, cluster, reachable.spec.nodeName)
+            protocols.check_declared(checks, service, service_port, reachable, cluster)
     if not ready:
         checks.issues.append(Issue("has no endpoints", cause=pods[0]))
-    _check_workloads(checks, service, ready, world)
+    _check_workloads(checks, service, ready, cluster)
     for pod in examined if not checks.issues else ():
-        result = why_pod(pod, world, None)
+        result = why_pod(pod, cluster, None)
         checks.include(result)
         if result.is_problem:
             checks.issues.append(Issue(f"sends requests to {count(len(ready), 'pod')}", cause=pod))
             break
     if port is None and ready:
-        network_policies.check(checks, service, examined, world)
-        _check_load_balancer(checks, service, world)
+        network_policies.check(checks, service, examined, cluster)
+        _check_load_balancer(checks, service, cluster)
     return checks.report(service, f"sends requests to {count(len(ready), 'pod')}")
 
 
@@ -95,30 +95,30 @@ def check_backend(
     service: core.Service,
     port: core.ServicePort | None,
     request: protocols.Request,
-    world: ClusterView,
+    cluster: ClusterView,
     send: bool,
 ) -> bool:
     """Follow a request of the HTTP proxy to a port of a Service. Returns False if the Service itself has a problem.
 
     With ``send``, the request is also sent to one of the pods.
     """
-    result = why_service(service, world, port)
+    result = why_service(service, cluster, port)
     checks.include(result)
     checks.reasons.append(because(f"{request.label}: {result.summary}", about=service))
-    if send and port is not None and not result.is_problem and (pods := examined_pods(service, world)):
-        protocols.check_request(checks, request, port, pods[0], world)
+    if send and port is not None and not result.is_problem and (pods := examined_pods(service, cluster)):
+        protocols.check_request(checks, request, port, pods[0], cluster)
     return not result.is_problem
 
 
-def examined_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
+def examined_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]:
     """The ready pods that represent all that a Service selects: first one of each owner."""
-    pods = [pod for pod in selected_pods(service, world) if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
+    pods = [pod for pod in selected_pods(service, cluster) if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     by_owner = {getattr(meta.controller_of(pod), "uid", pod.metadata.uid): pod for pod in pods}
     return [*{pod.metadata.name: pod for pod in (*by_owner.values(), *pods)}.values()][:EXAMINED_MAX]
 
 
 def _check_target_port(
-    checks: Checklist, service: core.Service, port: core.ServicePort, pods: Sequence[core.Pod], world: ClusterView
+    checks: Checklist, service: core.Service, port: core.ServicePort, pods: Sequence[core.Pod], cluster: ClusterView
 ) -> core.Pod | None:
     """Check that the pods listen on the target of a port. Returns a pod that has accepted a connection."""
     protocol, reachable, failures = port.protocol or "TCP", None, list[tuple[core.Pod, str]]()
@@ -128,15 +128,15 @@ def _check_target_port(
             failures.append((pod, f"pod {name} has no port named {port.targetPort.strVal}"))
         elif protocol == "SCTP" or pod.spec.hostNetwork:
             checks.skip("target port", "it uses SCTP or the host's network")
-        elif problem := port_problem(pod, number, protocol, world):
+        elif problem := port_problem(pod, number, protocol, cluster):
             failures.append((pod, f"it forwards them to port {number}, but in pod {name} {problem}"))
-        elif protocol != "TCP" and world.sockets(pod) is None:
-            checks.skip("target port", world.why_unknown("sockets"))
+        elif protocol != "TCP" and cluster.sockets(pod) is None:
+            checks.skip("target port", cluster.why_unknown("sockets"))
         elif protocol != "TCP":
             checks.checked.append("target port")
-        elif (result := world.probe(pod, number)) is None:
-            checks.checked += ["target port"] * (world.sockets(pod) is not None)
-            checks.skip("connection to the pod", world.why_unknown("probe"))
+        elif (result := cluster.probe(pod, number)) is None:
+            checks.checked += ["target port"] * (cluster.sockets(pod) is not None)
+            checks.skip("connection to the pod", cluster.why_unknown("probe"))
         elif result.error:
             failures.append((pod, f"a connection from the node to port {number} of pod {name} fails ({result.error})"))
         else:
@@ -150,18 +150,18 @@ def _check_target_port(
             if is_total
             else f"has a pod that refuses connections to its port {port.port}"
         )
-        checks.issues.append(Issue(f"{text}: {cause}", _target_port_steps(service, port, pod, is_total, world)))
+        checks.issues.append(Issue(f"{text}: {cause}", _target_port_steps(service, port, pod, is_total, cluster)))
     return reachable
 
 
 def _target_port_steps(
-    service: core.Service, port: core.ServicePort, pod: core.Pod, is_total: bool, world: ClusterView
+    service: core.Service, port: core.ServicePort, pod: core.Pod, is_total: bool, cluster: ClusterView
 ) -> list[Step]:
     used, pointer = (
         [target_port(item, pod) for item in service.spec.ports],
         f"/spec/ports/{[*service.spec.ports].index(port)}",
     )
-    others = [other for other in open_ports(pod, port.protocol or "TCP", world) if other not in used][:2]
+    others = [other for other in open_ports(pod, port.protocol or "TCP", cluster) if other not in used][:2]
     steps = [
         set_field(service, f"{pointer}/targetPort", other, "target the port that the pod listens on")
         for other in others
@@ -170,53 +170,53 @@ def _target_port_steps(
         steps = [
             (f"ctl get pods{namespace_flag(service)} --show-labels", "check whether the selector matches too many")
         ]
-    steps.append(remedies.manifest(pod, world, "check how the program is started: it must listen on 0.0.0.0"))
+    steps.append(remedies.manifest(pod, cluster, "check how the program is started: it must listen on 0.0.0.0"))
     return [*steps, remedies.logs(pod, "", "show the container's logs")]
 
 
-def _check_workloads(checks: Checklist, service: core.Service, pods: Sequence[core.Pod], world: ClusterView) -> None:
+def _check_workloads(checks: Checklist, service: core.Service, pods: Sequence[core.Pod], cluster: ClusterView) -> None:
     """Warn if the selector matches different applications. Versions of one image are a common way to run a canary."""
     by_image = {re.sub(r"(:[\w.-]+)?(@.*)?$", "", pod.spec.containers[0].image, count=1): pod for pod in pods}
     if len(by_image) > 1:
-        owners = [f"{object_arg(remedies.top_owner(pod, world))} ({image})" for image, pod in by_image.items()]
+        owners = [f"{object_arg(remedies.top_owner(pod, cluster))} ({image})" for image, pod in by_image.items()]
         step = f"ctl get pods{namespace_flag(service)} --show-labels", "check whether the selector matches too many"
         checks.warnings.append(
             Issue(f"Service {service.metadata.name} selects pods with different images: {join_names(owners)}", [step])
         )
 
 
-def _check_load_balancer(checks: Checklist, service: core.Service, world: ClusterView) -> None:
+def _check_load_balancer(checks: Checklist, service: core.Service, cluster: ClusterView) -> None:
     if service.spec.type != "LoadBalancer" or service.status.loadBalancer.ingress:
         return
     text = "has no external address yet"
     if other := service.spec.loadBalancerClass:
         checks.issues.append(Issue(f"{text}: the controller for the class {other} must assign one"))
         return
-    warnings = [event for event in world.events(service) if event.type == "Warning"]
+    warnings = [event for event in cluster.events(service) if event.type == "Warning"]
     checks.reasons += [
-        because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings[-2:]
+        because(f"{ago(event.lastTimestamp, cluster.now)}: {sentence(event.message)}") for event in warnings[-2:]
     ]
     checks.issues.append(Issue(text, [("ctl status", "check that the controllers are running")]))
 
 
-def _explain_alias(service: core.Service, world: ClusterView) -> pb.WhyResponse:
+def _explain_alias(service: core.Service, cluster: ClusterView) -> pb.WhyResponse:
     checks, target = Checklist(), service.spec.externalName
     text = f"is a DNS alias for {target}"
-    if ".svc." in target and (finding := missing_service(service, target.rstrip("."), world)):
+    if ".svc." in target and (finding := missing_service(service, target.rstrip("."), cluster)):
         checks.issues.append(Issue(f"{text}: {finding[0]}", finding[1]))
     else:
         checks.skip(target, "the targets of aliases are not looked up")
     return checks.report(service, f"{text}, so it needs no pods")
 
 
-def recent_connections(service: core.Service, world: ClusterView) -> Iterator[pb.Reason]:
+def recent_connections(service: core.Service, cluster: ClusterView) -> Iterator[pb.Reason]:
     """The clients that have connected to a service recently, and those that the proxies have refused."""
-    callers, events = world.callers(service), world.events(service)
-    refusals = [e for e in events if e.reason == REFUSED and world.now - e.lastTimestamp.seconds < REFUSALS_S]
+    callers, events = cluster.callers(service), cluster.events(service)
+    refusals = [e for e in events if e.reason == REFUSED and cluster.now - e.lastTimestamp.seconds < REFUSALS_S]
     if not callers and not refusals:
         yield from [because("No connections were seen in the last two minutes.")] if callers is not None else ()
         return
-    all_pods = list(world.list("pods")) or world.list("pods", service.metadata.namespace)
+    all_pods = list(cluster.list("pods")) or cluster.list("pods", service.metadata.namespace)
     pods = {pod.status.podIP: pod for pod in all_pods if serves(pod) and not pod.spec.hostNetwork}
 
     def client(address: str, text: str) -> pb.Reason:
@@ -236,7 +236,7 @@ def recent_connections(service: core.Service, world: ClusterView) -> Iterator[pb
         clients = [client(address, count(number, "connection")) for address, number in counts.most_common(CLIENTS_MAX)]
         yield because(f"It had connections from {count(len(counts), 'client')} in the last two minutes.", clients)
     clients = [
-        client(match[1], f"port {match[2]}, most recently {ago(event.lastTimestamp, world.now)}")
+        client(match[1], f"port {match[2]}, most recently {ago(event.lastTimestamp, cluster.now)}")
         for event in reversed(refusals)
         if (match := re.search(r"from (\S+) to port (\d+)", event.message))
     ]
@@ -244,15 +244,15 @@ def recent_connections(service: core.Service, world: ClusterView) -> Iterator[pb
         yield because("Connections were refused, because no pod accepted them.", clients[:CLIENTS_MAX])
 
 
-def _explain_no_pods(service: core.Service, world: ClusterView) -> pb.WhyResponse:
+def _explain_no_pods(service: core.Service, cluster: ClusterView) -> pb.WhyResponse:
     name, flag, selector = f"Service {service.metadata.name}", namespace_flag(service), dict(service.spec.selector)
-    if "pods" in world.hidden:
+    if "pods" in cluster.hidden:
         return build_response(service, f"{name} selects pods, which you may not list.", is_problem=False)
     for plural in ("deployments", "statefulsets", "daemonsets", "replicationcontrollers"):
-        for owner in world.list(plural, service.metadata.namespace):
+        for owner in cluster.list(plural, service.metadata.namespace):
             if from_labels(selector).matches(owner.spec.template.metadata.labels):
                 return build_response(service, f"{name} has no endpoints.", cause=owner)
-    pods = list(world.list("pods", service.metadata.namespace))
+    pods = list(cluster.list("pods", service.metadata.namespace))
     steps = [(f"ctl get pods{flag} --show-labels", "compare the labels of the pods with the selector")]
     existing = {
         _format_labels({key: pod.metadata.labels[key] for key in selector if key in pod.metadata.labels})
@@ -263,7 +263,7 @@ def _explain_no_pods(service: core.Service, world: ClusterView) -> pb.WhyRespons
             0, (f"ctl set selector {object_arg(service)}{flag} {similar}", "select the pods with similar labels")
         )
     text = f"{name} has no endpoints: no pod has the label{'s' * (len(selector) > 1)} {_format_labels(selector)}."
-    everywhere = world.nearby("pods", service.metadata.namespace)
+    everywhere = cluster.nearby("pods", service.metadata.namespace)
     if others := sorted(
         {pod.metadata.namespace for pod in everywhere if from_labels(selector).matches(pod.metadata.labels)}
     ):
@@ -279,10 +279,10 @@ def _format_labels(labels: dict[str, str]) -> str:
     return ",".join(f"{key}={value}" for key, value in sorted(labels.items()))
 
 
-def _explain_no_selector(service: core.Service, world: ClusterView) -> pb.WhyResponse:
+def _explain_no_selector(service: core.Service, cluster: ClusterView) -> pb.WhyResponse:
     name = f"Service {service.metadata.name}"
-    endpoints = world.get("endpoints", meta.key(service))
-    for text, steps in listeners.listen_failures(service, world):
+    endpoints = cluster.get("endpoints", meta.key(service))
+    for text, steps in listeners.listen_failures(service, cluster):
         return build_response(service, f"{name} has a port that is not open: {text}.", steps=steps)
     if is_gateway_service(service) and (owner := meta.controller_of(service)) is not None:
         text = f"{name} has the addresses of Gateway {owner.name}. It needs no pods: the proxy of each node serves it."
@@ -292,12 +292,12 @@ def _explain_no_selector(service: core.Service, world: ClusterView) -> pb.WhyRes
         return build_response(service, text, steps=steps, is_problem=False)
     if server := BUILT_IN.get(meta.key(service)):
         return build_response(service, f"{name} needs no pods: {server} serves it.", is_problem=False)
-    if "endpoints" in world.hidden:
+    if "endpoints" in cluster.hidden:
         return build_response(service, f"{name} has no selector, and you may not list its Endpoints.", is_problem=False)
     subsets = endpoints.subsets if endpoints else ()
     addresses = [address.ip for subset in subsets for address in subset.addresses]
     port_names = {port.name for subset in subsets for port in subset.ports}
-    for endpoint_slice in world.list("endpointslices", service.metadata.namespace):
+    for endpoint_slice in cluster.list("endpointslices", service.metadata.namespace):
         if endpoint_slice.metadata.labels.get("kubernetes.io/service-name") == service.metadata.name:
             addresses += [address for endpoint in endpoint_slice.endpoints for address in endpoint.addresses]
             port_names |= {port.name for port in endpoint_slice.ports}

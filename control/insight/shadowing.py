@@ -64,36 +64,36 @@ def _only_root(obj: Any, hostname: str, fix: str) -> Issue:
     return Issue(f"the only path of {hostname or 'its hosts'} is / itself, because the match is exact", [step])
 
 
-def _record(checks: Checklist, plural: str, results: Iterable[bool | None], world: ClusterView) -> None:
+def _record(checks: Checklist, plural: str, results: Iterable[bool | None], cluster: ClusterView) -> None:
     checks.checked.append(CHECK)
     if None in results:
         checks.skip("precedence of regular expressions", "they are not evaluated")
-    if world.visible(plural) is None:
+    if cluster.visible(plural) is None:
         checks.skip("precedence in other namespaces", f"you may not list their {plural.partition('.')[0]}")
 
 
 # -- Ingresses -------------------------------------------------------------------------------------------------------
 
 
-def visible_ingresses(world: ClusterView, namespace: str) -> list[Ingress]:
+def visible_ingresses(cluster: ClusterView, namespace: str) -> list[Ingress]:
     """The Ingresses of knarr's classes that the caller may list, the oldest first."""
-    classes = {item.metadata.name: item for item in world.visible("ingressclasses") or ()}
-    return served_ingresses(world.nearby("ingresses", namespace), classes)
+    classes = {item.metadata.name: item for item in cluster.visible("ingressclasses") or ()}
+    return served_ingresses(cluster.nearby("ingresses", namespace), classes)
 
 
-def _paths_by_hostname(world: ClusterView, namespace: str) -> dict[str, list[IngressPath]]:
+def _paths_by_hostname(cluster: ClusterView, namespace: str) -> dict[str, list[IngressPath]]:
     groups: dict[str, list[IngressPath]] = {}
-    for path in ordered_paths(world.cached(visible_ingresses, namespace)):
+    for path in ordered_paths(cluster.cached(visible_ingresses, namespace)):
         groups.setdefault(path.hostname, []).append(path)
     return groups
 
 
-def check_ingress(checks: Checklist, ingress: Ingress, world: ClusterView) -> None:
+def check_ingress(checks: Checklist, ingress: Ingress, cluster: ClusterView) -> None:
     """Check that each path of an Ingress of knarr's classes gets some requests."""
     namespace, key, results = ingress.metadata.namespace, meta.key(ingress), set[bool | None]()
     groups, default = (
-        world.cached(_paths_by_hostname, namespace),
-        default_ingress(world.cached(visible_ingresses, namespace)),
+        cluster.cached(_paths_by_hostname, namespace),
+        default_ingress(cluster.cached(visible_ingresses, namespace)),
     )
     for paths in (groups.get(host, []) for host in dict.fromkeys(rule.host.lower() for rule in ingress.spec.rules)):
         if (
@@ -114,7 +114,7 @@ def check_ingress(checks: Checklist, ingress: Ingress, world: ClusterView) -> No
                     break
     if ingress.spec.HasField("defaultBackend") and default is not None and meta.key(default) != key:
         checks.issues.append(_issue(ingress, "its default backend", default))
-    _record(checks, "ingresses", results, world)
+    _record(checks, "ingresses", results, cluster)
 
 
 # -- routes ----------------------------------------------------------------------------------------------------------
@@ -123,24 +123,24 @@ def check_ingress(checks: Checklist, ingress: Ingress, world: ClusterView) -> No
 class _VisibleCluster:
     """The objects that the caller may list, as a ``references.Cluster``."""
 
-    def __init__(self, world: ClusterView, namespace: str) -> None:
-        self._world, self._namespace = world, namespace
+    def __init__(self, cluster: ClusterView, namespace: str) -> None:
+        self._cluster, self._namespace = cluster, namespace
 
     def list(self, resource: str) -> Iterable[Any]:
-        return self._world.nearby(resource, self._namespace)
+        return self._cluster.nearby(resource, self._namespace)
 
     def get(self, resource: str, key: str) -> Any | None:
-        return self._world.peek(resource, key)
+        return self._cluster.peek(resource, key)
 
 
-def _attached_routes(world: ClusterView, namespace: str) -> list[Route]:
-    cluster = _VisibleCluster(world, namespace)
-    return attach_routes(cluster, resolve_gateways(cluster))
+def _attached_routes(cluster: ClusterView, namespace: str) -> list[Route]:
+    visible = _VisibleCluster(cluster, namespace)
+    return attach_routes(visible, resolve_gateways(visible))
 
 
-def check_route(checks: Checklist, obj: Any, resource: str, world: ClusterView) -> None:
+def check_route(checks: Checklist, obj: Any, resource: str, cluster: ClusterView) -> None:
     """Check that each match of a route gets some requests, on at least one of its listeners."""
-    routes = world.cached(_attached_routes, obj.metadata.namespace)
+    routes = cluster.cached(_attached_routes, obj.metadata.namespace)
     route = next((item for item in routes if item.kind == kind_name(obj) and meta.key(item.obj) == meta.key(obj)), None)
     if route is None or not any(parent.listeners for parent in route.parents):
         checks.skip(CHECK, "it is not attached to a Gateway of knarr that you may list")
@@ -157,7 +157,7 @@ def check_route(checks: Checklist, obj: Any, resource: str, world: ClusterView) 
                     issue = _other_listener(entry, listener, parent) or _earlier_match(entry, entries[:index], results)
                     outcomes.setdefault((id(entry.rule), entry.hostname, str(entry.match)), []).append(issue)
     checks.issues += [issues[0] for issues in outcomes.values() if issues[0] is not None and all(issues)]
-    _record(checks, resource, results, world)
+    _record(checks, resource, results, cluster)
 
 
 def _describe(entry: RouteMatch) -> str:

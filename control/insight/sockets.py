@@ -7,26 +7,28 @@ from control.insight.formatting import join_names
 from protos.k8s import core_v1_pb2 as core
 
 
-def open_ports(pod: core.Pod, protocol: str, world: ClusterView) -> list[int]:
+def open_ports(pod: core.Pod, protocol: str, cluster: ClusterView) -> list[int]:
     """The ports on which a pod listens, excluding those on loopback addresses."""
-    return sorted({port for address, port in _listening_sockets(pod, protocol, world) if not _is_loopback(address)})
+    return sorted({port for address, port in _listening_sockets(pod, protocol, cluster) if not _is_loopback(address)})
 
 
-def port_problem(pod: core.Pod, port: int, protocol: str, world: ClusterView) -> str:
+def port_problem(pod: core.Pod, port: int, protocol: str, cluster: ClusterView) -> str:
     """Why a pod refuses connections to a port, as the end of a sentence; "" if it listens there, or if unknown."""
-    ports = open_ports(pod, protocol, world)
-    if world.sockets(pod) is None or port in ports:
+    ports = open_ports(pod, protocol, cluster)
+    if cluster.sockets(pod) is None or port in ports:
         return ""
-    if address := next((address for address, number in _listening_sockets(pod, protocol, world) if number == port), ""):
+    if address := next(
+        (address for address, number in _listening_sockets(pod, protocol, cluster) if number == port), ""
+    ):
         return f"the program listens only on {address}:{port}, which is not reachable from outside the pod"
     other = "UDP" if protocol == "TCP" else "TCP"
-    if port in open_ports(pod, other, world):
+    if port in open_ports(pod, other, cluster):
         return f"the program listens on no {protocol} port {port}, but on {other} port {port}"
     return f"the program listens on {join_names(list(map(str, ports))) if ports else f'no {protocol} port'}"
 
 
-def _listening_sockets(pod: core.Pod, protocol: str, world: ClusterView) -> Iterator[tuple[str, int]]:
-    return ((socket.address, socket.port) for socket in world.sockets(pod) or () if socket.protocol == protocol)
+def _listening_sockets(pod: core.Pod, protocol: str, cluster: ClusterView) -> Iterator[tuple[str, int]]:
+    return ((socket.address, socket.port) for socket in cluster.sockets(pod) or () if socket.protocol == protocol)
 
 
 def _is_loopback(address: str) -> bool:

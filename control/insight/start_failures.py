@@ -49,10 +49,10 @@ class StuckContainer:
         return self.container.image.partition("/")[0] if has_host(self.container.image) else ""
 
 
-def why_stuck(pod: core.Pod, name: str, reason: str, message: str, world: ClusterView) -> pb.WhyResponse:
+def why_stuck(pod: core.Pod, name: str, reason: str, message: str, cluster: ClusterView) -> pb.WhyResponse:
     """Explain why container ``name`` does not start, from the kubelet's ``reason`` and ``message``."""
     stuck, start = (
-        StuckContainer(pod, remedies.container_named(pod, name), world),
+        StuckContainer(pod, remedies.container_named(pod, name), cluster),
         f"Pod {pod.metadata.name} cannot start:",
     )
     for pattern, explain in CAUSES:

@@ -76,8 +76,8 @@ def _component_spans(versions: Sequence[pb.Version], calls: Sequence[pb.Span]) -
     starts = [call for call in calls if call.name == "StartContainer"]
     if ready is not None and starts:
         last = starts[-1] if seconds(starts[-1].begin) < seconds(ready.time) else starts[0]
-        began = text(seconds(last.begin) + last.seconds)
-        yield _span("kubelet", "probes until it is ready", began, seconds(ready.time) - ready.request_seconds)
+        started_at = text(seconds(last.begin) + last.seconds)
+        yield _span("kubelet", "probes until it is ready", started_at, seconds(ready.time) - ready.request_seconds)
 
 
 def _span(service: str, name: str, begin: str, end_s: float) -> pb.Span:

@@ -31,69 +31,73 @@ Owned = dict[str, list[Any]]
 """The objects by the uid of each owner."""
 
 
-def tree(obj: Any, world: ClusterView, kinds: Iterable[str]) -> pb.Branch:
+def tree(obj: Any, cluster: ClusterView, kinds: Iterable[str]) -> pb.Branch:
     """The tree below an object, with its owners above. ``kinds`` are the plurals to search for owned objects."""
     kind = builtin_kind(obj)
     if kind == "Ingress":
-        return _branch(obj, "", world, _routes(obj, world))
+        return _branch(obj, "", cluster, _routes(obj, cluster))
     if kind == "Service":
-        return _branch(obj, "", world, [*_endpoint_branches(obj, world), *_served_gateway(obj, world)])
+        return _branch(obj, "", cluster, [*_endpoint_branches(obj, cluster), *_served_gateway(obj, cluster)])
     if gateway_kind(obj) == "GatewayClass":
-        return _branch(obj, "", world, (_gateway(item, "has", world) for item in gateways.gateways_of(obj, world)))
+        return _branch(
+            obj, "", cluster, (_gateway(item, "has", cluster) for item in gateways.gateways_of(obj, cluster))
+        )
     if gateway_kind(obj) == "Gateway":
-        return _gateway(obj, "", world)
+        return _gateway(obj, "", cluster)
     if gateway_kind(obj):
-        return _branch(obj, "", world, [*_parents(obj, world), *_backends(obj, world)])
+        return _branch(obj, "", cluster, [*_parents(obj, cluster), *_backends(obj, cluster)])
     owned, by_uid = defaultdict[str, list[Any]](list), dict[str, Any]()
     for plural in kinds:
-        for item in world.list(plural, obj.metadata.namespace):
+        for item in cluster.list(plural, obj.metadata.namespace):
             by_uid[item.metadata.uid] = item
             for owner in item.metadata.ownerReferences:
                 owned[owner.uid].append(item)
-    branch = _branch(obj, "", world, _owned_branches(obj, owned, world, DEPTH_MAX))
+    branch = _branch(obj, "", cluster, _owned_branches(obj, owned, cluster, DEPTH_MAX))
     above = obj
     for _ in range(DEPTH_MAX):  # start at the top-level owner, and include only the path to the object
         owner = next((by_uid[o.uid] for o in above.metadata.ownerReferences if o.uid in by_uid), None)
         if owner is None:
             break
         branch.relation = "owns"
-        branch, above = _branch(owner, "", world, [branch]), owner
+        branch, above = _branch(owner, "", cluster, [branch]), owner
     return branch
 
 
-def _owned_branches(obj: Any, owned: Owned, world: ClusterView, depth: int) -> Iterator[pb.Branch]:
+def _owned_branches(obj: Any, owned: Owned, cluster: ClusterView, depth: int) -> Iterator[pb.Branch]:
     if depth:
         for dependent in owned.get(obj.metadata.uid, ()):
-            yield _branch(dependent, "owns", world, _owned_branches(dependent, owned, world, depth - 1))
+            yield _branch(dependent, "owns", cluster, _owned_branches(dependent, owned, cluster, depth - 1))
 
 
-def _routes(ingress: Any, world: ClusterView) -> Iterator[pb.Branch]:
-    for route, name, service in targets(ingress, world):
+def _routes(ingress: Any, cluster: ClusterView) -> Iterator[pb.Branch]:
+    for route, name, service in targets(ingress, cluster):
         if service is None:
             ref = pb.ObjectRef(api_version="v1", kind="Service", namespace=ingress.metadata.namespace, name=name)
             yield pb.Branch(object=ref, relation=f"routes {route} to", state="does not exist", is_problem=True)
         else:
-            yield _branch(service, f"routes {route} to", world, _endpoint_branches(service, world))
+            yield _branch(service, f"routes {route} to", cluster, _endpoint_branches(service, cluster))
 
 
-def _served_gateway(service: Any, world: ClusterView) -> Iterator[pb.Branch]:
-    for gateway in world.visible(names.GATEWAYS, service.metadata.namespace) or () if not service.spec.selector else ():
+def _served_gateway(service: Any, cluster: ClusterView) -> Iterator[pb.Branch]:
+    for gateway in (
+        cluster.visible(names.GATEWAYS, service.metadata.namespace) or () if not service.spec.selector else ()
+    ):
         if meta.is_controlled_by(service, gateway):
-            yield _gateway(gateway, "has the addresses of", world)
+            yield _gateway(gateway, "has the addresses of", cluster)
 
 
-def _gateway(gateway: Any, relation: str, world: ClusterView) -> pb.Branch:
+def _gateway(gateway: Any, relation: str, cluster: ClusterView) -> pb.Branch:
     children = []
     if relation != "has":
         target = Reference(names.GROUP, "GatewayClass", "", gatewayapi.spec_of(gateway).get("gatewayClassName", ""))
-        children.append(_reference_branch(gateway, target, names.CLASSES, "belongs to", world))
+        children.append(_reference_branch(gateway, target, names.CLASSES, "belongs to", cluster))
     for listener in gatewayapi.listeners_of(gateway):
         for target in listener.certificates:
-            branch = _reference_branch(gateway, target, "secrets", f"secures listener {listener.name} with", world)
+            branch = _reference_branch(gateway, target, "secrets", f"secures listener {listener.name} with", cluster)
             if target.key in (failure := listener.status.failure("ResolvedRefs")) and not branch.is_problem:
                 branch.state, branch.is_problem = failure, True
             children.append(branch)
-    for route in routes.routes_of(gateway, world):
+    for route in routes.routes_of(gateway, cluster):
         parents = [parent for parent in gatewayapi.parents_of(route) if gatewayapi.is_parent(gateway, parent)]
         listeners = {
             listener.name: None
@@ -102,37 +106,37 @@ def _gateway(gateway: Any, relation: str, world: ClusterView) -> pb.Branch:
             for listener in gatewayapi.candidate_listeners(route, parent, gateway)
         }
         text = f"on listener {', '.join(listeners)} has" if listeners else "is named by"
-        branch = _branch(route, text, world, _backends(route, world) if listeners else ())
+        branch = _branch(route, text, cluster, _backends(route, cluster) if listeners else ())
         branch.state, branch.is_problem = _route_state(parents)
         children.append(_with_namespace(branch, gateway.metadata.namespace))
-    branch = _branch(gateway, relation, world, children)
+    branch = _branch(gateway, relation, cluster, children)
     return _with_namespace(branch, "") if relation == "has" else branch
 
 
-def _parents(route: Any, world: ClusterView) -> Iterator[pb.Branch]:
+def _parents(route: Any, cluster: ClusterView) -> Iterator[pb.Branch]:
     for parent in gatewayapi.parents_of(route):
         relation = "is attached to" if parent.status.is_true("Accepted") else "refers to"
         relation += f" listener {parent.section} of" if parent.section else ""
-        yield _reference_branch(route, parent.target, names.GATEWAYS, relation, world)
+        yield _reference_branch(route, parent.target, names.GATEWAYS, relation, cluster)
 
 
-def _backends(route: Any, world: ClusterView) -> Iterator[pb.Branch]:
+def _backends(route: Any, cluster: ClusterView) -> Iterator[pb.Branch]:
     for rule in gatewayapi.rules_of(route):
         for backend in rule.backends:
             relation = f"routes {gatewayapi.describe_requests(route, rule, backend)} to"
-            yield _reference_branch(route, backend.target, "services", relation, world)
+            yield _reference_branch(route, backend.target, "services", relation, cluster)
 
 
-def _reference_branch(source: Any, target: Reference, plural: str, relation: str, world: ClusterView) -> pb.Branch:
+def _reference_branch(source: Any, target: Reference, plural: str, relation: str, cluster: ClusterView) -> pb.Branch:
     """The branch of a reference. It is looked up in ``plural``, unless it names another kind."""
     version = f"{target.group}/v1".removeprefix("/")
     ref = pb.ObjectRef(api_version=version, kind=target.kind, namespace=target.namespace, name=target.name)
     branch = pb.Branch(object=ref, relation=relation, state="not checked")
-    if REFERENCED.get(target.full_kind) == plural and world.visible(plural, target.namespace) is not None:
-        if (obj := world.peek(plural, target.key.removeprefix("/"))) is None:
+    if REFERENCED.get(target.full_kind) == plural and cluster.visible(plural, target.namespace) is not None:
+        if (obj := cluster.peek(plural, target.key.removeprefix("/"))) is None:
             branch.state, branch.is_problem = "does not exist", True
         else:
-            branch = _branch(obj, relation, world, _endpoint_branches(obj, world) if plural == "services" else ())
+            branch = _branch(obj, relation, cluster, _endpoint_branches(obj, cluster) if plural == "services" else ())
     return _with_namespace(branch, source.metadata.namespace)
 
 
@@ -154,37 +158,37 @@ def _route_state(parents: list[gatewayapi.Parent]) -> tuple[str, bool]:
     return ("accepted", False) if parents else ("has no parentRefs", True)
 
 
-def _gateway_api_state(obj: Any, world: ClusterView) -> tuple[str, bool]:
+def _gateway_api_state(obj: Any, cluster: ClusterView) -> tuple[str, bool]:
     if gateway_kind(obj) in names.ROUTES:
         return _route_state(gatewayapi.parents_of(obj))
     if gateway_kind(obj) == "GatewayClass":
         issue, state = next(iter(gateways.class_issues(obj)), None), "accepted"
     else:
         listeners = gatewayapi.listeners_of(obj)
-        issue = next(gateways.gateway_issues(obj, listeners, world), None)
+        issue = next(gateways.gateway_issues(obj, listeners, cluster), None)
         ports = ",".join(dict.fromkeys(str(listener.port) for listener in listeners))
         state = f"{next(iter(gatewayapi.addresses_of(obj)), '')}:{ports}"
     return (state, False) if issue is None else (issue.text, True)
 
 
-def _endpoint_branches(service: Any, world: ClusterView) -> Iterator[pb.Branch]:
-    for pod in selected_pods(service, world):
+def _endpoint_branches(service: Any, cluster: ClusterView) -> Iterator[pb.Branch]:
+    for pod in selected_pods(service, cluster):
         reason = exclusion_reason(service, pod)
-        branch = _branch(pod, "sends no requests to" if reason else "sends requests to", world, ())
+        branch = _branch(pod, "sends no requests to" if reason else "sends requests to", cluster, ())
         if reason:
             branch.state = branch.state if reason == "it is not ready" else f"{branch.state}; {reason}"
             branch.is_problem = True
         yield branch
 
 
-def _branch(obj: Any, relation: str, world: ClusterView, children: Iterable[pb.Branch]) -> pb.Branch:
-    state, is_problem = state_of(obj, world)
+def _branch(obj: Any, relation: str, cluster: ClusterView, children: Iterable[pb.Branch]) -> pb.Branch:
+    state, is_problem = state_of(obj, cluster)
     return pb.Branch(
         object=reference(obj), relation=relation, state=state, is_problem=is_problem, children=list(children)
     )
 
 
-def state_of(obj: Any, world: ClusterView) -> tuple[str, bool]:
+def state_of(obj: Any, cluster: ClusterView) -> tuple[str, bool]:
     """A short description of the state of an object, and whether that state is a problem."""
     kind = builtin_kind(obj)
     if kind == "Pod":
@@ -194,9 +198,9 @@ def state_of(obj: Any, world: ClusterView) -> tuple[str, bool]:
     if meta.is_deleting(obj):
         return "is being deleted", True
     if gateway_kind(obj):
-        return _gateway_api_state(obj, world)
+        return _gateway_api_state(obj, cluster)
     if kind in REPLICATED_KINDS:
-        ready_count, desired = count_ready(pods_of(obj, world)), desired_pods(obj)
+        ready_count, desired = count_ready(pods_of(obj, cluster)), desired_pods(obj)
         return f"{ready_count}/{desired} ready" if desired or ready_count else "no pods", ready_count < desired
     if kind == "Service":
         address = next(

@@ -33,32 +33,32 @@ GATEWAY_API: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
 
 
 def why(
-    obj: Any, world: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
+    obj: Any, cluster: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
 ) -> pb.WhyResponse:
     """Explain the state of an object.
 
     Args:
         obj: the object.
-        world: the objects that the caller may read.
+        cluster: the objects that the caller may read.
         then: for a scheduled pod, the cluster state at the time of scheduling, if it is still available.
         namespaced: the plurals of the namespaced kinds.
     """
-    response = explain_with_causes(obj, world, then, namespaced)
+    response = explain_with_causes(obj, cluster, then, namespaced)
     if builtin_kind(obj) == "Service":
-        response.reasons.extend(services.recent_connections(obj, world))
+        response.reasons.extend(services.recent_connections(obj, cluster))
     elif gateway_kind(obj) == "Gateway":
-        routes.add_routes(response, obj, world)
+        routes.add_routes(response, obj, cluster)
     response.reasons.extend(describe_checks(response))
     return response
 
 
 def explain_with_causes(
-    obj: Any, world: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
+    obj: Any, cluster: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
 ) -> pb.WhyResponse:
     """The explanation of an object, continued by those of its causes. The steps of the last cause come first."""
-    chain = [_explain_object(obj, world, then, namespaced)]
+    chain = [_explain_object(obj, cluster, then, namespaced)]
     while chain[-1].HasField("cause") and all(link.object != chain[-1].cause for link in chain):
-        chain.append(_explain_object(world.resolve(chain[-1].cause), world, None, ()))
+        chain.append(_explain_object(cluster.resolve(chain[-1].cause), cluster, None, ()))
     if len(chain) == 1:
         return chain[0]
     first, *between, last = chain
@@ -79,22 +79,22 @@ def explain_with_causes(
 
 
 def _explain_object(
-    obj: Any, world: ClusterView, then: ClusterView | None, namespaced: Iterable[str]
+    obj: Any, cluster: ClusterView, then: ClusterView | None, namespaced: Iterable[str]
 ) -> pb.WhyResponse:
     kind = builtin_kind(obj)
     if kind == "Pod":
-        return why_pod(obj, world, _placement(obj, world, then))
+        return why_pod(obj, cluster, _placement(obj, cluster, then))
     if kind == "Namespace":
-        return generic.why_namespace(obj, world, namespaced)
+        return generic.why_namespace(obj, cluster, namespaced)
     explain = EXPLAINERS.get(kind) or GATEWAY_API.get(gateway_kind(obj))
     if explain is not None and not meta.is_deleting(obj):
-        return explain(obj, world)
-    return generic.why_generic(obj, world)
+        return explain(obj, cluster)
+    return generic.why_generic(obj, cluster)
 
 
-def _placement(pod: Any, world: ClusterView, then: ClusterView | None) -> Placement | None:
+def _placement(pod: Any, cluster: ClusterView, then: ClusterView | None) -> Placement | None:
     """The scheduler's decision; None if it does not matter, or the caller may not see the nodes."""
-    state = then if pod.spec.nodeName else world
+    state = then if pod.spec.nodeName else cluster
     if state is None or meta.is_deleting(pod) or meta.pod_is_finished(pod):
         return None
     placement = Placement(pod, state)

@@ -30,12 +30,12 @@ from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.knarr import insight_pb2 as pb
 
 
-def pods_of(owner: Any, world: ClusterView) -> list[Any]:
+def pods_of(owner: Any, cluster: ClusterView) -> list[Any]:
     """The pods of a workload, including those of its ReplicaSets or Jobs."""
     between = {"Deployment": "replicasets", "CronJob": "jobs"}.get(kind_name(owner))
     if between is None:
-        return list(world.of(owner, "pods"))
-    return [pod for middle in world.of(owner, between) for pod in world.of(middle, "pods")]
+        return list(cluster.of(owner, "pods"))
+    return [pod for middle in cluster.of(owner, between) for pod in cluster.of(middle, "pods")]
 
 
 def desired_pods(owner: Any) -> int:
@@ -52,29 +52,29 @@ def count_ready(pods: Iterable[Any]) -> int:
     return sum(meta.pod_is_ready(pod) and not meta.is_deleting(pod) for pod in pods)
 
 
-def why_workload(owner: Any, world: ClusterView) -> pb.WhyResponse:
+def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
-    kind, pods = kind_name(owner), pods_of(owner, world)
+    kind, pods = kind_name(owner), pods_of(owner, cluster)
     name, desired, ready_count = f"{kind} {owner.metadata.name}", desired_pods(owner), count_ready(pods)
-    if "pods" in world.hidden or (kind == "Deployment" and "replicasets" in world.hidden):
+    if "pods" in cluster.hidden or (kind == "Deployment" and "replicasets" in cluster.hidden):
         ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
         text = f"{name} has {ready_count} of {count(desired, 'pod')} ready. You may not list them."
         return build_response(owner, text, is_problem=ready_count < desired)
     text = f"{name} has {ready_count} of {count(desired, 'pod')} ready."
-    reasons, steps = list(_rollout(owner, world)) if kind == "Deployment" else [], list[Step]()
+    reasons, steps = list(_rollout(owner, cluster)) if kind == "Deployment" else [], list[Step]()
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
         unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
     if kind == "Deployment" and owner.spec.paused:
         steps.append((f"ctl rollout resume {object_arg(owner)}{namespace_flag(owner)}", "resume the rollout"))
-    elif kind == "Deployment" and unready and count_ready(_old_pods(owner, world)):
+    elif kind == "Deployment" and unready and count_ready(_old_pods(owner, cluster)):
         text = f"{name} is rolling out, with {ready_count} of {count(desired, 'pod')} ready."
         steps.append(
             (f"ctl rollout undo {object_arg(owner)}{namespace_flag(owner)}", "roll back to the working revision")
         )
     reasons += _unready_reasons(unready)
-    if error := _creation_error(owner, world):
-        cause, first = why_rejected(owner, error, world)
+    if error := _creation_error(owner, cluster):
+        cause, first = why_rejected(owner, error, cluster)
         return build_response(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(error), *reasons], [*first, *steps])
     if unready:
         return build_response(owner, text, reasons, steps, cause=_worst(unready))
@@ -88,24 +88,24 @@ def why_workload(owner: Any, world: ClusterView) -> pb.WhyResponse:
     checks = Checklist(reasons=reasons, checked=["replicas"])
     oldest = min(alive, key=lambda pod: pod.metadata.creationTimestamp.seconds, default=None)
     for sample in [max(alive, key=_restarts), oldest] if oldest is not None else ():  # these represent all pods
-        result = why_pod(sample, world, None)
+        result = why_pod(sample, cluster, None)
         if result.is_problem:
             return checks.record(build_response(owner, text, reasons, steps, cause=sample))
         checks.include(result)
-    if kind == "Deployment" and owner.spec.paused and alive and newest(owner, world.of(owner, "replicasets")) is None:
+    if kind == "Deployment" and owner.spec.paused and alive and newest(owner, cluster.of(owner, "replicasets")) is None:
         checks.issues.append(Issue("runs an older template: its rollout is paused", steps))
     if kind == "StatefulSet":
-        _check_service_name(checks, owner, world)
+        _check_service_name(checks, owner, cluster)
     return checks.report(owner, f"is ready ({ready_count}/{desired} pods)", steps)
 
 
-def _check_service_name(checks: Checklist, owner: apps.StatefulSet, world: ClusterView) -> None:
+def _check_service_name(checks: Checklist, owner: apps.StatefulSet, cluster: ClusterView) -> None:
     """The pods of a StatefulSet have DNS names only if its serviceName is an existing Service."""
     name, namespace = owner.spec.serviceName, owner.metadata.namespace
-    if not name or world.visible("services", namespace) is None:
+    if not name or cluster.visible("services", namespace) is None:
         return
     checks.checked.append("serviceName")
-    if world.peek("services", f"{namespace}/{name}") is None:
+    if cluster.peek("services", f"{namespace}/{name}") is None:
         step = f"ctl get services{namespace_flag(owner)}", "find or create the headless Service for its pods"
         text = f"its pods have no DNS names, because Service {name}, its serviceName, does not exist"
         checks.warnings.append(Issue(text, [step]))
@@ -125,14 +125,16 @@ def _worst(pods: Iterable[Any]) -> Any:
     return max(pods, key=rank)
 
 
-def _creation_error(owner: Any, world: ClusterView) -> str:
+def _creation_error(owner: Any, cluster: ClusterView) -> str:
     """The error with which the API server rejects the controller's pods; "" if there is none."""
-    for controller in world.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]:
-        event = world.last_event(controller, "FailedCreate", "SuccessfulCreate")
+    for controller in cluster.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]:
+        event = cluster.last_event(controller, "FailedCreate", "SuccessfulCreate")
         message = event.message if event is not None and event.reason == "FailedCreate" else ""
         if failure := meta.find_condition(controller.status.conditions, "ReplicaFailure"):
             return (message or str(failure.message)).removeprefix("Error creating: ")
-        is_short = sum(not meta.pod_is_finished(pod) for pod in world.of(controller, "pods")) < desired_pods(controller)
+        is_short = sum(not meta.pod_is_finished(pod) for pod in cluster.of(controller, "pods")) < desired_pods(
+            controller
+        )
         if (
             message and is_short and kind_name(controller) in ("Job", "StatefulSet", "DaemonSet")
         ):  # they have no condition
@@ -140,17 +142,17 @@ def _creation_error(owner: Any, world: ClusterView) -> str:
     return ""
 
 
-def _old_pods(deployment: apps.Deployment, world: ClusterView) -> list[Any]:
-    current = newest(deployment, world.of(deployment, "replicasets"))
-    return [pod for pod in pods_of(deployment, world) if current and not meta.is_controlled_by(pod, current)]
+def _old_pods(deployment: apps.Deployment, cluster: ClusterView) -> list[Any]:
+    current = newest(deployment, cluster.of(deployment, "replicasets"))
+    return [pod for pod in pods_of(deployment, cluster) if current and not meta.is_controlled_by(pod, current)]
 
 
-def _rollout(deployment: apps.Deployment, world: ClusterView) -> Iterator[pb.Reason]:
+def _rollout(deployment: apps.Deployment, cluster: ClusterView) -> Iterator[pb.Reason]:
     if deployment.spec.paused:
         yield because("Its rollout is paused: changes to the template take effect when it is resumed.")
-    current = newest(deployment, world.of(deployment, "replicasets"))
-    if current is not None and (old := _old_pods(deployment, world)):
-        new = world.of(current, "pods")
+    current = newest(deployment, cluster.of(deployment, "replicasets"))
+    if current is not None and (old := _old_pods(deployment, cluster)):
+        new = cluster.of(current, "pods")
         text = f"A rollout is in progress: {count(len(new), 'pod')} of the new template, {len(old)} of the old one."
         yield because(
             text, ["Old pods are removed as new ones become ready (maxUnavailable, maxSurge)."], about=current
@@ -171,24 +173,24 @@ def _unready_reasons(pods: Sequence[Any]) -> Iterator[pb.Reason]:
         yield because(text, about=same[0])
 
 
-def why_job(job: Any, world: ClusterView) -> pb.WhyResponse:
+def why_job(job: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a Job. Reading its logs is suggested only while it has pods."""
-    name, pods = f"Job {job.metadata.name}", world.of(job, "pods")
+    name, pods = f"Job {job.metadata.name}", cluster.of(job, "pods")
     logs = [(f"ctl logs {object_arg(job)}{namespace_flag(job)}", "show the logs of its pods")] if pods else []
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
     if meta.condition_is(job.status.conditions, "Complete"):
         return build_response(job, f"{name} has completed.", steps=logs, is_problem=False)
-    if error := _creation_error(job, world):
-        cause, steps = why_rejected(job, error, world)
+    if error := _creation_error(job, cluster):
+        cause, steps = why_rejected(job, error, cluster)
         return build_response(job, sentence(f"{name} cannot create pods: {cause}"), [sentence(error)], steps)
     failure = meta.find_condition(job.status.conditions, "Failed")
     if failure is not None and failure.status == "True":
-        notes, show = [sentence(failure.message or failure.reason)], remedies.manifest(job, world, "show its limits")
+        notes, show = [sentence(failure.message or failure.reason)], remedies.manifest(job, cluster, "show its limits")
         if failure.reason == "DeadlineExceeded":
             text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
             return build_response(job, text, notes, [show])
         if not unready:
-            detail = "You may not list its pods." if "pods" in world.hidden else "No failed pod is left to inspect."
+            detail = "You may not list its pods." if "pods" in cluster.hidden else "No failed pod is left to inspect."
             return build_response(job, f"{name} has failed. {detail}", notes, [show])
         return build_response(job, f"{name} has failed.", notes, cause=_worst(unready))
     if job.spec.suspend:
@@ -205,20 +207,20 @@ def why_job(job: Any, world: ClusterView) -> pb.WhyResponse:
     return build_response(job, text, steps=logs, is_problem=False)
 
 
-def why_cronjob(cronjob: Any, world: ClusterView) -> pb.WhyResponse:
+def why_cronjob(cronjob: Any, cluster: ClusterView) -> pb.WhyResponse:
     """Explain a CronJob by its newest job."""
     name = f"CronJob {cronjob.metadata.name}"
-    job = max(world.of(cronjob, "jobs"), key=lambda job: job.metadata.creationTimestamp.seconds, default=None)
+    job = max(cluster.of(cronjob, "jobs"), key=lambda job: job.metadata.creationTimestamp.seconds, default=None)
     if cronjob.spec.suspend:
         return build_response(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
-    if job is not None and why_job(job, world).is_problem:
+    if job is not None and why_job(job, cluster).is_problem:
         return build_response(cronjob, f"The last job of {name} has not succeeded.", cause=job)
-    if job is None and (warning := world.last_event(cronjob, "FailedCreate")):
+    if job is None and (warning := cluster.last_event(cronjob, "FailedCreate")):
         return build_response(cronjob, f"{name} cannot create jobs: {sentence(warning.message)}")
     return build_response(cronjob, f"{name} creates jobs on the schedule '{cronjob.spec.schedule}'.", is_problem=False)
 
 
-def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: ClusterView) -> pb.WhyResponse:
+def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, cluster: ClusterView) -> pb.WhyResponse:
     """Explain why an autoscaler does or does not scale, from the result of its last decision."""
     name, status, flag = f"Autoscaler {autoscaler.metadata.name}", autoscaler.status, namespace_flag(autoscaler)
     failed = [c for c in status.conditions if c.status == "False" and c.type in ("AbleToScale", "ScalingActive")]
@@ -239,7 +241,7 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: Clust
     reasons = [sentence(condition.message) for condition in status.conditions if condition.message]
     reasons.append("It does not scale while usage is within 10% of the target.")
     if status.HasField("lastScaleTime"):
-        reasons.append(f"It last scaled {ago(status.lastScaleTime, world.now)}.")
+        reasons.append(f"It last scaled {ago(status.lastScaleTime, cluster.now)}.")
     is_limited = limited is not None and limited.status == "True"
     text = f"{name} requests {status.desiredReplicas} replicas, and {ref} has {status.currentReplicas}."
     steps = [(f"ctl edit hpa/{autoscaler.metadata.name}{flag}", "change its limits")] if is_limited else []

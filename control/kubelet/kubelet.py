@@ -44,7 +44,7 @@ class Kubelet:
         self.pods: Informer[core.Pod] = Informer(services.client, core.Pod, field_selector=f"spec.nodeName={node}")
         self.listener = Listener(services.runtime, self._sync_pod, self._runtime_up)
         self.workers: dict[str, PodWorker] = {}
-        self.housekeeper = Housekeeper(services, settings, self.workers, reporter.poke)
+        self.housekeeper = Housekeeper(services, settings, self.workers, reporter.wake)
         reporter.pressures = lambda: self.housekeeper.pressures
         if services.device_plugins is not None:
             reporter.devices = services.device_plugins.counts
@@ -67,7 +67,7 @@ class Kubelet:
                 tasks.create_task(self.services.mounter.plugins.run(), name="storage-drivers")
                 tasks.create_task(self.services.mounter.in_use.run(), name="volumes-in-use")
             if self.services.device_plugins is not None:
-                tasks.create_task(self.services.device_plugins.run(self.reporter.poke), name="device-plugins")
+                tasks.create_task(self.services.device_plugins.run(self.reporter.wake), name="device-plugins")
             tasks.create_task(self.provisioner.run(), name="provisioner")
             tasks.create_task(service_informer.run(), name="informer-services")
             # Before pods start: a container gets environment variables for the services that exist at its start.
@@ -83,7 +83,7 @@ class Kubelet:
                 self._sync_pod(uid)  # files of a removed pod that an earlier kubelet did not clean up
 
     def _clock_jumped(self) -> None:
-        self.reporter.poke()
+        self.reporter.wake()
         for worker in self.workers.values():
             worker.clock_jumped()
 
@@ -99,7 +99,7 @@ class Kubelet:
 
     def _mirror_changed(self, mirror: core.Pod, is_gone: bool) -> None:
         assert self._tasks is not None
-        self._tasks.create_task(self.statics.heard(mirror, is_gone), name="mirror")
+        self._tasks.create_task(self.statics.on_mirror_change(mirror, is_gone), name="mirror")
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if old is not None and is_mirror(old):
@@ -151,20 +151,20 @@ class Kubelet:
         if worker is None:
             log.info("pod is not in the API, removing it", extra={"uid": uid})
             worker = self._worker(uid)
-        worker.poke()
+        worker.wake()
 
     def _runtime_up(self, is_up: bool) -> None:
-        self.reporter.poke()
+        self.reporter.wake()
         if is_up:
             for worker in self.workers.values():
-                worker.poke()
+                worker.wake()
 
     def _worker(self, uid: str, services: Services | None = None) -> PodWorker:
         worker = self.workers.get(uid)
         if worker is None:
             assert self._tasks is not None
             worker = self.workers[uid] = PodWorker(services or self.services, uid)
-            worker.judge_resize = self._admit_resize
+            worker.admit_resize = self._admit_resize
             self._tasks.create_task(self._run_worker(worker), name=f"pod-{uid}")
         return worker
 

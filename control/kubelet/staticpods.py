@@ -41,7 +41,7 @@ class Mirror:
         self._changed = asyncio.Event()
         self._changed.set()
 
-    def poke(self) -> None:
+    def wake(self) -> None:
         """The pod or its mirror has changed."""
         self._changed.set()
 
@@ -56,7 +56,7 @@ class Mirror:
     def finish(self) -> None:
         """The containers of a stopped pod are gone."""
         self.is_over = True
-        self.poke()
+        self.wake()
         if self.worker is not None:
             self.worker.gone()
 
@@ -139,7 +139,7 @@ class StaticClient:
         """Store the new status. This never suspends, so the worker misses no other change of the pod."""
         self._mirror.pod.status.CopyFrom(pod.status)
         self._mirror.is_reported = True
-        self._mirror.poke()
+        self._mirror.wake()
         copy: core.Pod = meta.copy_of(self._mirror.pod)
         return copy
 
@@ -168,10 +168,10 @@ class StaticPods:
             return
         async with asyncio.TaskGroup() as tasks:
             while True:
-                self.look(tasks)
+                self.scan(tasks)
                 await asyncio.sleep(POLL_S)
 
-    async def heard(self, mirror: core.Pod, is_gone: bool) -> None:
+    async def on_mirror_change(self, mirror: core.Pod, is_gone: bool) -> None:
         """Handle a mirror that has changed or was deleted in the API. Delete one that has no static pod."""
         while (known := self._mirrors.get(meta.key(mirror))) is None and not is_gone:
             try:
@@ -180,9 +180,9 @@ class StaticPods:
                 log.info("cannot delete a mirror", extra={"pod": meta.key(mirror), "cause": err.message})
                 await asyncio.sleep(RETRY_S)
         if known is not None:
-            known.poke()
+            known.wake()
 
-    def look(self, tasks: asyncio.TaskGroup) -> None:
+    def scan(self, tasks: asyncio.TaskGroup) -> None:
         """Read changed manifests; start new pods and stop those without a manifest."""
         self._read()
         desired = {meta.key(pod): pod for pod in self._pods.values()}

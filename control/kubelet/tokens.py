@@ -41,9 +41,9 @@ class Tokens:
                     self._held[key] = await self._request(pod, *key)
             return {key: token for key, (token, _, _) in self._held.items()}
 
-    async def _request(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float, float]:
+    async def _request(self, pod: core.Pod, audience: str, lifetime_s: int) -> tuple[str, float, float]:
         requested_at = self._services.now()
-        issued = await request_token(self._services.client, pod, audience, life_s)
+        issued = await request_token(self._services.client, pod, audience, lifetime_s)
         expires_at = issued.status.expirationTimestamp.seconds
         if expires_at and abs(expires_at - issued.spec.expirationSeconds - requested_at) > SKEW_S:
             return issued.status.token, requested_at, requested_at  # the next refresh requests another

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.files import make_directory, replace_file
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -19,8 +19,8 @@ RECORD = "userns"
 LENGTH = 65536
 RANGE_STARTS = range(10_000 * LENGTH, 15_000 * LENGTH, LENGTH)
 """The first id of each range. They lie above the ranges that useradd gives to users in /etc/subuid."""
-if RIGHTS.is_confined:  # these are the only ids that a node without root has
-    RANGE_STARTS = range(1, min(RIGHTS.uids, RIGHTS.gids) - LENGTH + 1, LENGTH)
+if PRIVILEGES.is_confined:  # these are the only ids that a node without root has
+    RANGE_STARTS = range(1, min(PRIVILEGES.uids, PRIVILEGES.gids) - LENGTH + 1, LENGTH)
 
 
 def is_requested(pod: core.Pod) -> bool:
@@ -44,11 +44,11 @@ def free_range(uid: str, taken: Collection[int]) -> int:
     The search starts at an offset derived from the pod's uid, so the kubelets of one host rarely try the same range.
     Without root it starts at the first range, so that a pod likely owns the files that its predecessor has written.
     """
-    start = 0 if RIGHTS.is_confined else zlib.crc32(uid.encode()) % len(RANGE_STARTS)
+    start = 0 if PRIVILEGES.is_confined else zlib.crc32(uid.encode()) % len(RANGE_STARTS)
     for first in (*RANGE_STARTS[start:], *RANGE_STARTS[:start]):
         if first not in taken:
             return first
-    if RIGHTS.is_confined:
+    if PRIVILEGES.is_confined:
         raise OSError(
             f"without root, this node has no user ids for {'another' if RANGE_STARTS else 'a'} pod "
             "with hostUsers: false: "
@@ -79,7 +79,7 @@ def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:
 
 def shift_of(pod_dir: Path) -> int:
     """The offset to add to the ids of the files in a pod's volumes. It is 0 unless the kernel cannot map them."""
-    return _read(pod_dir / RECORD) if RIGHTS.is_confined else 0
+    return _read(pod_dir / RECORD) if PRIVILEGES.is_confined else 0
 
 
 def _read(record: Path) -> int:

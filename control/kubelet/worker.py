@@ -87,7 +87,7 @@ class PodWorker:
         self._failures: dict[str, Failure] = {}
         self._delays: dict[str, float] = {}
         self._reported_backoffs: set[tuple[str, str, int]] = set()
-        self._prober = Prober(services.runtime, services.http, self.poke, self._tell_probe, self._warn_probe)
+        self._prober = Prober(services.runtime, services.http, self.wake, self._record_probe_event, self._warn_probe)
         self._eviction: Eviction | None = None
         self.is_refused = False
         self._discard = False
@@ -95,9 +95,9 @@ class PodWorker:
         self._resize_error = ""
         self._resized: dict[str, Limits] = {}
         self._replaced: set[str] = set()
-        self.judge_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
+        self.admit_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
         """Returns why the node cannot allocate more resources to a pod. ``Kubelet`` sets it."""
-        self.emptied = asyncio.Event()
+        self.disk_released = asyncio.Event()
         """Set once the pod uses no disk space on the node any more."""
 
     # -- notifications -------------------------------------------------------------------------------------------
@@ -110,15 +110,15 @@ class PodWorker:
             for spec in specs(pod):
                 if images.get(spec.name) != spec.image:  # the back-off after a failed pull belongs to the old image
                     self._failures.pop(spec.name, None)
-            self.poke()
+            self.wake()
 
     def gone(self) -> None:
         """The pod was deleted from the API."""
         self._forced = self.subject.pod is not None
         self.subject.pod = None
-        self.poke()
+        self.wake()
 
-    def poke(self) -> None:
+    def wake(self) -> None:
         """Wake the loop for another round: something may have changed."""
         self._wake.set()
 
@@ -127,7 +127,7 @@ class PodWorker:
         self._tried.clear()
         self._failures.clear()
         self._refresh.set()
-        self.poke()
+        self.wake()
 
     def evict(self, eviction: Eviction) -> None:
         """Stop the pod permanently: its phase becomes Failed, and its logs and files are removed."""
@@ -135,7 +135,7 @@ class PodWorker:
             self.subject.event("Warning", eviction.reason, eviction.message)
             log.info("evicting pod", extra={"pod": self.subject.key, "reason": eviction.message})
             self._eviction = eviction
-            self.poke()
+            self.wake()
 
     def refuse(self, message: str, reason: str = EVICTED) -> None:
         """Reject a new pod before any of its containers start."""
@@ -146,12 +146,12 @@ class PodWorker:
     def discard(self) -> None:
         """Free the pod's disk space, logs included, once the pod has terminated."""
         self._discard = True
-        self.poke()
+        self.wake()
 
     @property
     def probe_results(self) -> Mapping[tuple[str, str, str], int]:
         """How often each probe had which result: (container, kind of probe, result)."""
-        return self._prober.answers
+        return self._prober.result_counts
 
     @property
     def is_over(self) -> bool:
@@ -182,7 +182,7 @@ class PodWorker:
                 break
             await asyncio.sleep(RETRY_S)
         await asyncio.to_thread(self._clean)
-        self.emptied.set()
+        self.disk_released.set()
 
     def _finished(self) -> bool:
         runtime = self.subject.runtime
@@ -215,13 +215,13 @@ class PodWorker:
             self._has_inherited_volumes = False
             self._refresh.set()
         self._sync_probes(pod, runtime, tasks)
-        refusal = self.judge_resize(pod) if pod is not None and requests_more(pod) else None
+        refusal = self.admit_resize(pod) if pod is not None and requests_more(pod) else None
         self.subject.is_resize_refused = refusal is not None
         view = replace(self._view(), refusal=refusal)
         is_done = pod is not None and runtime.empty and should_discard(pod, view) and is_terminal(pod)
-        if is_done and not self.emptied.is_set() and await self._release():
+        if is_done and not self.disk_released.is_set() and await self._release():
             await asyncio.to_thread(self._clean)
-            self.emptied.set()
+            self.disk_released.set()
         if pod is not None and is_terminal(pod) and not any(container.running for container in runtime.containers):
             await self._unmount()
         plan = plan_pod(pod, runtime, view, now)
@@ -265,7 +265,7 @@ class PodWorker:
             pod_limits=self.subject.pod_limits,
             replaced=self._replaced,
             kept=dead.per_container,
-            kept_s=dead.age_min_s,
+            retention_s=dead.age_min_s,
         )
 
     def _may_try(self, action: Action, now: float) -> bool:
@@ -359,7 +359,7 @@ class PodWorker:
             log.info("apiserver refused the action", extra=fields)
         finally:
             self._busy.discard(action.key)
-            self.poke()
+            self.wake()
 
     def _failed(self, action: Action, name: str, err: RuntimeCallError | OSError) -> None:
         fields = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
@@ -386,7 +386,7 @@ class PodWorker:
         self._failures[name] = Failure(reason, message, at, retry_at)
 
     def _wake_after(self, delay_s: float) -> None:
-        asyncio.get_running_loop().call_later(delay_s, self.poke)
+        asyncio.get_running_loop().call_later(delay_s, self.wake)
 
     # -- reporting -----------------------------------------------------------------------------------------------
 
@@ -419,7 +419,7 @@ class PodWorker:
         newer = newest.metadata.resourceVersion != pod.metadata.resourceVersion
         if newest.metadata.uid == self.uid and newer:
             self._store_pod(newest)
-            self.poke()
+            self.wake()
         else:
             self._wake_after(RETRY_S)
 
@@ -436,7 +436,7 @@ class PodWorker:
                 self._reported_backoffs.add(key)
                 self.subject.event("Warning", "BackOff", _backoff_text(pod, container), container.name)
 
-    def _tell_probe(self, spec: core.Container, kind: str, message: str) -> None:
+    def _record_probe_event(self, spec: core.Container, kind: str, message: str) -> None:
         self.subject.event("Warning", "Unhealthy", f"{kind} probe failed: {message}", spec.name)
 
     def _warn_probe(self, spec: core.Container, kind: str, message: str) -> None:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from control.api.pods.resources import Amounts, amounts, pod_requests, scoring_requests
 from control.api.storage import claims
-from control.scheduler.pod_affinity import NO_NEIGHBOURS, Neighbours, repels
+from control.scheduler.pod_affinity import NO_NEIGHBOURS, Neighbours, has_anti_affinity
 from control.scheduler.storage import NO_STORAGE, Storage
 from protos.k8s import core_v1_pb2 as core
 
@@ -36,7 +36,7 @@ class PodRecord:
     group: str
     """The uid of the pod's controller, or "". Pods of one controller are spread over the nodes."""
     priority: int = 0
-    repels: bool = False
+    has_anti_affinity: bool = False
     """Whether the pod has required anti-affinity."""
     storage: Storage = NO_STORAGE
     neighbours: Neighbours = NO_NEIGHBOURS
@@ -58,7 +58,7 @@ def record_of(pod: core.Pod, node: str = "") -> PodRecord:
         ports=host_ports(pod),
         group=next((owner.uid for owner in pod.metadata.ownerReferences if owner.controller), ""),
         priority=pod.spec.priority,
-        repels=repels(pod),
+        has_anti_affinity=has_anti_affinity(pod),
         selector=tuple(pod.spec.nodeSelector.items()),
         volume_claims=tuple(f"{pod.metadata.namespace}/{name}" for name in claims.used_by(pod)),
     )
@@ -93,7 +93,7 @@ class NodeInfo:
     expected_memory: int = 0
     ports: dict[Port, int] = field(default_factory=dict)
     groups: dict[str, int] = field(default_factory=dict)
-    repelling: set[str] = field(default_factory=set)
+    anti_affinity_pods: set[str] = field(default_factory=set)
     refusals: dict[Hashable, Any] = field(default_factory=dict)
     """The cached results of the filters that depend only on the node, by pod shape. Valid until the node changes."""
     is_avoided: bool = False
@@ -133,13 +133,13 @@ class NodeInfo:
     def add(self, pod: PodRecord) -> None:
         """Add ``pod``, which must not be on this node yet."""
         self.pods[pod.key] = pod
-        if pod.repels:
-            self.repelling.add(pod.key)
+        if pod.has_anti_affinity:
+            self.anti_affinity_pods.add(pod.key)
         self._count(pod, 1)
 
     def remove(self, key: str) -> None:
         """Remove the pod ``key``, which must be on this node."""
-        self.repelling.discard(key)
+        self.anti_affinity_pods.discard(key)
         self._count(self.pods.pop(key), -1)
 
     def copy_with(self, without: Container[str] = (), more: Iterable[PodRecord] = ()) -> "NodeInfo":
@@ -178,7 +178,7 @@ class Cache:
         self._infos: dict[str, NodeInfo] = {}
         self._node_by_pod: dict[str, str] = {}
         self._assumed: set[str] = set()
-        self.repelling: set[str] = set()
+        self.anti_affinity_pods: set[str] = set()
         """The pods on all nodes that have required anti-affinity."""
         self._claim_users: dict[str, dict[str, int]] = {}
         """For each persistent volume claim in use: how many pods on each node use it."""
@@ -246,12 +246,12 @@ class Cache:
         self._info(record.node).add(record)
         self._node_by_pod[record.key] = record.node
         self._count_claims(record, 1)
-        if record.repels:
-            self.repelling.add(record.key)
+        if record.has_anti_affinity:
+            self.anti_affinity_pods.add(record.key)
 
     def _forget(self, key: str) -> None:
         name = self._node_by_pod.pop(key, None)
-        self.repelling.discard(key)
+        self.anti_affinity_pods.discard(key)
         if name is not None:
             self._count_claims(self._infos[name].pods[key], -1)
             self._infos[name].remove(key)

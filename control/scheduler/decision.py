@@ -53,9 +53,9 @@ class Decision:
 
     node: str | None
     refused: tuple[Verdict, ...]
-    fitting: tuple[str, ...]
+    feasible: tuple[str, ...]
     points: tuple[list[int], ...]
-    asked: int = 0
+    evaluated: int = 0
     """How many nodes were checked. The next decision may begin with the others."""
 
     @cached_property
@@ -63,7 +63,7 @@ class Decision:
         """Every node's verdict, by name. Computed lazily, because only explanations need them."""
         scored = (
             Verdict(name, scores=dict(zip(SCORES, row, strict=True)), total=_total(row))
-            for name, row in zip(self.fitting, zip(*self.points, strict=True), strict=True)
+            for name, row in zip(self.feasible, zip(*self.points, strict=True), strict=True)
         )
         return tuple(sorted((*self.refused, *scored), key=lambda verdict: _natural_sort_key(verdict.node)))
 
@@ -75,28 +75,28 @@ class Decision:
     @property
     def message(self) -> str:
         """The text of a FailedScheduling event: ``0/1 nodes are available: 1 Insufficient cpu.``"""
-        if not self.refused and not self.fitting:
+        if not self.refused and not self.feasible:
             return "no nodes available to schedule pods"
         counts = Counter(reason for verdict in self.refused for reason in verdict.reasons)
         reasons = ", ".join(sorted(f"{count} {reason}" for reason, count in counts.items()))
-        return f"0/{len(self.refused) + len(self.fitting)} nodes are available: {reasons}."
+        return f"0/{len(self.refused) + len(self.feasible)} nodes are available: {reasons}."
 
 
 def decide(
-    pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo], first: int = 0, enough: int = FEASIBLE_NODES_MAX
+    pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo], first: int = 0, feasible_max: int = FEASIBLE_NODES_MAX
 ) -> Decision:
     """Choose a node for ``pod``. Among equal totals, the node with the fewest pods wins, then the first by name.
 
-    Nodes are checked in order, from index ``first`` on and then from the beginning, until ``enough`` of them fit. The
-    best of a hundred is good enough, and a decision costs no more in a cluster of thousands (as in Kubernetes).
+    Nodes are checked in order, from index ``first`` on and then from the beginning, until ``feasible_max`` of them fit.
+    The best of a hundred is good enough, and a decision costs no more in a cluster of thousands (as in Kubernetes).
     """
     verdicts: list[Verdict] = []
     candidates: list[NodeInfo] = []
-    shape, checks, asked = shape_of(pod), uncached_filters(record), 0
+    shape, checks, evaluated = shape_of(pod), uncached_filters(record), 0
     for number in range(len(nodes)):
-        if len(candidates) >= enough:
+        if len(candidates) >= feasible_max:
             break
-        info, asked = nodes[(first + number) % len(nodes)], number + 1
+        info, evaluated = nodes[(first + number) % len(nodes)], number + 1
         if shape not in info.refusals:
             info.remember(shape, _run_filters(CACHEABLE_FILTERS, pod, record, info))
         rejection = info.refusals[shape] or _run_filters(checks, pod, record, info)
@@ -109,7 +109,7 @@ def decide(
     top = max(totals, default=0)
     best = [info for info, total in zip(candidates, totals, strict=True) if total == top]
     node = min(best, key=lambda info: (len(info.pods), _natural_sort_key(info.name))).name if best else None
-    return Decision(node, tuple(verdicts), tuple(info.name for info in candidates), points, asked)
+    return Decision(node, tuple(verdicts), tuple(info.name for info in candidates), points, evaluated)
 
 
 def inter_pod_constraints(
@@ -120,10 +120,10 @@ def inter_pod_constraints(
     If the pod itself has no such constraints, only pods with required anti-affinity matter.
     """
     needs_all_pods = depends_on_others(pod)
-    hosts = [(info, _host(pod, info)) for info in nodes if needs_all_pods or info.repelling]
+    hosts = [(info, _host(pod, info)) for info in nodes if needs_all_pods or info.anti_affinity_pods]
     if not hosts and not needs_all_pods:
         return NO_NEIGHBOURS
-    keys = ((key, host) for info, host in hosts for key in (info.pods if needs_all_pods else info.repelling))
+    keys = ((key, host) for info, host in hosts for key in (info.pods if needs_all_pods else info.anti_affinity_pods))
     placed = [Placed(other, host) for key, host in keys if (other := pod_of(key)) is not None]
     return neighbours_of(pod, placed, [host for _, host in hosts], labels_of)
 

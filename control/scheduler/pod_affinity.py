@@ -64,7 +64,7 @@ class Neighbours:
 NO_NEIGHBOURS = Neighbours()
 
 
-def repels(pod: core.Pod) -> bool:
+def has_anti_affinity(pod: core.Pod) -> bool:
     """Whether the pod has required anti-affinity, and so repels other pods."""
     return bool(pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution)
 
@@ -72,9 +72,9 @@ def repels(pod: core.Pod) -> bool:
 def depends_on_others(pod: core.Pod) -> bool:
     """Whether the pod's own constraints depend on where other pods run."""
     affinity = pod.spec.affinity
-    return bool(affinity.HasField("podAffinity") or repels(pod) or pod.spec.topologySpreadConstraints) or bool(
-        affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution
-    )
+    return bool(
+        affinity.HasField("podAffinity") or has_anti_affinity(pod) or pod.spec.topologySpreadConstraints
+    ) or bool(affinity.podAntiAffinity.preferredDuringSchedulingIgnoredDuringExecution)
 
 
 def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbours:

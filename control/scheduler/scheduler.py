@@ -117,10 +117,10 @@ class Scheduler:
             return
 
     async def _schedule_pod(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> None:
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         nodes = self.cache.nodes()
         neighbours = NO_NEIGHBOURS
-        if self.cache.repelling or depends_on_others(pod):
+        if self.cache.anti_affinity_pods or depends_on_others(pod):
             neighbours = inter_pod_constraints(pod, nodes, self.pods.get, self._labels_of)
         if pod.spec.volumes:
             await self.binder.prepare(pod, tasks)
@@ -129,8 +129,8 @@ class Scheduler:
         record = replace(bare, storage=self.binder.storage(pod), neighbours=neighbours, claimed=claimed)
         seen = self.preemptor.seen_by(record, nodes)
         decision = decide(pod, record, seen, self._first)
-        self._first = (self._first + decision.asked) % max(len(nodes), 1)
-        self.measures.record_decision(decision.node is not None, time.perf_counter() - began)
+        self._first = (self._first + decision.evaluated) % max(len(nodes), 1)
+        self.measures.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
             if plan := self.preemptor.plan(pod, record, seen):
                 tasks.create_task(self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")

@@ -59,7 +59,7 @@ class Step(Protocol):
     def place(self) -> str:
         """Identifies the step's position in the Dockerfile. It is the same in the next build."""
 
-    def say(self, status: str, text: str, **more: object) -> None:
+    def report_status(self, status: str, text: str, **more: object) -> None:
         """Report a status of this step."""
 
 
@@ -294,14 +294,14 @@ class ActionExecutor:
 
         def output(line: str, is_stderr: bool) -> None:
             last[:] = [*last[-_LAST_LINES + 1 :], line]
-            step.say("output", line, is_stderr=is_stderr)
+            step.report_status("output", line, is_stderr=is_stderr)
 
         if action.network == "default" and (missing := resolver.read_for_pods().missing):
-            step.say("warning", missing)
+            step.report_status("warning", missing)
         try:
             async with self._tools.runner.run(action, lower, output, mounts) as result:
                 if result.exit_code:
-                    step.say("exited", "", command=action.argv, exit_code=result.exit_code)
+                    step.report_status("exited", "", command=action.argv, exit_code=result.exit_code)
                     failure = StepFailed(action.line, _exit_text(action, result.exit_code, last))
                     await self._offer_debug_shell(step, result, failure)
                     raise failure
@@ -315,11 +315,11 @@ class ActionExecutor:
         """Offer a shell in the container of a failed command, if the request asks for one."""
         if self._request.on_error is None or result.shell is None:
             return
-        step.say("failed", str(failure))
+        step.report_status("failed", str(failure))
         try:
             await self._request.on_error(result.shell)
         except RunError as err:
-            step.say("warning", f"cannot open a shell: {err}")
+            step.report_status("warning", f"cannot open a shell: {err}")
 
     # --- shared
 
@@ -335,10 +335,10 @@ class ActionExecutor:
         before = self._tools.cache.note(step.place, _hash_inputs(parts))
         record = self._tools.cache.get(key) if self._request.use_cache else None
         if record is None or (record.layer is not None and record.layer.digest not in self._store.blobs):
-            step.say("missed", explain_miss(before, _hash_inputs(parts), self._request.use_cache))
+            step.report_status("missed", explain_miss(before, _hash_inputs(parts), self._request.use_cache))
             return None
         self._tools.cache.touch(key)
-        step.say("cached", "")
+        step.report_status("cached", "")
         return record
 
     def _paths(self, chain: Sequence[Digest]) -> list[Path]:

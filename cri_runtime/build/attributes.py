@@ -58,7 +58,7 @@ class EntryRole(Enum):
     NEW_PARENT = "a missing parent directory of the target"
     TARGET = "the target directory, if the contents of a directory are copied into it"
     COPIED = "a copied file, or anything below a copied directory"
-    LED = "a directory in the path of a source, kept by --parents"
+    PARENT_DIRECTORY = "a directory in the path of a source, kept by --parents"
     ARCHIVED = "an entry of an archive"
     IMPLIED = "a directory in an archive that has no entry of its own"
 
@@ -66,7 +66,7 @@ class EntryRole(Enum):
 class Existing(Enum):
     """The treatment of a directory that exists already."""
 
-    STAYS = "it stays unchanged"
+    UNCHANGED = "it stays unchanged"
     TAKES_MODE = "it gets the source's mode, and keeps owner and time"
     TAKES_ALL = "it gets owner, mode and time like a new directory"
 
@@ -88,18 +88,18 @@ class Rule:
 
 TABLE: Mapping[EntryRole, Rule] = {
     #                  reset  chown  chmod  now    a directory that exists already
-    EntryRole.NEW_PARENT: Rule(True, True, True, True, Existing.STAYS),
-    EntryRole.TARGET: Rule(True, True, True, False, Existing.STAYS),
+    EntryRole.NEW_PARENT: Rule(True, True, True, True, Existing.UNCHANGED),
+    EntryRole.TARGET: Rule(True, True, True, False, Existing.UNCHANGED),
     EntryRole.COPIED: Rule(False, True, True, False, Existing.TAKES_ALL),
-    EntryRole.LED: Rule(False, True, True, False, Existing.TAKES_MODE),
+    EntryRole.PARENT_DIRECTORY: Rule(False, True, True, False, Existing.TAKES_MODE),
     EntryRole.ARCHIVED: Rule(False, True, False, False, Existing.TAKES_ALL),
-    EntryRole.IMPLIED: Rule(True, False, False, True, Existing.STAYS),
+    EntryRole.IMPLIED: Rule(True, False, False, True, Existing.UNCHANGED),
 }
 _SCRATCH_MODE = 0o755
 
 
 def attributes(
-    part: EntryRole, asked: CopyFlags, source: Attributes, existing: Attributes | None, is_dir: bool
+    part: EntryRole, flags: CopyFlags, source: Attributes, existing: Attributes | None, is_dir: bool
 ) -> Attributes:
     """The attributes of an entry. ``existing``: those of a directory already at its path, returned if unchanged.
 
@@ -107,14 +107,14 @@ def attributes(
     """
     rule = TABLE[part]
     if existing is not None and rule.existing is not Existing.TAKES_ALL:
-        return existing if rule.existing is Existing.STAYS else existing._replace(mode=source.mode)
+        return existing if rule.existing is Existing.UNCHANGED else existing._replace(mode=source.mode)
     uid, gid = (0, 0) if rule.from_scratch else source[:2]
-    if rule.chown and asked.owner is not None:
-        uid, gid = asked.owner
+    if rule.chown and flags.owner is not None:
+        uid, gid = flags.owner
     mode = _SCRATCH_MODE if rule.from_scratch else source.mode
-    if rule.chmod and asked.mode is not None:
+    if rule.chmod and flags.mode is not None:
         if not rule.from_scratch:
-            mode = change_mode(asked.mode, mode, is_dir)
-        elif (octal := octal_mode(asked.mode)) is not None:
+            mode = change_mode(flags.mode, mode, is_dir)
+        elif (octal := octal_mode(flags.mode)) is not None:
             mode = octal & 0o777
-    return Attributes(uid, gid, mode, asked.now_ns if rule.now else source.mtime_ns)
+    return Attributes(uid, gid, mode, flags.now_ns if rule.now else source.mtime_ns)

@@ -13,7 +13,7 @@ from cri_runtime.shim.spec import Mount
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from knarr.linux.trees import remove_tree
 
 MOUNTS = "mounts"
@@ -74,7 +74,7 @@ def _file(bound: MountSource, path: Path) -> Path:
     fd = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:  # noqa: PTH123 (a descriptor)
         file.write(bound.content or b"")
-        os.fchown(fd, *RIGHTS.owner(*bound.owner))
+        os.fchown(fd, *PRIVILEGES.owner(*bound.owner))
         os.fchmod(fd, bound.mode)
     return path
 

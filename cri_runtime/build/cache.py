@@ -24,7 +24,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
 from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.bulk_sync import sync_tree
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from knarr.linux.trees import disk_usage, remove_tree
 
 
@@ -158,7 +158,7 @@ class CacheMounts:
         path = self._root / name
         if not path.exists():
             make_directory(path)
-            os.chown(path, *RIGHTS.owner(mount.uid, mount.gid))
+            os.chown(path, *PRIVILEGES.owner(mount.uid, mount.gid))
             path.chmod(mount.mode)
         os.utime(path)
         return path

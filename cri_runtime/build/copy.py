@@ -241,7 +241,7 @@ class _Planner:
             above = stack.resolve(match.named[: match.pivot + depth], follow_last=True)
             entry = stack.lookup(above)
             if entry is not None and entry.is_dir:
-                yield from self._place(EntryRole.LED, (*self._base, *parents[:depth]), above, entry)
+                yield from self._place(EntryRole.PARENT_DIRECTORY, (*self._base, *parents[:depth]), above, entry)
         target = (*self._base, *parents)
         if match.entry.is_dir:
             yield from self._directory(match, target, EntryRole.COPIED if parents else EntryRole.TARGET)

@@ -27,9 +27,9 @@ from cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
 from cri_runtime.images.layers.upper import OPAQUE_MARKER
 from cri_runtime.images.layers.validation import WHITEOUT_PREFIX
 from cri_runtime.images.layers.xattrs import read_xattrs
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
-_REDIRECT_XATTR = f"{RIGHTS.overlay_marks}redirect"
+_REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
 MOUNT_POINTS: frozenset[Rel] = frozenset(
     {("dev",), ("proc",), ("sys",), ("etc", "hostname"), ("etc", "hosts"), ("etc", "resolv.conf")}
 )

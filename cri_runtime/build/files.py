@@ -126,7 +126,7 @@ class Files:
         )
         time_s = await clone(requested, directory)
         copy_all = replace(
-            action, sources=(f"/{repository.folder}",), documents=(), target=action.target.rstrip("/") + "/"
+            action, sources=(f"/{repository.subdirectory}",), documents=(), target=action.target.rstrip("/") + "/"
         )
         source = replace(self._downloaded_source(opened, directory, repository.url), mtime_ns=time_s * 10**9)
         return await asyncio.to_thread(copy.plan_copy, copy_all, source, stage, flags)

@@ -36,7 +36,7 @@ class Repository:
 
     url: str
     ref: str = "HEAD"
-    folder: str = ""
+    subdirectory: str = ""
     checksum: str = ""
     """The commit's id or a prefix of it."""
     keep_git: bool = False

@@ -42,7 +42,7 @@ class Item:
     """The file to copy; None: the item has no source file."""
     content: bytes | None = None
     """The content of a file without a source. If both are None, the item is a directory."""
-    folder_fd: int = -1
+    directory_fd: int = -1
     """An open descriptor of the source's directory; -1 if there is none. Valid until the stream's next item."""
     group: int = 0
     """Hard links between files are kept only within a group."""
@@ -105,7 +105,7 @@ class Items:
     def _merged(self) -> Iterator[Item]:
         def numbered(number: int, stream: Stream) -> Iterator[tuple[Rel, int, Item]]:
             for item in stream():
-                yield item.target, number, replace(item, folder_fd=-1) if item.folder_fd >= 0 else item
+                yield item.target, number, replace(item, directory_fd=-1) if item.directory_fd >= 0 else item
 
         last: Item | None = None  # the item to yield next, unless a later stream replaces it
         rows = heapq.merge(
@@ -180,8 +180,8 @@ def link_target(item: Item) -> str:
     if item.source is None:
         return ""
     stack, place, _ = item.source
-    if item.folder_fd >= 0:
-        return os.readlink(place[-1], dir_fd=item.folder_fd)
+    if item.directory_fd >= 0:
+        return os.readlink(place[-1], dir_fd=item.directory_fd)
     return stack.readlink(place) or ""
 
 
@@ -196,7 +196,7 @@ def open_source(item: Item) -> int:
     """Open the source file of an item, and return its descriptor. The caller closes it."""
     assert item.source is not None
     _, place, entry = item.source
-    if item.folder_fd >= 0:
+    if item.directory_fd >= 0:
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-        return os.open(place[-1], flags, dir_fd=item.folder_fd)
+        return os.open(place[-1], flags, dir_fd=item.directory_fd)
     return entry.tree.open(place)

@@ -51,7 +51,7 @@ class PodRunner:
     """Implements :class:`cri_runtime.build.runner.Runner`."""
 
     def __init__(self, runtime: RuntimeState) -> None:
-        self._world = runtime
+        self._runtime = runtime
         digest = hashlib.sha256(os.fsencode(runtime.root)).hexdigest()
         self.cgroup = f"/knarr-build-{digest[:8]}"
         """The parent cgroup of all commands of this runtime directory. It exists only while a command runs."""
@@ -68,21 +68,21 @@ class PodRunner:
 
         Their processes died with their supervisors.
         """
-        for state in (self._world.state / "pods").glob("*"):
+        for state in (self._runtime.state / "pods").glob("*"):
             unmount_below(state)
             if not any(state.joinpath(MOUNTS).glob("*")):
                 continue
             remove_tree(state)
-        for name in self._world.cgroups.children(self.cgroup):
-            self._world.cgroups.remove(f"{self.cgroup}/{name}")
-        self._world.cgroups.remove(self.cgroup)
+        for name in self._runtime.cgroups.children(self.cgroup):
+            self._runtime.cgroups.remove(f"{self.cgroup}/{name}")
+        self._runtime.cgroups.remove(self.cgroup)
 
     @asynccontextmanager
     async def run(
         self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[MountSource] = ()
     ) -> AsyncIterator[RunResult]:
         """Run a command in a new pod (:meth:`.runner.Runner.run`)."""
-        run = _Run(self._world, f"{self.cgroup}/{secrets.token_hex(16)}", command, lower, mounts)
+        run = _Run(self._runtime, f"{self.cgroup}/{secrets.token_hex(16)}", command, lower, mounts)
         async with AsyncExitStack() as stack:
             stack.push_async_callback(_clean_up_shielded, run)
             try:
@@ -108,7 +108,7 @@ class _Run:
         lower: Sequence[Path],
         mounts: Sequence[MountSource],
     ) -> None:
-        self._world = runtime
+        self._runtime = runtime
         self._command = command
         self._lower = lower
         self._mounts = mounts
@@ -143,7 +143,7 @@ class _Run:
         self._state.mkdir(parents=True, mode=0o700)
         pod = self._pod()
         self._supervisor = await Supervisor.start(
-            self._world.zygote, pod, self._state, self._on_event, self._on_supervisor_exit
+            self._runtime.zygote, pod, self._state, self._on_event, self._on_supervisor_exit
         )
         self._write_files(())
         await self._attach()
@@ -179,15 +179,15 @@ class _Run:
         """Give the pod a network, unless the command requests none or the host's."""
         if self._command.network == "default":
             identity = PodIdentity("knarr-build", "build", self.id)
-            network = await self._world.network.attach(self.id, self._state / NETNS, identity, [])
-            await self._world.network.make_private(self.id)
+            network = await self._runtime.network.attach(self.id, self._state / NETNS, identity, [])
+            await self._runtime.network.make_private(self.id)
             self._write_files(network.ips)
 
     async def _detach(self) -> None:
         """Undo :meth:`_attach`. If a plugin fails, the network's records allow the next start to try again."""
         netns = self._state / NETNS
         try:
-            await self._world.network.detach(self.id, netns if netns.exists() else None)
+            await self._runtime.network.detach(self.id, netns if netns.exists() else None)
         except NetworkError as err:
             log.warning("cannot release the network of a build", extra={"sandbox": self.id[:13], "cause": str(err)})
 
@@ -199,8 +199,8 @@ class _Run:
         cgroup = self._cgroups[name]
         limits = replace(spec.limits_of(_NO_LIMITS), devices=spec.DEVICE_RULES)
         document = self._spec(name, config)
-        document["cgroup"] = spec.cgroup_spec(self._world.cgroups.create(cgroup, limits))
-        document["process"]["apparmor"] = await self._world.apparmor.default()
+        document["cgroup"] = spec.cgroup_spec(self._runtime.cgroups.create(cgroup, limits))
+        document["process"]["apparmor"] = await self._runtime.apparmor.default()
         write_spec(self.home, document)
         exited = self._exits[name] = asyncio.get_running_loop().create_future()
         try:
@@ -259,7 +259,7 @@ class _Run:
             self.home,
             self._shared,
             self._lower,
-            self._world.cgroups.mounts(),
+            self._runtime.cgroups.mounts(),
             "",
         )
         document = spec.build(
@@ -270,7 +270,7 @@ class _Run:
             self._user(),
             places,
             os.uname().machine,
-            self._world.available_capabilities,
+            self._runtime.available_capabilities,
         )
         document["mounts"] += self._binds
         return document
@@ -293,10 +293,10 @@ class _Run:
         unmount(self._state)
         unmount_below(self._state)
         for cgroup in self._cgroups.values():
-            self._world.cgroups.remove(cgroup)
+            self._runtime.cgroups.remove(cgroup)
         parent = self._cgroups[self.id].rpartition("/")[0]
-        if not self._world.cgroups.children(parent):
-            self._world.cgroups.remove(parent)
+        if not self._runtime.cgroups.children(parent):
+            self._runtime.cgroups.remove(parent)
         await asyncio.to_thread(remove_tree, self._state)
         await asyncio.to_thread(remove_tree, self.home)
 

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from knarr.streams.pump import join_unix
 from knarr.tasks import cancel_and_wait
 
@@ -43,7 +43,7 @@ async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[in
     finally:
         os.close(fd)
     try:
-        os.chown(directory / NAME, *RIGHTS.owner(*owner))
+        os.chown(directory / NAME, *PRIVILEGES.owner(*owner))
         (directory / NAME).chmod(mode)
         yield directory / NAME
     finally:

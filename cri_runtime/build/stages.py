@@ -38,7 +38,7 @@ class _Step:
     """``2/7``, numbered in the order in which steps begin."""
     report: Report
 
-    def say(self, status: str, text: str, **more: object) -> None:
+    def report_status(self, status: str, text: str, **more: object) -> None:
         """Report a status of this step."""
         self.report(self.number, status, text, **more)
 
@@ -136,7 +136,7 @@ class Stages:
             place = " ".join(names if self._platform == Platform.host() else (*names, str(self._platform)))
             step, start = self._announce(stage, instruction.line, instruction.text, place), time.monotonic()
             await self._instruction(built, instruction, executor, step)
-            step.say("ended", f"{time.monotonic() - start:.1f}")
+            step.report_status("ended", f"{time.monotonic() - start:.1f}")
         return built
 
     async def _source(self, stage: plan.Stage, name: str, line: int) -> Sequence[Digest]:
@@ -197,7 +197,7 @@ class Stages:
     def _announce(self, stage: plan.Stage, line: int, text: str, place: str = "") -> _Step:
         self._steps_started += 1
         step = _Step(text, place, f"{self._steps_started}/{self._steps}", self._report)
-        step.say("running", text, stage=stage.title, line=line)
+        step.report_status("running", text, stage=stage.title, line=line)
         return step
 
     async def _instruction(

@@ -125,7 +125,7 @@ class StageState:
     escape: str = "\\"
     variables: Mapping[str, str] = field(default_factory=dict)
     """Variables for ``$name`` and for commands. They come from ARG and ENV, of which the later one wins."""
-    cmd_is_ours: bool = False
+    has_own_cmd: bool = False
     """Whether this stage has set CMD. If not, ENTRYPOINT resets it."""
 
     def expand(self, text: str) -> str:
@@ -305,8 +305,8 @@ def _shell(state: StageState) -> tuple[str, ...]:
 def _command(state: StageState, i: Command) -> Step:
     words = i.command if isinstance(i.command, tuple) else (*_shell(state), i.command)
     if i.keyword == "CMD":
-        return replace(state.change(cmd=words), cmd_is_ours=True), None
-    cmd = state.config.cmd if state.cmd_is_ours else None
+        return replace(state.change(cmd=words), has_own_cmd=True), None
+    cmd = state.config.cmd if state.has_own_cmd else None
     return state.change(entrypoint=words, cmd=cmd), None
 
 

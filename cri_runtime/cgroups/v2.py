@@ -18,7 +18,7 @@ from cri_runtime.cgroups.files import (
     write_all,
 )
 from cri_runtime.cgroups.limits import Limits, v2_writes
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 CONTROLLERS = ("cpu", "memory", "pids", "cpuset", "hugetlb", "io")
 TOP_LEAF = "init"
@@ -58,7 +58,7 @@ class V2:
         write_all(
             [(file, value) for file, value in writes if not is_missing_swap_file(file) and _should_write(file, value)]
         )
-        if limits.devices is not None and not RIGHTS.is_confined:  # there the kernel refuses to create device files
+        if limits.devices is not None and not PRIVILEGES.is_confined:  # there the kernel refuses to create device files
             restrict(directory, limits.devices)
 
     def join(self, path: str) -> Join:

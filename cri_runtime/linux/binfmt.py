@@ -61,5 +61,5 @@ def _matches(rule: str, header: bytes) -> bool:
     if first != "enabled" or "F" not in fields.get("flags:", "") or fields.get("offset") != "0" or not magic:
         return False
     return len(magic) <= len(header) and all(
-        got & bits == want & bits for got, want, bits in zip(header, magic, mask, strict=False)
+        actual & bits == expected & bits for actual, expected, bits in zip(header, magic, mask, strict=False)
     )

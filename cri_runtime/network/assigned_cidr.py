@@ -23,7 +23,7 @@ WAITING = (False, "NetworkPluginNotReady", "the control plane has not assigned a
 class AssignedNetwork:
     """See :class:`Network`. ``make`` creates the network for a CIDR; ``record`` is the file that stores the CIDR."""
 
-    is_blind = True
+    is_pod_independent = True
 
     def __init__(self, record: Path, make: Callable[[str], Network]) -> None:
         self._record, self._make = record, make

@@ -67,7 +67,7 @@ class BridgeNetwork:
     ``pod_cidr``. With ``host``, the node has its own host network namespace.
     """
 
-    is_blind = True
+    is_pod_independent = True
 
     def __init__(
         self,

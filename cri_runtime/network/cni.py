@@ -66,7 +66,7 @@ class CNINetwork:
     with the configuration with which it was attached.
     """
 
-    is_blind = False
+    is_pod_independent = False
 
     def __init__(self, conf_dir: Path, bin_dir: Path, state_dir: Path) -> None:
         self._conf_dir = conf_dir

@@ -115,15 +115,15 @@ class Relay:
             sockets = [closing.enter_context(near)]
             try:
                 hop = self._choose(client, near.getsockname()[:2])
-                sockets.append(far := closing.enter_context(hop.open(IPPROTO_TCP)))
+                sockets.append(remote := closing.enter_context(hop.open(IPPROTO_TCP)))
                 for sock in sockets:
                     sock.setblocking(False)
                     sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                await self._loop.sock_connect(far, hop.server)
+                await self._loop.sock_connect(remote, hop.server)
                 async with asyncio.TaskGroup() as both:
-                    both.create_task(self._copy(near, far))
-                    both.create_task(self._copy(far, near))
+                    both.create_task(self._copy(near, remote))
+                    both.create_task(self._copy(remote, near))
             except* OSError:
                 for sock in sockets:
                     sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -140,24 +140,24 @@ class Relay:
             client, info = sender[:2], ancillary[0][2] if ancillary else b""
             hop = self._choose(client, (socket.inet_ntoa(info[4:8]), self.endpoint[1]) if info else self.endpoint)
             if (client, hop) in self._flows:
-                far, _ = self._flows.pop((client, hop))
+                remote, _ = self._flows.pop((client, hop))
             else:
                 with ExitStack() as on_error:
-                    far = on_error.enter_context(hop.open(socket.IPPROTO_UDP))
-                    far.connect(hop.server)
+                    remote = on_error.enter_context(hop.open(socket.IPPROTO_UDP))
+                    remote.connect(hop.server)
                     on_error.pop_all()
-                self._loop.add_reader(far, self._forward_reply, far, client, hop, info)
-            self._flows[client, hop] = far, self._loop.time()
+                self._loop.add_reader(remote, self._forward_reply, remote, client, hop, info)
+            self._flows[client, hop] = remote, self._loop.time()
             self._expire(0)
             self._timer = self._timer or self._loop.call_later(IDLE_S, self._expire_idle)
-            far.send(data)
+            remote.send(data)
 
-    def _forward_reply(self, far: socket.socket, client: Endpoint, hop: Hop, info: bytes) -> None:
+    def _forward_reply(self, remote: socket.socket, client: Endpoint, hop: Hop, info: bytes) -> None:
         """Send a server's datagram to its client, from the address in ``info``, to which the client had sent."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
         with suppress(OSError):
             source = [(socket.SOL_IP, IP_PKTINFO, bytes(4) + info[4:])] if info else []
-            self._socket.sendmsg([far.recv(BUFFER_BYTES)], source, 0, client)
+            self._socket.sendmsg([remote.recv(BUFFER_BYTES)], source, 0, client)
 
     def _expire_idle(self) -> None:
         self._expire(self._loop.time() - IDLE_S)
@@ -165,9 +165,9 @@ class Relay:
 
     def _expire(self, before: float) -> None:
         while self._flows:
-            key, (far, active_at) = next(iter(self._flows.items()))
+            key, (remote, active_at) = next(iter(self._flows.items()))
             if active_at >= before and len(self._flows) <= FLOWS_MAX:
                 return
             del self._flows[key]
-            self._loop.remove_reader(far)
-            far.close()
+            self._loop.remove_reader(remote)
+            remote.close()

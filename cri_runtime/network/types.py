@@ -90,7 +90,7 @@ class HostNetwork:
 class Network(Protocol):
     """Gives pods their network. Every method may be repeated after a crash, and converges."""
 
-    is_blind: bool
+    is_pod_independent: bool
     """Whether a namespace can be attached before it is known which pod will use it."""
 
     async def assign(self, pod_cidr: str) -> None:

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 
 class Gate:
-    """Creations (:meth:`for_creation`) may overlap, and so may listings (:meth:`looking`), but never one of each.
+    """Creations (:meth:`for_creation`) may overlap, and so may listings (:meth:`listing`), but never one of each.
     A listing blocks new creations, and waits for those in progress."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Gate:
                 self._idle.set()
 
     @asynccontextmanager
-    async def looking(self) -> AsyncIterator[None]:
+    async def listing(self) -> AsyncIterator[None]:
         """Hold the gate for a listing: no creation runs meanwhile."""
         self._listings += 1
         self._open.clear()

@@ -44,7 +44,7 @@ class Plugin:
         """Whether the plugin subscribed to the event."""
         return bool(self.events & 1 << (event - 1))
 
-    async def ask(self, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
+    async def send_event(self, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
         """Send an event to the plugin, and return its response. Raises PluginRefused, PluginGone."""
         try:
             return await self._call(METHODS[event], request)

@@ -116,7 +116,7 @@ class Plugins(Hooks):
                 NRI_version=NRI_VERSION,
             )
         )
-        async with self._gate.looking():
+        async with self._gate.listing():
             pods = [pod_of(sandbox.record) for sandbox in self._runtime.sandboxes.values()]
             containers = [container_of(container.record) for container in self._runtime.containers.values()]
             updates = await plugin.synchronize(pods, containers)
@@ -152,7 +152,7 @@ class Plugins(Hooks):
     async def _send_event(self, plugin: Plugin, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
         """The plugin's response; empty if the plugin is gone. Raises PluginRefused."""
         try:
-            return await plugin.ask(event, request)
+            return await plugin.send_event(event, request)
         except PluginGone as err:
             log.warning("dropped an NRI plugin", extra={"plugin": plugin.name, "cause": str(err)})
             self._drop(plugin)
@@ -182,15 +182,15 @@ class Plugins(Hooks):
         """See Hooks. If a plugin rejects the pod, those that accepted it are notified that it is gone."""
         async with self._gate.for_creation():
             request = nri.LifecycleRequest(pod=pod_of(record))
-            agreed: list[Plugin] = []
+            accepted: list[Plugin] = []
             for plugin in self._subscribers(nri.RUN_POD_SANDBOX):
                 try:
                     await self._send_event(plugin, nri.RUN_POD_SANDBOX, request)
                 except BaseException:
                     for event in (nri.STOP_POD_SANDBOX, nri.REMOVE_POD_SANDBOX):
-                        await self._notify(event, request, agreed)
+                        await self._notify(event, request, accepted)
                     raise
-                agreed.append(plugin)
+                accepted.append(plugin)
 
     async def stop_pod(self, record: SandboxRecord) -> None:
         """See Hooks."""
@@ -207,24 +207,24 @@ class Plugins(Hooks):
     @asynccontextmanager
     async def creating(self, pod: SandboxRecord, container_id: str, config: cri.ContainerConfig) -> AsyncIterator[None]:
         """See Hooks. If the creation fails, the plugins that accepted it are notified that the container is gone."""
-        agreed: list[Plugin] = []
+        accepted: list[Plugin] = []
         async with self._gate.for_creation():
             request = nri.LifecycleRequest(pod=pod_of(pod), container=new_container(container_id, pod.id, config))
             try:
-                await self._adjust(request, config, agreed)
+                await self._adjust(request, config, accepted)
                 yield
             except BaseException:
                 for event in (nri.STOP_CONTAINER, nri.REMOVE_CONTAINER):
-                    await self._notify(event, request, agreed)
+                    await self._notify(event, request, accepted)
                 raise
 
-    async def _adjust(self, request: nri.LifecycleRequest, config: cri.ContainerConfig, agreed: list[Plugin]) -> None:
+    async def _adjust(self, request: nri.LifecycleRequest, config: cri.ContainerConfig, accepted: list[Plugin]) -> None:
         adjuster = Adjuster(config)
         for plugin in self._subscribers(nri.CREATE_CONTAINER):
             response = _decode_response(
                 nri.CreateContainerResponse, await self._send_event(plugin, nri.CREATE_CONTAINER, request), plugin
             )
-            agreed.append(plugin)
+            accepted.append(plugin)
             if response.evict:
                 raise PluginRefused(f"NRI plugin {plugin.name} requests evictions, which are not supported")
             adjuster.apply(plugin.name, response.adjust)

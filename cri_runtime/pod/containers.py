@@ -45,28 +45,31 @@ class Containers:
         await self._runtime.hooks.start_container(record)
         if record.log_path:
             Path(record.log_path).parent.mkdir(parents=True, exist_ok=True)
-        early, container.early = container.early, {}  # close_early() must not close them during the start
+        early_pipes, container.early_pipes = (
+            container.early_pipes,
+            {},
+        )  # close_early() must not close them during the start
         try:
-            report = await self._run(container, sandbox.require_supervisor(), early, size)
+            report = await self._run(container, sandbox.require_supervisor(), early_pipes, size)
         except SupervisorGone as err:
             raise StartFailed(f'cannot start container "{record.id[:13]}": {err}') from err
         except ShimFailed as err:
             raise self._start_failed(container, err) from err
         finally:
-            for fd in early.values():
+            for fd in early_pipes.values():
                 os.close(fd)
         apply(self._runtime, container, report)
         for warning in report["warnings"]:
             log.warning(warning, extra={"container": record.id[:13]})
 
     async def _run(
-        self, container: Container, supervisor: Supervisor, early: dict[str, int], size: tuple[int, ...]
+        self, container: Container, supervisor: Supervisor, early_pipes: dict[str, int], size: tuple[int, ...]
     ) -> dict[str, Any]:
         """Make the first process execute its program; returns its report. Usually the process exists already and waits
         for this; otherwise it is created now. Raises ShimFailed."""
         home = self._runtime.container_home(container.record.id)
-        fields = {"container": container.record.id, "directory": str(home), "attach": list(early), "size": size}
-        report, _ = await supervisor.request("start", (*early.values(),), **fields)
+        fields = {"container": container.record.id, "directory": str(home), "attach": list(early_pipes), "size": size}
+        report, _ = await supervisor.request("start", (*early_pipes.values(),), **fields)
         return report
 
     def _start_failed(self, container: Container, err: ShimFailed) -> StartFailed:

@@ -25,7 +25,7 @@ from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from protos.cri import runtime_pb2 as cri
 
@@ -96,7 +96,7 @@ async def _create(
     if ids := spec.user_namespace(options):
         for name in ("upper", "work"):
             os.chown(home / name, ids["uid"], ids["gid"])
-        if RIGHTS.is_confined:
+        if PRIVILEGES.is_confined:
             lower = await asyncio.to_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     paths = spec.HostPaths(
@@ -134,7 +134,7 @@ async def _create(
     # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they
     # would run twice.
     if sandbox.supervisor and sandbox.supervisor.forks and config.annotations.get(LATE) != "true" and not device_hooks:
-        await sandbox.supervisor.connection.tell("prepare", container=container_id, directory=str(home))
+        await sandbox.supervisor.connection.notify("prepare", container=container_id, directory=str(home))
     await durable
     return Container(record)
 

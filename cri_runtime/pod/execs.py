@@ -64,7 +64,7 @@ class Collector:
         os.set_blocking(fd, False)
         self._fd = fd
         self._loop = asyncio.get_running_loop()
-        self._kept = bytearray()
+        self._buffered = bytearray()
         self._loop.add_reader(fd, self._read)
 
     def _read(self) -> int:
@@ -74,7 +74,7 @@ class Collector:
             return 0
         if not data:
             self._loop.remove_reader(self._fd)
-        self._kept += data[: OUTPUT_MAX - len(self._kept)]
+        self._buffered += data[: OUTPUT_MAX - len(self._buffered)]
         return len(data)
 
     def finish(self) -> bytes:
@@ -85,7 +85,7 @@ class Collector:
             remaining -= taken
         self._loop.remove_reader(self._fd)
         os.close(self._fd)
-        return bytes(self._kept)
+        return bytes(self._buffered)
 
 
 def truncate_output(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
@@ -98,7 +98,7 @@ class Execs:
     """Operations on running containers: exec, attach and port-forward."""
 
     def __init__(self, runtime: RuntimeState) -> None:
-        self._world = runtime
+        self._runtime = runtime
         self._null = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
         self._namespaces = ThreadPoolExecutor(1, thread_name_prefix="port-forward")
 
@@ -139,7 +139,7 @@ class Execs:
 
     def require_running(self, name: str) -> Container:
         """The container with this id or prefix. Raises NotFound, WrongState."""
-        container = self._world.container(name)
+        container = self._runtime.container(name)
         lifecycle.require_running(container.record)
         return container
 
@@ -147,19 +147,19 @@ class Execs:
         if not command:
             raise InvalidConfig("cmd", "must name a program")
         container = self.require_running(name)
-        return container, self._world.sandbox(container.record.sandbox_id)
+        return container, self._runtime.sandbox(container.record.sandbox_id)
 
     async def _prepare(self, container: Container, command: list[str], tty: bool, options: ExecOptions) -> Command:
         """Prepare ``command`` to run like the container's first process, except for ``options``. Raises
         InvalidConfig for an unknown user."""
-        home = self._world.container_home(container.record.id)
+        home = self._runtime.container_home(container.record.id)
         env = ["TERM=xterm"] if tty and not container.record.tty else []
         added, command = [*options.env, *command[: options.env_words]], command[options.env_words :]
         if not command:
             raise InvalidConfig("cmd", "must name a program")
         process: dict[str, Any] = {"args": command}
         if options.user:
-            lower = await self._world.images.lower_dirs(container.record.image_id)
+            lower = await self._runtime.images.lower_dirs(container.record.image_id)
             name, _, group = options.user.partition(":")
             passwd, groups = (read_from_layers([home / "upper", *lower], f"etc/{file}") for file in ("passwd", "group"))
             user = resolve(UserRequest(name, group, merge=not group), passwd, groups)
@@ -168,7 +168,7 @@ class Execs:
         if options.cwd:
             process |= {"cwd": options.cwd, "stays_out": True}  # unlike the first process, do not create it
         if options.privileged:
-            process |= dict.fromkeys(("bounding", "effective", "permitted"), self._world.available_capabilities)
+            process |= dict.fromkeys(("bounding", "effective", "permitted"), self._runtime.available_capabilities)
             process["apparmor"] = ""
         return Command(str(home), {**process, "env": [*env, *added]}, options.size, options.stays)
 
@@ -191,7 +191,7 @@ class Execs:
             master = await process.start(container, prepared, ())
             os.set_blocking(master, False)
             ends = (master if stdin else None, master if stdout else None, None)
-            return ExecSession(self._world, process, ends, master, options.ends_with_client)
+            return ExecSession(self._runtime, process, ends, master, options.ends_with_client)
         daemon_ends, process_ends = _pipes((stdin, stdout, stderr))
         try:
             await process.start(container, prepared, process_ends)
@@ -201,7 +201,7 @@ class Execs:
             raise
         finally:
             _close_all(process_ends)
-        return ExecSession(self._world, process, daemon_ends, -1, options.ends_with_client)
+        return ExecSession(self._runtime, process, daemon_ends, -1, options.ends_with_client)
 
     async def attach(
         self, name: str, *, stdin: bool, stdout: bool, stderr: bool, patient: bool = False
@@ -209,7 +209,7 @@ class Execs:
         """Connect to a container's streams; earlier output is not repeated. ``patient``: the container waits for a slow
         client. Raises NotFound, WrongState, ShimFailed."""
         container = self.require_running(name)
-        sandbox = self._world.sandbox(container.record.sandbox_id)
+        sandbox = self._runtime.sandbox(container.record.sandbox_id)
         tty = container.record.tty
         requested = (stdout, stderr and not tty)
         reads, writes = _output_pipes(requested)
@@ -233,21 +233,21 @@ class Execs:
     def attach_early(self, container: Container, *, stdout: bool, stderr: bool) -> "AttachSession":
         """Connect to the outputs of a CREATED container, from their first byte on. If the client is slow the container
         waits, so that no output is lost. The caller closes a session that no client takes within a minute."""
-        if container.early:
+        if container.early_pipes:
             raise WrongState(f'container "{container.record.id[:13]}" already has a client waiting for its start')
         requested = (stdout, stderr and not container.record.tty)
         reads, writes = _output_pipes(requested)
         names = [name for name, want in zip(("stdout", "stderr"), requested, strict=True) if want]
-        container.early = dict(zip(names, writes, strict=True))
+        container.early_pipes = dict(zip(names, writes, strict=True))
         return AttachSession(container, (None, *reads), -1, False)
 
     async def dial(self, sandbox_name: str, port: int) -> socket.socket:
         """Connect to ``port`` on localhost inside the pod: on 127.0.0.1, else on ::1. Raises NotFound, WrongState,
         OSError."""
-        sandbox = self._world.sandbox(sandbox_name)
+        sandbox = self._runtime.sandbox(sandbox_name)
         lifecycle.require_ready(sandbox.record)
-        netns = self._world.sandbox_state(sandbox.record.id) / NETNS
-        is_on_host = sandbox.record.host_network and self._world.host_network is None
+        netns = self._runtime.sandbox_state(sandbox.record.id) / NETNS
+        is_on_host = sandbox.record.host_network and self._runtime.host_network is None
         path = "/proc/self/ns/net" if is_on_host else str(netns)
         loop = asyncio.get_running_loop()
         failure: OSError | None = None
@@ -356,7 +356,7 @@ class ExecSession(Session):
         kills: bool = False,
     ) -> None:
         super().__init__(ends, terminal)
-        self._world, self._process, self._kills = runtime, process, kills
+        self._runtime, self._process, self._kills = runtime, process, kills
         self.pid = process.pid
         self._closed = False
 
@@ -369,7 +369,7 @@ class ExecSession(Session):
         if not self._closed:
             self._closed = True
             self.close_stdin()
-            if self._process.ended or self._world.spawn(self._finish()) is None:
+            if self._process.ended or self._runtime.spawn(self._finish()) is None:
                 self._release()
 
     async def _finish(self) -> None:

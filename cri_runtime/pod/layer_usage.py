@@ -20,13 +20,13 @@ class LayerUsage:
         self._runtime = runtime
         self._threads = ThreadPoolExecutor(MEASUREMENTS_MAX, thread_name_prefix="disk-usage")
 
-    async def look(self, container: Container) -> None:
+    async def measure(self, container: Container) -> None:
         """Start a measurement, unless one is in progress, and wait for it for at most TIMEOUT_S."""
-        if container.looking is None:
+        if container.pending_measurement is None:
             upper = self._runtime.container_home(container.record.id) / "upper"
-            container.looking = asyncio.get_running_loop().run_in_executor(self._threads, disk_usage, upper)
-            container.looking.add_done_callback(lambda measurement: _store_result(container, measurement))
-        await asyncio.wait({container.looking}, timeout=TIMEOUT_S)
+            container.pending_measurement = asyncio.get_running_loop().run_in_executor(self._threads, disk_usage, upper)
+            container.pending_measurement.add_done_callback(lambda measurement: _store_result(container, measurement))
+        await asyncio.wait({container.pending_measurement}, timeout=TIMEOUT_S)
 
     def close(self) -> None:
         """Start no further measurements."""
@@ -34,6 +34,6 @@ class LayerUsage:
 
 
 def _store_result(container: Container, measurement: "asyncio.Future[tuple[int, int]]") -> None:
-    container.looking = None
+    container.pending_measurement = None
     if not measurement.cancelled() and measurement.exception() is None:
         container.layer = (time.time_ns(), *measurement.result())

@@ -131,7 +131,7 @@ class Metrics:
             response.metrics.extend(_messages(network_rows(_lines(f"/proc/{sandbox.supervisor.pid}/net/dev")), labels))
         for container in self._runtime.containers_of(record.id):
             if container.record.status.state == "running":
-                await self._layers.look(container)
+                await self._layers.measure(container)
                 rows = await asyncio.to_thread(self._rows_now, container)
                 config = container.record.message
                 own = (config.metadata.name, container.record.id, config.image.image, container.record.id)

@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 
 async def update_resources(
-    runtime: RuntimeState, name: str, change: cri.LinuxContainerResources, ask_plugins: bool = True
+    runtime: RuntimeState, name: str, change: cri.LinuxContainerResources, notify_plugins: bool = True
 ) -> None:
     """Change limits, all or none; fields that are zero leave the limit as it is. Raises NotFound, WrongState,
     InvalidConfig, ResourcesRefused, PluginRefused."""
@@ -27,7 +27,7 @@ async def update_resources(
         record = container.record
         if record.status.state == "exited":
             lifecycle.require_running(record)
-        if ask_plugins:
+        if notify_plugins:
             await runtime.hooks.update_container(record, change)
         old = cri.LinuxContainerResources.FromString(record.resources)
         merged = spec.merged_resources(old, change)

@@ -29,13 +29,13 @@ CreationTask = asyncio.Task[Sandbox | None]
 
 
 class SandboxPool:
-    """A pool of sandboxes of one kind. ``make`` gets the kind (see :func:`kind_of`) and creates one; ``unmake`` removes
-    one. Both may raise PodError, NetworkError or OSError."""
+    """A pool of sandboxes of one kind. ``make`` gets the kind (see :func:`kind_of`) and creates one; ``destroy``
+    removes one. Both may raise PodError, NetworkError or OSError."""
 
     def __init__(
-        self, make: Callable[[cri.PodSandboxConfig], Awaitable[Sandbox]], unmake: Callable[[Sandbox], Awaitable[None]]
+        self, make: Callable[[cri.PodSandboxConfig], Awaitable[Sandbox]], destroy: Callable[[Sandbox], Awaitable[None]]
     ) -> None:
-        self._make, self._unmake = make, unmake
+        self._make, self._destroy = make, destroy
         self._kind: cri.PodSandboxConfig | None = None
         self._pool: deque[CreationTask] = deque()  # Invariant: all but the last are ready
         self._target_size = 1
@@ -120,7 +120,7 @@ class SandboxPool:
         if sandbox is None:
             return
         try:
-            await self._unmake(sandbox)
+            await self._destroy(sandbox)
         except (PodError, NetworkError, OSError) as err:  # recovery removes the rest
             log.warning(
                 "cannot remove a pre-created sandbox", extra={"sandbox": sandbox.record.id[:13], "cause": str(err)}

@@ -104,7 +104,7 @@ class Sandboxes:
         sandbox = Sandbox(_new_record(kind, ""))
         try:
             await self._start_supervisor(sandbox, None)
-            if self._runtime.network.is_blind:
+            if self._runtime.network.is_pod_independent:
                 await self._attach(sandbox)
         except BaseException:
             await asyncio.shield(self._roll_back(sandbox))

@@ -65,7 +65,7 @@ class Connection:
         finally:
             self._waiting.pop(sequence, None)
 
-    async def tell(self, op: str, fds: Sequence[int] = (), **fields: Any) -> None:
+    async def notify(self, op: str, fds: Sequence[int] = (), **fields: Any) -> None:
         """Send a request that has no response. The caller keeps ``fds``. Raises SupervisorGone."""
         await self._send({"op": op, "seq": 0, **fields}, fds)
 

@@ -72,16 +72,16 @@ class Container:
     """The last sample (time, CPU usage), nanoseconds: two samples give the rate."""
     layer: tuple[int, int, int] | None = None
     """The last measured size of the writable layer: time in nanoseconds, bytes, inodes."""
-    looking: "asyncio.Future[tuple[int, int]] | None" = None
+    pending_measurement: "asyncio.Future[tuple[int, int]] | None" = None
     """A measurement of the writable layer that is in progress."""
-    early: dict[str, int] = field(default_factory=dict)
+    early_pipes: dict[str, int] = field(default_factory=dict)
     """While CREATED: the pipes of a client that attached before the start, by stream."""
 
     def close_early(self) -> None:
         """Close the pipes of a client that attached before the start. Idempotent."""
-        for fd in self.early.values():
+        for fd in self.early_pipes.values():
             os.close(fd)
-        self.early = {}
+        self.early_pipes = {}
 
     def set(self, record: ContainerRecord) -> None:
         """Replace the record."""

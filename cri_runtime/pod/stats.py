@@ -21,7 +21,7 @@ class Stats:
 
     async def container(self, container: Container) -> cri.ContainerStats:
         """The container's current usage. If its writable layer takes long to measure, that part is the last result."""
-        await self._layers.look(container)
+        await self._layers.measure(container)
         return self._container(container)
 
     def _container(self, container: Container) -> cri.ContainerStats:

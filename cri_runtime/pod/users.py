@@ -9,7 +9,7 @@ from pathlib import Path
 from cri_runtime.pod.errors import InvalidConfig, UnknownUser
 from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.paths import Held, openat2
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 FILE_BYTES_MAX = 4 << 20
 STEPS_MAX = 400
@@ -160,7 +160,7 @@ def _hides(root: int, path: str) -> bool:
     while path := path.rpartition("/")[0]:
         try:
             with Held(openat2(root, path, os.O_PATH, resolve=RESOLVE_IN_ROOT | RESOLVE_NO_SYMLINKS)) as directory:
-                if os.getxattr(f"/proc/self/fd/{directory}", f"{RIGHTS.overlay_marks}opaque") == b"y":
+                if os.getxattr(f"/proc/self/fd/{directory}", f"{PRIVILEGES.overlay_marks}opaque") == b"y":
                     return True
         except OSError:
             continue

@@ -9,7 +9,7 @@ from typing import Any
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import uses_node_hostname
 from cri_runtime.pod.users import ID_MAX
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 
 _NAMESPACED_SYSCTLS = ("kernel.shm", "kernel.msg", "fs.mqueue.")
@@ -87,7 +87,7 @@ def _validate_user_namespace(options: cri.NamespaceOption, field: str) -> None:
             )
         if row.host_id + row.length > 1 << 32:
             raise InvalidConfig(f"{field}.{name}", "extends beyond the last id")
-        if RIGHTS.is_confined and row.host_id + row.length > (available := getattr(RIGHTS, name)):
+        if PRIVILEGES.is_confined and row.host_id + row.length > (available := getattr(PRIVILEGES, name)):
             raise InvalidConfig(
                 f"{field}.{name}", f"extends beyond the {available} ids that this node has without root"
             )

@@ -165,7 +165,7 @@ class Registry:
                     await asyncio.to_thread(repository.link_blob, digest)
                     return self._created(request, repository, digest)
         if "digest" in request.query:
-            return await self._upload_whole(request, repository)
+            return await self._upload_monolithic(request, repository)
         algorithm = request.query.get("digest-algorithm", "sha256")
         upload = self._uploads.begin(repository.name, algorithm if algorithm in ("sha256", "sha512") else "sha256")
         return web.Response(status=202, headers=_upload_headers(upload))
@@ -179,10 +179,10 @@ class Registry:
         except errors.RegistryRefusal:
             return False
 
-    async def _upload_whole(self, request: web.Request, repository: Repository) -> web.Response:
+    async def _upload_monolithic(self, request: web.Request, repository: Repository) -> web.Response:
         digest = _digest(request.query["digest"])
         upload = self._uploads.begin(repository.name, digest.algorithm)
-        with upload.alone():
+        with upload.exclusive_use():
             try:
                 await self._receive(request, upload)
                 return await self._commit(request, repository, upload, digest)
@@ -197,7 +197,7 @@ class Registry:
     async def upload_chunk(self, request: web.Request) -> web.Response:
         """end-5: receive the next chunk. A body without Content-Range counts as one chunk."""
         upload = self._uploads.get(self._repository(request).name, request.match_info["upload"])
-        with upload.alone():
+        with upload.exclusive_use():
             _check_range(request, upload)
             await self._receive(request, upload)
         return web.Response(status=202, headers=_upload_headers(upload))
@@ -209,7 +209,7 @@ class Registry:
         if "digest" not in request.query:
             raise errors.digest_invalid("the last request of an upload must have ?digest=")
         digest = _digest(request.query["digest"])
-        with upload.alone():
+        with upload.exclusive_use():
             _check_range(request, upload)
             await self._receive(request, upload)
             try:
@@ -220,7 +220,7 @@ class Registry:
     async def cancel_upload(self, request: web.Request) -> web.Response:
         """end-14: cancel an upload."""
         upload = self._uploads.get(self._repository(request).name, request.match_info["upload"])
-        with upload.alone():
+        with upload.exclusive_use():
             self._uploads.end(upload)
         return web.Response(status=204)
 

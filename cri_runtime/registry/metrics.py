@@ -30,7 +30,7 @@ class RegistryMetrics:
     def __init__(self) -> None:
         self._requests = Counter[tuple[str, str, int]]()
         self._durations: defaultdict[tuple[str, str], Histogram] = defaultdict(lambda: Histogram(BUCKETS_S))
-        self._under_way = Counter[str](dict.fromkeys(HANDLERS.values(), 0))
+        self._in_flight = Counter[str](dict.fromkeys(HANDLERS.values(), 0))
 
     @web.middleware
     async def measure(self, request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -39,20 +39,20 @@ class RegistryMetrics:
         if name is None:
             return await handler(request)
         start, method, status = time.perf_counter(), request.method.lower(), 500
-        self._under_way[name] += 1
+        self._in_flight[name] += 1
         try:
             response = await handler(request)
             status = response.status
             return response
         finally:
-            self._under_way[name] -= 1
+            self._in_flight[name] -= 1
             self._requests[name, method, status] += 1
             self._durations[name, method].observe(time.perf_counter() - start)
 
     async def page(self, request: web.Request) -> web.Response:
         """``/metrics`` in Prometheus' text format."""
         text = Text()
-        for name, number in self._under_way.items():
+        for name, number in self._in_flight.items():
             text.gauge("registry_http_in_flight_requests", "Requests in flight.", number, handler=name)
         for (name, method, status), number in self._requests.items():
             labels = {"code": str(status), "handler": name, "method": method}

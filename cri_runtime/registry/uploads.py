@@ -21,10 +21,10 @@ class Upload:
     writer: BlobWriter
     used_at: float
     busy: bool = False
-    """Whether a request is in an :meth:`alone` block."""
+    """Whether a request is in an :meth:`exclusive_use` block."""
 
     @contextmanager
-    def alone(self) -> Iterator[None]:
+    def exclusive_use(self) -> Iterator[None]:
         """Give one request exclusive use of the upload during the block.
 
         Raises BLOB_UPLOAD_INVALID if another request is using it.

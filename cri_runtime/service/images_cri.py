@@ -60,9 +60,9 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
     def _messages(self, images: list[Image]) -> list[pb.Image]:
         """Also pin the images that have lost their names, if a workload refers to them by id: no registry has them."""
         messages = [to_message(image) for image in images]
-        if nameless := [message for message in messages if not (message.repo_tags or message.repo_digests)]:
+        if untagged := [message for message in messages if not (message.repo_tags or message.repo_digests)]:
             needed = self._workloads.ids()
-            for message in nameless:
+            for message in untagged:
                 message.pinned = message.id in needed
         return messages
 

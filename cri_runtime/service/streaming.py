@@ -156,10 +156,10 @@ class StreamingServer:
         request = connection.request
         _, kind, token, *_ = [*request.path.split("/"), "", ""]
         if request.method not in ("GET", "POST"):
-            return connection.answer(405, [("Allow", "GET, POST")])
+            return connection.respond(405, [("Allow", "GET, POST")])
         target = self._tokens.take(kind, token)
         if target is None:
-            return connection.answer(404, body="no such stream: its URL is valid once, for a minute\n")
+            return connection.respond(404, body="no such stream: its URL is valid once, for a minute\n")
         if isinstance(target, Command):
             return await connection.serve_command(target)
         return await connection.serve_forward(target)

@@ -47,7 +47,7 @@ class Container:
         self._log: LogFile | None = None
         self._error: dict | None = None
         self._warnings: list = []
-        self._hearing: StatusPipe | None = None
+        self._status_pipe: StatusPipe | None = None
         self._prepared: InitProcess | None = None
         self._host_namespaces: HostNamespaces | None = None
         self._policy = ""
@@ -183,7 +183,7 @@ class Container:
                 framer = Framer(name, self.spec.get("log_exact", False))
                 self._outputs[name] = Output(self._loop, framer, fd, self._log, keep=self.spec["stdin_once"])
         self._attach_early()
-        self._hearing = StatusPipe(self._loop, sock, self._heard)
+        self._status_pipe = StatusPipe(self._loop, sock, self._on_status_eof)
         self._record_running()
 
     def _record_running(self) -> None:
@@ -195,10 +195,10 @@ class Container:
             self._error = Failure.of("write down that it runs", err).to_dict()
             self.kill()
 
-    def _heard(self) -> None:
+    def _on_status_eof(self) -> None:
         """The status socket is closed: the program runs, unless a failure was reported."""
-        assert self._hearing is not None
-        self._error = self._error or self._hearing.error
+        assert self._status_pipe is not None
+        self._error = self._error or self._status_pipe.error
         if self._error is None:
             self.status = self._running
             self._run_hooks("poststart", self.pid)
@@ -214,16 +214,16 @@ class Container:
     def stopped(self) -> None:
         """Handle a stop signal to the first process. If its program is not running yet, kill it: the start request
         would wait forever."""
-        if self._hearing is not None:
-            self._hearing.hear()
+        if self._status_pipe is not None:
+            self._status_pipe.read_reports()
         if self.status["state"] == "starting" and self._error is None:
             self._error = Failure("begin", errno.EINTR, "", STOPPED).to_dict()
             kill(self.pid)
 
     def reaped(self, exit_code: int) -> None:
         """The first process has exited: kill the others, finish the log, write the exit to disk, and report it."""
-        assert self._hearing is not None
-        self._hearing.finish()  # report the start before the exit
+        assert self._status_pipe is not None
+        self._status_pipe.finish()  # report the start before the exit
         self.pid = -1
         self.kill()
         for output in self._outputs.values():

@@ -19,42 +19,42 @@ class Exec:
         self.stays = request.get("stays", False)
         self._first, sock = started
         self._terminal = terminal
-        self._hearing = StatusPipe(loop, sock, self._heard)
+        self._status_pipe = StatusPipe(loop, sock, self._on_status_eof)
 
     @property
     def pid(self) -> int:
         """The command's process. Until that has reported itself, the one that it replaces (``init.py``)."""
-        return self._hearing.born if self._hearing.born > 0 else self._first
+        return self._status_pipe.child_pid if self._status_pipe.child_pid > 0 else self._first
 
     def kill(self, number: int) -> None:
         """Signal the process; SIGKILL also reaches the process group that it leads."""
-        self._hearing.hear()
+        self._status_pipe.read_reports()
         if self.pid == self._first:  # the process that replaces it is in its group until it has reported itself
             kill(self._first, os.killpg, number)
-            self._hearing.hear()
+            self._status_pipe.read_reports()
         kill(self.pid, os.kill, number)
         if number == signal.SIGKILL:
             kill(self.pid, os.killpg)
 
-    def _heard(self) -> None:
-        if self._hearing.error is None:
+    def _on_status_eof(self) -> None:
+        if self._status_pipe.error is None:
             self._send({"seq": self._seq, "ok": {"pid": self.pid}}, self._terminal)
 
     def ended(self, pid: int, code: int) -> bool:
         """Handle the exit of the child ``pid``. Returns whether the command has finished."""
-        self._hearing.hear()
+        self._status_pipe.read_reports()
         if pid in (self._first, self.pid):  # the first one exits after all reports
-            self._hearing.finish()
+            self._status_pipe.finish()
         if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
             return False
         if pid == self._first and code == 0:  # the process that replaced it was killed before it could report itself
             code = 128 + signal.SIGKILL
-        if self._hearing.error is None:
+        if self._status_pipe.error is None:
             self._send({"event": "exec_exited", "exec": self.name, "exit_code": code})
             return True
         for fd in self._terminal:
             os.close(fd)
-        self._send({"seq": self._seq, "error": complete_error(self._hearing.error, code)})
+        self._send({"seq": self._seq, "error": complete_error(self._status_pipe.error, code)})
         return True
 
 

@@ -27,7 +27,7 @@ from cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
     process, is_exec = spec["process"], fds.container >= 0
     _detach_from_supervisor(fds)
-    proc_self = os.open("/proc/self", os.O_PATH) if RIGHTS.has_one_id else -1
+    proc_self = os.open("/proc/self", os.O_PATH) if PRIVILEGES.has_one_id else -1
 
     # 1. The cgroup limits CPU time, memory and devices. On cgroup v2 the process was forked into it.
     step("join the cgroup")
@@ -96,7 +96,7 @@ def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
         step("enter the user namespace")
         setns(fds.users, linux.CLONE_NEWUSER)
         _set_user(0, 0, [])
-    elif RIGHTS.has_one_id and (process["uid"] or process["gid"]):
+    elif PRIVILEGES.has_one_id and (process["uid"] or process["gid"]):
         step("give the only user the container's ids")
         _rename_user(proc_self, process["uid"], process["gid"])
 
@@ -206,14 +206,14 @@ def _set_oom_score(adjustment: "int | None") -> list:
 
 def _set_user(uid: int, gid: int, groups: list) -> None:
     try:
-        if RIGHTS.may_set_groups:
+        if PRIVILEGES.may_set_groups:
             os.setgroups(groups)
         os.setresgid(gid, gid, gid)
         os.setresuid(uid, uid, uid)
     except OSError as err:
-        if err.errno != errno.EINVAL or not RIGHTS.is_confined:
+        if err.errno != errno.EINVAL or not PRIVILEGES.is_confined:
             raise
-        text = f"without root, this node has only {RIGHTS.uids} ids: /etc/subuid and /etc/subgid can grant more"
+        text = f"without root, this node has only {PRIVILEGES.uids} ids: /etc/subuid and /etc/subgid can grant more"
         raise OSError(errno.EINVAL, text, f"user {uid}, groups {[gid, *groups]}") from None
 
 

@@ -5,11 +5,11 @@ import os
 from cri_runtime.linux.namespace import setdomainname, sethostname, setns
 from cri_runtime.linux.process import set_name, write
 from cri_runtime.shim.failures import Steps
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 DEFAULT_SYSCTLS = (
     ("net.ipv4.ip_unprivileged_port_start", "0"),
-    ("net.ipv4.ping_group_range", f"0 {min(RIGHTS.gids - 1, 2147483647)}"),
+    ("net.ipv4.ping_group_range", f"0 {min(PRIVILEGES.gids - 1, 2147483647)}"),
 )
 """Sysctls for a pod's own network: unprivileged users may open any port, and ping. docker and containerd set the
 same."""

@@ -33,7 +33,7 @@ from knarr.linux.constants import (
 from knarr.linux.mount import make_readonly, mount, mount_sysfs, move_mount, open_tree, pivot_root, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -64,7 +64,9 @@ def create(spec: "Spec", user_namespace: int, step: Steps) -> int:
             # The /proc of a process namespace that exists already comes as a volume.
             if not taken(f"/{name}") and (name != "proc" or spec["pid"] not in ("pod", "target")):
                 step(f"mount {fstype} on /{name}", f"/{name}")
-                if name == "proc" and spec["pid"] == "host" and RIGHTS.is_confined:  # only its owner may mount it again
+                if (
+                    name == "proc" and spec["pid"] == "host" and PRIVILEGES.is_confined
+                ):  # only its owner may mount it again
                     mount("/proc", _fd_path(fd), "", MS_BIND | MS_REC)
                 elif name == "sys":
                     mount_sysfs(_fd_path(fd), flags)
@@ -162,7 +164,7 @@ def _make_node(dev: int, node: "Device") -> None:
     name, kind, major, minor, mode, uid, gid = node
     if "/" in name:
         os.close(ensure(dev, os.path.dirname(name)))
-    if RIGHTS.is_confined:
+    if PRIVILEGES.is_confined:
         return _bind_node(dev, name, kind, os.makedev(major, minor))
     with suppress(FileExistsError):
         os.mknod(name, mode | (stat.S_IFBLK if kind == "b" else stat.S_IFCHR), os.makedev(major, minor), dir_fd=dev)

@@ -63,7 +63,7 @@ class InitProcess:
         self.pid = self.pidfd = self.terminal = -1
         self.ends: list = []
         self.warnings: list = []
-        self.socket, self.theirs = status_socket()
+        self.socket, self.child_socket = status_socket()
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, POLL_INTERVAL_US))
         # Read no more than one BORN message at a time: later reports of the process are for :class:`StatusPipe`.
         self._reader = messages.Reader(self.socket, len(messages.BORN), messages.CREDENTIALS_BYTES)
@@ -122,7 +122,7 @@ class InitProcess:
             kill(self.pid, os.killpg)
         self.pid = -1
         self.socket.close()
-        self.theirs.close()
+        self.child_socket.close()
         for fd in (self.pidfd, self.terminal, *self.ends):
             if fd >= 0:
                 os.close(fd)
@@ -161,7 +161,7 @@ def spawn_init(host_namespaces: HostNamespaces, spec: "Spec", user_namespace: in
     """
     step, process = Steps(), InitProcess()
     streams: list = []
-    fds = init.InitDescriptors(streams, process.theirs.fileno())
+    fds = init.InitDescriptors(streams, process.child_socket.fileno())
     fds.users, fds.processes = user_namespace, others[0] if others else -1
     fds.volumes = volumes.plan(spec, *others[1:])
     try:
@@ -180,7 +180,7 @@ def spawn_init(host_namespaces: HostNamespaces, spec: "Spec", user_namespace: in
             fds.keeper = reaper.executable(spec["process"])
         own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
         process.pid, process.pidfd = fork(spec, fds, own)
-        process.theirs.close()
+        process.child_socket.close()
         process.wait_for_mounts()
         step("run hooks")
         hooks.run(spec, "prestart", process.pid, host_namespaces.enter)

@@ -14,20 +14,20 @@ def _noop() -> None:
 class StatusPipe:
     """Receives the reports of one process.
 
-    ``error`` is what failed, in the form for :func:`cri_runtime.shim.failures.complete_error`. ``born`` is the pid of
-    the process that continues in place of the first, or that reported the failure, or -1. Other processes may obtain
+    ``error`` is what failed, in the form for :func:`cri_runtime.shim.failures.complete_error`. ``child_pid`` is the pid
+    of the process that continues in place of the first, or that reported the failure, or -1. Other processes may obtain
     the socket, so an unexpected message closes it.
     """
 
     def __init__(self, loop: Loop, sock: socket.socket, on_end: Callable) -> None:
         self.error: dict | None = None
-        self.born = -1
+        self.child_pid = -1
         self._loop, self._socket, self._on_end = loop, sock, on_end
         self._reader = messages.Reader(sock, ancillary=messages.CREDENTIALS_BYTES)
         sock.setblocking(False)
-        loop.watch(sock.fileno(), self.hear)
+        loop.watch(sock.fileno(), self.read_reports)
 
-    def hear(self) -> None:
+    def read_reports(self) -> None:
         """Read all reports that have arrived. ``on_end()`` is called once, at EOF: the program is running, unless there
         is an error."""
         while self._socket.fileno() >= 0:
@@ -44,11 +44,11 @@ class StatusPipe:
                 on_end()
 
     def _handle(self, message: dict) -> None:
-        if self.error is not None or ("error" not in message and self.born >= 0):
+        if self.error is not None or ("error" not in message and self.child_pid >= 0):
             # Endless messages would block the supervisor.
             raise messages.ProtocolError("unexpected message after the last report")
-        if self.born < 0:
-            self.born = self._reader.sender
+        if self.child_pid < 0:
+            self.child_pid = self._reader.sender
         if "error" in message:
             self.error = {name: str(message["error"][name]) for name in ("step", "path", "text")}
 
@@ -56,4 +56,4 @@ class StatusPipe:
         """The process has exited: read what is left, but nothing that other processes may still send."""
         if self._socket.fileno() >= 0:
             self._socket.shutdown(socket.SHUT_RD)
-            self.hear()
+            self.read_reports()

@@ -26,7 +26,7 @@ class Output:
         self._framer = framer
         self._missed: bytearray | None = bytearray() if keep else None
         self._attached: list = []
-        self._patient: set = set()  # those of _attached that the container waits for
+        self._blocking_fds: set = set()  # those of _attached that the container waits for
         self._held: dict = {}  # the unsent data of each; meanwhile the container's output is not read
         os.set_blocking(fd, False)
         loop.watch(fd, self._pump)
@@ -38,7 +38,7 @@ class Output:
         """
         os.set_blocking(fd, False)
         if patient:
-            self._patient.add(fd)
+            self._blocking_fds.add(fd)
         try:
             fcntl.fcntl(fd, F_SETPIPE_SZ, ATTACH_BACKLOG_BYTES)
         except OSError:
@@ -88,7 +88,7 @@ class Output:
             self._held[fd] += data
             return
         rest = _write(fd, data)
-        if rest and fd in self._patient:
+        if rest and fd in self._blocking_fds:
             self._hold(fd, rest)
         elif rest is None or rest:
             self._drop(fd)
@@ -113,7 +113,7 @@ class Output:
 
     def _drop(self, fd: int) -> None:
         self._attached.remove(fd)
-        self._patient.discard(fd)
+        self._blocking_fds.discard(fd)
         os.close(fd)
 
     def _close(self) -> None:

@@ -10,7 +10,7 @@ import signal
 from cri_runtime.linux.namespace import clone3, setns, unshare
 from cri_runtime.linux.process import write
 from knarr.linux.constants import CLONE_NEWUSER
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -79,4 +79,4 @@ def chown_streams(spec: "Spec", fds: tuple) -> None:
         uid, gid = uid + spec["userns"]["uid"], gid + spec["userns"]["gid"]
     for fd in fds if uid else ():
         if os.fstat(fd).st_rdev != os.makedev(1, 3):
-            os.fchown(fd, *RIGHTS.owner(uid, -1 if os.isatty(fd) else gid))  # a terminal keeps the group tty
+            os.fchown(fd, *PRIVILEGES.owner(uid, -1 if os.isatty(fd) else gid))  # a terminal keeps the group tty

@@ -40,7 +40,7 @@ from knarr.linux.mount import (
 )
 from knarr.linux.overlay import mount_layers
 from knarr.linux.paths import Held, ensure, open_plain, openat2
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ def taken_by(mounts: list):  # type: ignore[no-untyped-def]
 
 def devpts_options(spec: "Spec") -> dict:
     """The options of a container's own devpts."""
-    _, tty = RIGHTS.owner(0, 5 + (spec["userns"]["gid"] if spec["userns"] else 0))
+    _, tty = PRIVILEGES.owner(0, 5 + (spec["userns"]["gid"] if spec["userns"] else 0))
     return {"ptmxmode": "0666", "mode": "0620", "gid": str(tty)}
 
 
@@ -214,11 +214,11 @@ class Bind(Tree):
             try:
                 self.tree = open_tree(source, self.recursive)
             except OSError as err:
-                if err.errno != errno.EINVAL or self.recursive or not RIGHTS.is_confined:
+                if err.errno != errno.EINVAL or self.recursive or not PRIVILEGES.is_confined:
                     raise
                 text = "without root, the mounts below a source cannot be left out: omit bind-recursive=disabled"
                 raise OSError(errno.EINVAL, text, self.source) from None
-        if self.idmap and not RIGHTS.is_confined:
+        if self.idmap and not PRIVILEGES.is_confined:
             mount_setattr(self.tree, MOUNT_ATTR_IDMAP, recursive=True, userns=user_namespace, subject=self.source)
 
     def execute(self, root: int) -> None:
@@ -310,7 +310,7 @@ class Volume(Tree):
 def map_ids(lower: list, scratch: str, user_namespace: int) -> list:
     """Mount the layers again, with the node's ids mapped to the container's, in this mount namespace only; the new
     paths. Raises OSError."""
-    if RIGHTS.is_confined:  # the kernel refuses it; the daemon has copied the layers of the root instead
+    if PRIVILEGES.is_confined:  # the kernel refuses it; the daemon has copied the layers of the root instead
         return lower
     os.makedirs(scratch, 0o700, exist_ok=True)
     paths = []

@@ -259,7 +259,7 @@ def purge_state(layout: Layout) -> list[str]:
         cleanup.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     systemd.remove(layout)
     docker_socket.remove(layout)
-    own_paths = set(filter(owned_files.is_ours, layout.state_dir.iterdir()))
+    own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
     last = (layout.settings, layout.rootless)  # so that a failed removal can be repeated
     for path in (layout.run, *own_paths.difference(last), *last):
         remove_tree(path)

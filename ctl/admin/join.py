@@ -143,7 +143,7 @@ def join(
 
 def _already_joined_message(before: Settings) -> str:
     """Why a host with these settings cannot join, and what to do. Pure."""
-    if before.began_here:
+    if before.is_founding_host:
         return (
             "this host has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
             "volumes and images ('ctl down --purge')"

@@ -107,7 +107,7 @@ def _force_new_cluster(cluster: LocalCluster) -> Settings:
     """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
     layout, settings = cluster.layout, cluster.settings
     own = f"{settings.node_name}={settings.store_peer}"
-    changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
+    changed = replace(settings, members=own, restored=settings.restored or not settings.is_founding_host)
     with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
         snapshot, database, fresh = (Path(scratch, name) for name in ("snapshot", "database", "store"))
         database.mkdir()

@@ -132,13 +132,13 @@ def up(
         cli.echo(line)
 
 
-def _print_summary(cluster: LocalCluster, took_s: float) -> None:
+def _print_summary(cluster: LocalCluster, duration_s: float) -> None:
     names = ", ".join(node.name for node in nodes(cluster.settings))
     ready = f"node {names} is Ready" if cluster.settings.nodes == 1 else f"nodes {names} are Ready"
     if not cluster.settings.has_node:
         ready = "the API is ready"
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
-    cli.echo(f"up in {took_s:.1f} s; {ready}")
+    cli.echo(f"up in {duration_s:.1f} s; {ready}")
     cli.echo(f"logs   {cluster.layout.logs}/COMPONENT.log")
     cli.echo(f"config {cluster.layout.config} (ctl finds it automatically)")
     cli.echo('tools  eval "$(ctl env)" points docker, kubectl and etcdctl at this cluster')
@@ -300,7 +300,7 @@ async def _converge(cluster: LocalCluster, report: Reporter, old: Sequence[Compo
 
         if not settings.joined:
             await members.announce(cluster)
-        if settings.began_here:
+        if settings.is_founding_host:
             await _publish_registry(cluster, report)
 
     async def start_remaining(started: Sequence[str]) -> None:

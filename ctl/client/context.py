@@ -64,7 +64,7 @@ class Context(GlobalFlags):
             target.tls,
             act_as=target.act_as,
             blocking=blocking,
-            warn=_Warnings().tell,
+            warn=_Warnings().warn_once,
             login=self._login or target.login,
             trace_id=os.urandom(16).hex(),
             field_manager=self.field_manager or manager_of(self.command_path),
@@ -216,7 +216,7 @@ class _Warnings:
     def __init__(self) -> None:
         self._warned: set[str] = set()
 
-    def tell(self, text: str) -> None:
+    def warn_once(self, text: str) -> None:
         from ctl.lib.parsing import cli
 
         if text not in self._warned:

@@ -72,7 +72,7 @@ def up(
         "--wait-timeout", type=cli.at_least(0), default=0, metavar="SECONDS", help="Timeout for --wait."
     ),
     aborts: bool = cli.option("--abort-on-container-exit", help="Stop all containers when one exits."),
-    judge: str | None = cli.option(
+    exit_code_from: str | None = cli.option(
         "--exit-code-from", metavar="SERVICE", help="Also stop all, and return this service's exit code."
     ),
     watch: bool = cli.option("-w", "--watch", help="Sync files or rebuild images when their sources change."),
@@ -88,15 +88,15 @@ def up(
         ctl compose up --build
         ctl compose -f compose.yaml -f test.yaml up --exit-code-from tests
     """
-    if (detach or wait) and (aborts or judge):
+    if (detach or wait) and (aborts or exit_code_from):
         fail("--abort-on-container-exit and --exit-code-from stay attached: omit --detach and --wait")
     warn_ignored("without --wait", {"--wait-timeout": wait_timeout and not wait})
     if watch:
         refuse_with("--watch", {"--detach": detach, "--wait": wait, "--abort-on-container-exit": aborts})
-        refuse_with("--watch", {"--exit-code-from": judge, "--no-build": creation["builds"] is False})
+        refuse_with("--watch", {"--exit-code-from": exit_code_from, "--no-build": creation["builds"] is False})
         return _up_and_watch(session, Logs(session.client, not no_log_prefix, not no_color, follow=True), creation)
-    if judge and judge not in session.project(creation["names"]).choose(creation["names"]).services:
-        fail(f"--exit-code-from {judge}: no such service is started")
+    if exit_code_from and exit_code_from not in session.project(creation["names"]).choose(creation["names"]).services:
+        fail(f"--exit-code-from {exit_code_from}: no such service is started")
     project, steps = _create(session, **creation)
     if detach or wait:
         if wait and wait_timeout:
@@ -112,14 +112,18 @@ def up(
         steps.start(lambda container, since: logs.add(container, since, container.service in attached))
         for container, code in logs.ends():
             cli.echo(f"{container.name.removeprefix(f'{project.name}-')} exited with code {code}")
-            if (aborts or judge) and (code or container.service == judge or not project.is_job(container.service)):
+            if (aborts or exit_code_from) and (
+                code or container.service == exit_code_from or not project.is_job(container.service)
+            ):
                 break
         else:
             return 0
     except KeyboardInterrupt:
         code = 130
     _stop(session, project, creation["timeout"])
-    for container in containers_of(session.client, project.name, judge)[:1] if judge and code != 130 else ():
+    for container in (
+        containers_of(session.client, project.name, exit_code_from)[:1] if exit_code_from and code != 130 else ()
+    ):
         code = session.client.get(f"{container.path}/json")["State"]["ExitCode"]
     for _ in logs.ends():
         pass

@@ -112,9 +112,9 @@ OPTIONS = (
 @cli.options(*OPTIONS)
 @cli.argument("image")
 @cli.argument("words", nargs=-1, metavar="[COMMAND] [ARG...]")
-def create(client: Client, **given: Any) -> None:
+def create(client: Client, **options: Any) -> None:
     """Create a container without starting it, and print its id."""
-    cli.echo(create_container(client, given))
+    cli.echo(create_container(client, options))
 
 
 def create_container(client: Client, values: dict[str, Any], guard: Callable[[Callable[[], str]], str] = call) -> str:
@@ -159,9 +159,9 @@ def _pull(client: Client, values: dict[str, Any]) -> None:
 @engine_command("update")
 @names_of
 @cli.options(*LIMITS)
-def update(client: Client, names: tuple[str, ...], **given: Any) -> None:
+def update(client: Client, names: tuple[str, ...], **options: Any) -> None:
     """Update the resource limits and restart policy of containers. Other settings are unchanged."""
-    if not (changes := limits_of(given)):
+    if not (changes := limits_of(options)):
         cli.echo("you must provide one or more flags when using this command", err=True)
         raise Failure(1)
     for_each_named(names, lambda name: client.post(f"{path_of(name)}/update", changes))

@@ -45,17 +45,17 @@ def ps(
     ),
     form: str = cli.option("--format", default="", metavar="TEMPLATE", help="table, json, or a Go template."),
     sizes: bool = cli.option("-s", "--size", help="Show file sizes."),
-    **given: Any,
+    **options: Any,
 ) -> None:
     """List containers, newest first."""
     parsed = parse_filters(filters, FILTERS)
-    warn_ignored("with --quiet", {"--format": form and given["quiet"]})
-    last = 1 if given["latest"] else given["last"]
-    every = given["every"] or last >= 0 or "exited" in parsed
+    warn_ignored("with --quiet", {"--format": form and options["quiet"]})
+    last = 1 if options["latest"] else options["last"]
+    every = options["every"] or last >= 0 or "exited" in parsed
     containers = client.get("/containers/json", all=every, size=sizes or "Size" in form, filters=parsed)
-    records = [row_of(container, given["no_trunc"]) for container in (containers[:last] if last >= 0 else containers)]
+    records = [row_of(container, options["no_trunc"]) for container in (containers[:last] if last >= 0 else containers)]
     columns = {**COLUMNS, "Size": "SIZE"} if sizes else COLUMNS
-    cli.echo(docker_format.format_rows(records, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
+    cli.echo(docker_format.format_rows(records, "{{.ID}}" if options["quiet"] else form, columns), nl=False)
 
 
 @engine_command("port")

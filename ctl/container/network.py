@@ -46,18 +46,18 @@ def create(
         "--ip-range", multiple=True, metavar="CIDR", help="Allocate addresses only from this range."
     ),
     gateways: Texts = cli.option("--gateway", multiple=True, metavar="IP", help="The host's address in the subnet."),
-    **given: Any,
+    **options: Any,
 ) -> None:
     """Create a network, and print its id."""
     request = {
         "Name": name,
-        "Driver": given["driver"],
-        "IPAM": {"Config": pools(subnets, ranges, gateways, parse_pairs(given["reserved"], "--aux-address"))},
-        "Internal": given["internal"],
-        "EnableIPv6": given["ipv6"],
-        "Attachable": given["attachable"],
-        "Labels": parse_pairs(given["labels"], "--label"),
-        "Options": parse_pairs(given["options"], "--opt"),
+        "Driver": options["driver"],
+        "IPAM": {"Config": pools(subnets, ranges, gateways, parse_pairs(options["reserved"], "--aux-address"))},
+        "Internal": options["internal"],
+        "EnableIPv6": options["ipv6"],
+        "Attachable": options["attachable"],
+        "Labels": parse_pairs(options["labels"], "--label"),
+        "Options": parse_pairs(options["options"], "--opt"),
     }
     created = client.post("/networks/create", request)
     if created.get("Warning"):
@@ -133,11 +133,11 @@ def connect(
     links: Texts = cli.option(
         "--link", multiple=True, metavar="CONTAINER:ALIAS", help="Add an alias for another container."
     ),
-    **given: Any,
+    **options: Any,
 ) -> None:
     """Connect a running or stopped container to a network."""
-    addresses = {"IPv4Address": given["ip"], "IPv6Address": given["ip6"]}
-    endpoint = {"Aliases": aliases, "Links": links, "IPAMConfig": addresses, "GwPriority": given["priority"]}
+    addresses = {"IPv4Address": options["ip"], "IPv6Address": options["ip6"]}
+    endpoint = {"Aliases": aliases, "Links": links, "IPAMConfig": addresses, "GwPriority": options["priority"]}
     client.post(f"/networks/{name}/connect", {"Container": container, "EndpointConfig": endpoint})
 
 

@@ -40,7 +40,7 @@ def run(
         metavar="STREAM",
         help="Accepted for compatibility; --detach and --interactive select the streams.",
     ),
-    **given: Any,
+    **options: Any,
 ) -> None:
     """Create and run a container from an image, pulling the image if necessary.
 
@@ -51,18 +51,18 @@ def run(
         ctl container run --name web -p 8080:8080 -d kubia
         ctl container run --rm -it busybox sh
     """
-    selected = set() if given["detach"] else {"stdout", "stderr", *(["stdin"] if given["interactive"] else [])}
+    selected = set() if options["detach"] else {"stdout", "stderr", *(["stdin"] if options["interactive"] else [])}
     warn_ignored(
         "in ctl: --detach and --interactive select the streams", {"--attach": attach and {*attach} != selected}
     )
     flags.parse_detach_keys(keys)
-    streams.require_terminal(given["interactive"] and not given["detach"], given["tty"])
-    with streams.removed_if_interrupted(client, given["auto_remove"]) as create:
-        container_id = create_container(client, {**given, "console_size": streams.console_size()}, create)
-        if given["detach"]:
+    streams.require_terminal(options["interactive"] and not options["detach"], options["tty"])
+    with streams.removed_if_interrupted(client, options["auto_remove"]) as create:
+        container_id = create_container(client, {**options, "console_size": streams.console_size()}, create)
+        if options["detach"]:
             streams.start_container(client, container_id)
             cli.echo(container_id)
-        elif code := streams.attach(client, container_id, given["interactive"], keys, sig_proxy, start=True):
+        elif code := streams.attach(client, container_id, options["interactive"], keys, sig_proxy, start=True):
             raise Failure(code)
 
 
@@ -122,21 +122,21 @@ def exec_(
     keys: str,
     detach: bool = cli.option("-d", "--detach", help="Run the command in the background."),
     name: str = cli.argument(metavar="CONTAINER"),
-    **given: Any,
+    **options: Any,
 ) -> None:
     """Run a command in a running container, and exit with its exit code; 126 and 127 as for run."""
-    if given["workdir"] and not given["workdir"].startswith("/"):
-        fail(f"the working directory '{given['workdir']}' is invalid, it needs to be an absolute path")
+    if options["workdir"] and not options["workdir"].startswith("/"):
+        fail(f"the working directory '{options['workdir']}' is invalid, it needs to be an absolute path")
     flags.parse_detach_keys(keys)
-    streams.require_terminal(given["interactive"] and not detach, given["tty"])
+    streams.require_terminal(options["interactive"] and not detach, options["tty"])
     config = {
-        "Cmd": given["words"],
-        "Tty": given["tty"],
-        "AttachStdin": given["interactive"],
-        "Env": flags.parse_env(given["env"], given["env_file"]),
-        "User": given["user"],
-        "WorkingDir": given["workdir"],
-        "Privileged": given["privileged"],
+        "Cmd": options["words"],
+        "Tty": options["tty"],
+        "AttachStdin": options["interactive"],
+        "Env": flags.parse_env(options["env"], options["env_file"]),
+        "User": options["user"],
+        "WorkingDir": options["workdir"],
+        "Privileged": options["privileged"],
         "DetachKeys": keys,
     }
     if code := streams.execute(client, name, config, detach):

@@ -17,15 +17,15 @@ def config(
     context: Context,
     key: str = cli.argument(default="", metavar="[KEY"),
     value: str = cli.argument(default="", metavar="VALUE]"),
-    wanted: str = cli.option("--get", default="", metavar="KEY", help="Print one setting."),
+    key_to_get: str = cli.option("--get", default="", metavar="KEY", help="Print one setting."),
     pairs: tuple[str, ...] = cli.option("--set", multiple=True, metavar="KEY=VALUE,...", help="Change settings."),
     every: bool = cli.option("--list", help="Print all settings."),
 ) -> None:
     """Get, set and list crictl's settings, in the file of --config."""
     path = file_of(context)
     settings = _read_or_create(path)
-    if wanted:
-        cli.echo(_get(settings, wanted))
+    if key_to_get:
+        cli.echo(_get(settings, key_to_get))
     elif pairs:
         write(path, _apply_pairs(settings, pairs))
     elif every:

@@ -41,11 +41,11 @@ ID_PREFIX_LENGTH = 11
 class HostSnapshot:
     """Everything that existed at one moment."""
 
-    things: frozenset[Resource]
+    resources: frozenset[Resource]
 
     def counts(self) -> dict[str, int]:
         """The number of resources of each kind."""
-        return {kind: sum(resource[0] == kind for resource in self.things) for kind in KINDS}
+        return {kind: sum(resource[0] == kind for resource in self.resources) for kind in KINDS}
 
 
 @dataclass
@@ -106,7 +106,7 @@ def find_leaks(
     before: HostSnapshot, after: HostSnapshot, marks: Markers, strict: bool
 ) -> tuple[list[Resource], list[Resource]]:
     """The new resources in two lists: those leaked by the cluster, and those of other programs."""
-    new = sorted(after.things - before.things)
+    new = sorted(after.resources - before.resources)
     leaked = [resource for resource in new if strict or marks.matches(resource)]
     return leaked, [resource for resource in new if resource not in leaked]
 

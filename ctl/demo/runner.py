@@ -103,7 +103,7 @@ class DemoRun:
         if len(all_lines) > lines:
             cli.echo(f"... ({len(all_lines) - lines} more lines)")
 
-    def say(self, text: str) -> None:
+    def print_comment(self, text: str) -> None:
         """Print a comment between commands."""
         cli.echo(f"# {text}")
 

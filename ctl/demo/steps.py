@@ -104,7 +104,7 @@ def expose(stage: DemoRun) -> None:
     expect(
         http_get("127.0.0.1", int(node_port)).startswith("You've hit"), f"the node port {node_port} does not respond"
     )
-    stage.say(f"the cluster IP {cluster_ip}:{PORT} and the node port 127.0.0.1:{node_port} also respond")
+    stage.print_comment(f"the cluster IP {cluster_ip}:{PORT} and the node port 127.0.0.1:{node_port} also respond")
 
 
 def _responses_from_two_pods(host: str) -> list[str] | None:
@@ -119,7 +119,7 @@ def heal(stage: DemoRun) -> None:
     """7: kill a process and delete a pod; both are replaced."""
     first, second, _ = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)
     pid = _pid_of(stage, first)
-    stage.say(f"pod {_name(first)} has PID {pid} on this host")
+    stage.print_comment(f"pod {_name(first)} has PID {pid} on this host")
     stage.prompt("kill", "-9", str(pid))
     os.kill(pid, signal.SIGKILL)
     stage.ctl("delete", "pod", _name(second))
@@ -185,7 +185,7 @@ def survive(stage: DemoRun) -> None:
             victim = processes.read_pid_file(stage.layout.pid_file(name))
             if victim is None:
                 raise StepFailed(f"{name} is not running")
-            stage.say(f"{name} is process {victim.pid}")
+            stage.print_comment(f"{name} is process {victim.pid}")
             stage.prompt("kill", "-9", str(victim.pid))
             os.kill(victim.pid, signal.SIGKILL)
         expect(traffic.settle(50), "the service stopped responding")
@@ -195,9 +195,11 @@ def survive(stage: DemoRun) -> None:
         stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
         expect(traffic.settle(20), "the service stopped responding")
     stage.ctl("get", "pods")
-    stage.say(f"meanwhile: {sum(traffic.answers.values())} requests succeeded, {len(traffic.failures)} failed")
-    for body, count in sorted(traffic.answers.items()):
-        stage.say(f"  {count:5} x {body}")
+    stage.print_comment(
+        f"meanwhile: {sum(traffic.responses.values())} requests succeeded, {len(traffic.failures)} failed"
+    )
+    for body, count in sorted(traffic.responses.items()):
+        stage.print_comment(f"  {count:5} x {body}")
     expect(not traffic.failures, f"requests failed: {'; '.join(traffic.failures[:3])}")
 
 
@@ -216,9 +218,9 @@ def teardown_step(before: leaks.HostSnapshot) -> Callable[[DemoRun], None]:
             stage.show(f"{kind:20}{first[kind]:8}{during[kind]:8}{last[kind]:8}")
         leaked, others = leaks.find_leaks(before, after, stage.marks, stage.strict)
         for line in leaks.summary(others, 3):
-            stage.say(f"new, but not created by this cluster: {line}")
+            stage.print_comment(f"new, but not created by this cluster: {line}")
         expect(not leaked, "left behind: " + "; ".join(leaks.summary(leaked, 20)))
-        stage.say(f"nothing is left outside {stage.state_dir}")
+        stage.print_comment(f"nothing is left outside {stage.state_dir}")
 
     return act
 

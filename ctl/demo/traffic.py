@@ -26,11 +26,11 @@ def http_get(host: str, port: int) -> str:
 
 
 class Traffic:
-    """Sends requests continuously during the block. ``answers`` counts bodies, ``failures`` lists errors."""
+    """Sends requests continuously during the block. ``responses`` counts bodies, ``failures`` lists errors."""
 
     def __init__(self, host: str, port: int) -> None:
         self._host, self._port = host, port
-        self.answers: Counter[str] = Counter()
+        self.responses: Counter[str] = Counter()
         self.failures: list[str] = []
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._send_requests, daemon=True)
@@ -49,7 +49,7 @@ class Traffic:
         while not self._stopped.is_set():
             started = time.strftime("%H:%M:%S")
             try:
-                self.answers[http_get(self._host, self._port)] += 1
+                self.responses[http_get(self._host, self._port)] += 1
             except (OSError, http.client.HTTPException) as err:
                 self.failures.append(f"{started} {type(err).__name__}: {err}")
             self._stopped.wait(PAUSE_S)
@@ -64,4 +64,4 @@ class Traffic:
     @property
     def total(self) -> int:
         """The number of requests so far."""
-        return sum(self.answers.values()) + len(self.failures)
+        return sum(self.responses.values()) + len(self.failures)

@@ -58,11 +58,11 @@ class Lab:
     """The lab in ``directory``.
 
     ``is_linked``: the host is also on the link, so that it can reach the machines and their services.
-    ``tells``: the cluster on the machines gets an event for each entry of the timeline.
+    ``is_verbose``: the cluster on the machines gets an event for each entry of the timeline.
     """
 
-    def __init__(self, directory: Path, is_linked: bool = True, tells: bool = True) -> None:
-        self.directory, self._is_linked, self._tells = directory, is_linked, tells
+    def __init__(self, directory: Path, is_linked: bool = True, is_verbose: bool = True) -> None:
+        self.directory, self._is_linked, self._is_verbose = directory, is_linked, is_verbose
 
     # -- queries -------------------------------------------------------------------------------------------------
 
@@ -342,7 +342,7 @@ class Lab:
 
     def announce(self) -> None:
         """Publish the timeline to the cluster on the machines, if there is one."""
-        if self._tells and (name := events.best_connected([plane.name for plane in self.planes()], self.cuts())):
+        if self._is_verbose and (name := events.best_connected([plane.name for plane in self.planes()], self.cuts())):
             events.start_publisher(self.machines()[name], self.directory)
 
 

@@ -297,7 +297,7 @@ class Supervisor:
         child.pid, child.pidfd = 0, -1
         if child.watcher is not None:
             child.watcher.respond({"ended": outcome})
-        elif child.is_dismissed:  # it was stopped on purpose
+        elif child.is_removed:  # it was stopped on purpose
             del self.children[child.part.name]
             return
         last_line = children.last_line(child.part.log, child.log_size)
@@ -312,7 +312,7 @@ class Supervisor:
 
     def schedule_start(self, child: Child) -> None:
         """Decide when to start a component that is not running."""
-        if child.is_kept and self.restart and child.watcher is None:
+        if child.should_restart and self.restart and child.watcher is None:
             child.starts_at = time.monotonic() + policy.backoff_s(child.failures, child.part.backoff_max_s)
 
     # -- probes ----------------------------------------------------------------------------------------------------
@@ -320,7 +320,7 @@ class Supervisor:
     def send_probes(self, now: float) -> None:
         """Probe all running components."""
         for child in self.children.values():
-            if child.pid and child.is_kept and child.pending_probe is None and self.restart:
+            if child.pid and child.should_restart and child.pending_probe is None and self.restart:
                 child.pending_probe = probe.LivenessProbe(child.part, child.pid)
                 self.probe_check_at = now + probe.CHECK_INTERVAL_S
 
@@ -332,7 +332,7 @@ class Supervisor:
                 continue
             if child.pending_probe.has_response():
                 child.pending_probe, child.has_responded, child.hangs = None, True, 0
-            elif not (child.is_kept and self.restart):
+            elif not (child.should_restart and self.restart):
                 self.cancel_probe(child)
             else:
                 unresponsive.append((child, child.pending_probe))
@@ -439,16 +439,16 @@ class Supervisor:
         self.renewer.configure(argv, env, time.monotonic())
         parts = {spec["name"]: spec for spec in message["parts"]}
         for name, child in list(self.children.items()):
-            child.is_kept = name in parts
-            child.is_dismissed = not child.is_kept
-            if child.is_dismissed:
+            child.should_restart = name in parts
+            child.is_removed = not child.should_restart
+            if child.is_removed:
                 child.starts_at = None
                 if not child.pid:
                     del self.children[name]
         for name, spec in parts.items():
             part = ComponentSpec(spec)
             child = self.children.setdefault(name, Child(part))
-            child.is_kept = True
+            child.should_restart = True
             part.env = child.part.env
             child.part = part
             if not child.pid:

@@ -28,9 +28,9 @@ class Child:
         self.pidfd = -1
         self.reap: Callable[[int], int | None] = unknown_status
         """Returns the wait status of its process, once that has exited."""
-        self.is_kept = False
+        self.should_restart = False
         """Whether to restart it whenever it exits."""
-        self.is_dismissed = False
+        self.is_removed = False
         """Whether ``ctl`` removed it from the supervised components while it was running."""
         self.watcher: Request | None = None
         """The request that started it and waits for its exit. While there is one, the component is not restarted."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from dnslib import EDNS0, OPCODE, QTYPE, RCODE, RR, DNSError, DNSHeader, DNSQuestion, DNSRecord
 
-from knarr.dns.upstream import NoAnswer, Upstream
+from knarr.dns.upstream import NoResponse, Upstream
 
 UDP_BYTES = 512
 """The largest response over UDP if the client does not allow more (RFC 1035)."""
@@ -26,7 +26,7 @@ PENDING_MAX = 1000
 
 
 @dataclass(frozen=True)
-class Answer:
+class LookupResult:
     """``exists`` is False if there is no such name. ``alias``: the external name that the records point to."""
 
     records: tuple[RR, ...] = ()
@@ -35,7 +35,7 @@ class Answer:
     alias: str = ""
 
 
-NO_DATA, NO_NAME = Answer(), Answer(exists=False)
+NO_DATA, NO_NAME = LookupResult(), LookupResult(exists=False)
 
 
 class Resolver:
@@ -48,12 +48,12 @@ class Resolver:
         self.upstream, self._authority = upstream, authority
         self._pending = 0
 
-    def find(self, name: str, kind: int) -> Answer | None:
+    def find(self, name: str, kind: int) -> LookupResult | None:
         """Look up ``name`` (lower case, no trailing dot) and ``kind`` (a QTYPE). None if the name is not local."""
         raise NotImplementedError
 
-    def answer(self, message: bytes, tcp: bool = False) -> bytes | None:
-        """Return the response if it is available locally; empty if none must be sent. If None, call ``ask``."""
+    def resolve_locally(self, message: bytes, tcp: bool = False) -> bytes | None:
+        """Return the response if it is available locally; empty if none must be sent. If None, call ``resolve``."""
         try:
             query = DNSRecord.parse(message)
         except (DNSError, ValueError, IndexError):
@@ -62,53 +62,53 @@ class Resolver:
             return b""  # responding to a response could loop forever
         if query.header.opcode != OPCODE.QUERY or len(query.questions) != 1:
             return _error_response(query, RCODE.NOTIMP if query.header.opcode != OPCODE.QUERY else RCODE.FORMERR)
-        answer = self._find(query)
-        if answer is None or (answer.alias and query.q.qtype != QTYPE.CNAME):
+        resolve_locally = self._find(query)
+        if resolve_locally is None or (resolve_locally.alias and query.q.qtype != QTYPE.CNAME):
             return None
-        return _encode_response(self._reply(query, answer), query, tcp)
+        return _encode_response(self._reply(query, resolve_locally), query, tcp)
 
-    async def ask(self, message: bytes, tcp: bool = False) -> bytes:
+    async def resolve(self, message: bytes, tcp: bool = False) -> bytes:
         """Return the response, querying upstream servers as needed."""
         query = DNSRecord.parse(message)
         if self._pending >= PENDING_MAX:
             return _error_response(query, RCODE.REFUSED)
         self._pending += 1
         try:
-            answer = self._find(query)
-            if answer is None:
-                return await self.upstream.ask(message, tcp)
-            return _encode_response(await self._follow(query, answer), query, tcp)
-        except (NoAnswer, DNSError):
+            resolve_locally = self._find(query)
+            if resolve_locally is None:
+                return await self.upstream.resolve(message, tcp)
+            return _encode_response(await self._follow(query, resolve_locally), query, tcp)
+        except (NoResponse, DNSError):
             return _error_response(query, RCODE.SERVFAIL)
         finally:
             self._pending -= 1
 
-    def _find(self, query: DNSRecord) -> Answer | None:
+    def _find(self, query: DNSRecord) -> LookupResult | None:
         name = str(query.q.qname).rstrip(".").lower()
         try:
             return self.find(name, query.q.qtype)
         except UnicodeError:  # no local name contains such bytes
             return NO_NAME
 
-    def _reply(self, query: DNSRecord, answer: Answer) -> DNSRecord:
+    def _reply(self, query: DNSRecord, resolve_locally: LookupResult) -> DNSRecord:
         reply = query.reply(ra=1, aa=1)
-        records = list(answer.records)
+        records = list(resolve_locally.records)
         random.shuffle(records)  # clients use the first
         reply.add_answer(*records)
-        reply.add_ar(*answer.additional)
+        reply.add_ar(*resolve_locally.additional)
         if not records:
             reply.add_auth(*self._authority)
-        reply.header.rcode = RCODE.NOERROR if answer.exists else RCODE.NXDOMAIN
+        reply.header.rcode = RCODE.NOERROR if resolve_locally.exists else RCODE.NXDOMAIN
         return reply
 
-    async def _follow(self, query: DNSRecord, local: Answer) -> DNSRecord:
+    async def _follow(self, query: DNSRecord, local: LookupResult) -> DNSRecord:
         """Return an alias, with the records of the name that it points to."""
         reply = self._reply(query, local)
         alias_query = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
-        local_response = self.answer(alias_query.pack(), tcp=True)
-        response = DNSRecord.parse(local_response or await self.upstream.ask(alias_query.pack()))
+        local_response = self.resolve_locally(alias_query.pack(), tcp=True)
+        response = DNSRecord.parse(local_response or await self.upstream.resolve(alias_query.pack()))
         if response.header.tc:
-            response = DNSRecord.parse(await self.upstream.ask(alias_query.pack(), tcp=True))
+            response = DNSRecord.parse(await self.upstream.resolve(alias_query.pack(), tcp=True))
         reply.add_answer(*response.rr)
         return reply
 
@@ -160,16 +160,16 @@ class _UdpProtocol(asyncio.DatagramProtocol):
         self.transport = transport
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        response = self.resolver.answer(data)
+        response = self.resolver.resolve_locally(data)
         if response is None:
-            task = asyncio.create_task(self._ask(data, addr))
+            task = asyncio.create_task(self._forward(data, addr))
             self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
         elif response:
             self.transport.sendto(response, addr)
 
-    async def _ask(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.transport.sendto(await self.resolver.ask(data), addr)
+    async def _forward(self, data: bytes, addr: tuple[str, int]) -> None:
+        self.transport.sendto(await self.resolver.resolve(data), addr)
 
 
 async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -179,9 +179,9 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
             async with asyncio.timeout(IDLE_S):
                 (length,) = struct.unpack("!H", await reader.readexactly(2))
                 query = await reader.readexactly(length)
-            response = resolver.answer(query, tcp=True)
+            response = resolver.resolve_locally(query, tcp=True)
             if response is None:
-                response = await resolver.ask(query, tcp=True)
+                response = await resolver.resolve(query, tcp=True)
             if not response:
                 return
             writer.write(struct.pack("!H", len(response)) + response)

@@ -16,20 +16,20 @@ ROUNDS = 2
 """How many times each server is tried over UDP, which may lose datagrams."""
 
 
-class NoAnswer(OSError):
+class NoResponse(OSError):
     """No name server responded, or none is configured."""
 
 
 class Upstream:
-    """The name servers of a resolv.conf, which is reloaded when it changes. ``but`` lists addresses to skip, such as
-    this server's own.
+    """The name servers of a resolv.conf, which is reloaded when it changes. ``exclude`` lists addresses to skip, such
+    as this server's own.
 
     Loopback servers are used too: this process runs on the node itself, and a local resolver knows which server is
     responsible for a VPN.
     """
 
-    def __init__(self, resolv_conf: Path, but: Sequence[str] = (), port: int = PORT) -> None:
-        self._path, self._excluded, self._port = resolv_conf, but, port
+    def __init__(self, resolv_conf: Path, exclude: Sequence[str] = (), port: int = PORT) -> None:
+        self._path, self._excluded, self._port = resolv_conf, exclude, port
         self._read_at = -1
         self._servers: list[str] = []
 
@@ -44,15 +44,15 @@ class Upstream:
             self._servers, self._read_at = [server for server in configured if server not in self._excluded], changed_at
         return self._servers
 
-    async def ask(self, query: bytes, tcp: bool = False) -> bytes:
-        """Return the response to a query. Raises NoAnswer."""
+    async def resolve(self, query: bytes, tcp: bool = False) -> bytes:
+        """Return the response to a query. Raises NoResponse."""
         for server in self.servers() * (1 if tcp else ROUNDS):
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     return await (self._query_tcp(server, query) if tcp else self._query_udp(server, query))
             except (OSError, TimeoutError, EOFError):
                 continue
-        raise NoAnswer("no name server responded")
+        raise NoResponse("no name server responded")
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
         """Create a socket that can reach the servers."""
@@ -76,7 +76,7 @@ class Upstream:
             lambda: _Exchange(query, loop.create_future()), sock=await self._connect(server, socket.SOCK_DGRAM)
         )
         try:
-            return await exchange.answer
+            return await exchange.future
         finally:
             transport.close()
 
@@ -91,16 +91,16 @@ class Upstream:
 
 
 class _Exchange(asyncio.DatagramProtocol):
-    def __init__(self, query: bytes, answer: "asyncio.Future[bytes]") -> None:
-        self.query, self.answer = query, answer
+    def __init__(self, query: bytes, future: "asyncio.Future[bytes]") -> None:
+        self.query, self.future = query, future
 
     def connection_made(self, transport: Any) -> None:
         transport.sendto(self.query)
 
     def datagram_received(self, data: bytes, addr: object) -> None:
-        if data[:2] == self.query[:2] and not self.answer.done():
-            self.answer.set_result(data)
+        if data[:2] == self.query[:2] and not self.future.done():
+            self.future.set_result(data)
 
     def error_received(self, exc: Exception) -> None:
-        if not self.answer.done():
-            self.answer.set_exception(exc)
+        if not self.future.done():
+            self.future.set_exception(exc)

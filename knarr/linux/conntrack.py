@@ -42,8 +42,8 @@ class Connection:
     """An IPv4 connection: ``client`` opened it; ``server`` and ``port`` are its destination after address translation.
 
     Addresses are integers, ``protocol`` is the IP protocol number, and ``port`` is 0 for protocols without ports.
-    ``asked`` and ``asked_port`` are the destination before address translation. ``is_open`` is false for a TCP
-    connection that is not established yet, or has ended.
+    ``original_address`` and ``original_port`` are the destination before address translation. ``is_open`` is false for
+    a TCP connection that is not established yet, or has ended.
     """
 
     client: int
@@ -52,8 +52,8 @@ class Connection:
     port: int
     mark: int
     identity: bytes
-    asked: int = 0
-    asked_port: int = 0
+    original_address: int = 0
+    original_port: int = 0
     is_open: bool = True
 
 
@@ -64,7 +64,9 @@ def connections(kernel: Netlink, protocol: int = 0) -> list[Connection]:
     return [_parse(message) for message in kernel.request(_request(GET, NLM_F_DUMP, body, "list connections"))]
 
 
-def asked_by(kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]) -> tuple[str, int]:
+def original_destination(
+    kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]
+) -> tuple[str, int]:
     """Return the address and port that the client of ``server`` connected to, before address translation. Raises
     NetlinkError."""
     addresses = attr(CTA_IP_V4_SRC, socket.inet_aton(server[0])) + attr(CTA_IP_V4_DST, socket.inet_aton(client[0]))
@@ -72,7 +74,7 @@ def asked_by(kernel: Netlink, protocol: int, client: tuple[str, int], server: tu
     transport = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([protocol])), ports)
     reply = nested(CTA_TUPLE_REPLY, nested(CTA_TUPLE_IP, addresses), transport)
     connection = _parse(kernel.request(_request(GET, 0, reply, "find a connection"))[0])
-    return str(IPv4Address(connection.asked)), connection.asked_port
+    return str(IPv4Address(connection.original_address)), connection.original_port
 
 
 def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:
@@ -101,8 +103,8 @@ def _parse(message: Message) -> Connection:
         port=int.from_bytes(protocol.get(CTA_PROTO_SRC_PORT, b"")),
         mark=int.from_bytes(attributes.get(CTA_MARK, b"")),
         identity=_identity(attributes),
-        asked=int.from_bytes(client[CTA_IP_V4_DST]),
-        asked_port=int.from_bytes(parse_attrs(original[CTA_TUPLE_PROTO]).get(CTA_PROTO_DST_PORT, b"")),
+        original_address=int.from_bytes(client[CTA_IP_V4_DST]),
+        original_port=int.from_bytes(parse_attrs(original[CTA_TUPLE_PROTO]).get(CTA_PROTO_DST_PORT, b"")),
         is_open=1 not in states or TCP_ESTABLISHED <= states[1][0] <= TCP_LAST_ACK,
     )
 
@@ -120,7 +122,9 @@ def forget_ports(kernel: Netlink, ports: Collection[int]) -> None:
     if len(ports) == 1:
         forget_port(kernel, *ports)
     elif ports:  # each search takes the kernel some 15 ms, and a range may have thousands of ports
-        forget(kernel, (entry for entry in connections(kernel) if entry.protocol == UDP and entry.asked_port in ports))
+        forget(
+            kernel, (entry for entry in connections(kernel) if entry.protocol == UDP and entry.original_port in ports)
+        )
 
 
 def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> int:
@@ -130,7 +134,7 @@ def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> 
     ip = nested(CTA_TUPLE_IP, attr(CTA_IP_V4_SRC, address.packed))
     proto = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([number])))
     pattern = nested(CTA_TUPLE_REPLY, ip, proto)
-    return _forget(kernel, pattern, 0, BY_IP_SRC | BY_PROTOCOL, but=SEEN_REPLY if number == TCP else 0)
+    return _forget(kernel, pattern, 0, BY_IP_SRC | BY_PROTOCOL, exclude=SEEN_REPLY if number == TCP else 0)
 
 
 def forget_unanswered(
@@ -153,15 +157,15 @@ def forget_unanswered(
     return None
 
 
-def _forget(kernel: Netlink, pattern: bytes, original_by: int, reply_by: int, but: int = 0) -> int:
-    """Delete the connections that match the pattern, except those with the status bit ``but``."""
+def _forget(kernel: Netlink, pattern: bytes, original_by: int, reply_by: int, exclude: int = 0) -> int:
+    """Delete the connections that match the pattern, except those with the status bit ``exclude``."""
     dump_filter = nested(CTA_FILTER, attr(1, original_by), attr(2, reply_by))
     matches = kernel.request(_request(GET, NLM_F_DUMP, pattern + dump_filter, "list connections"))
     attributes = [parse_attrs(message.payload[4:]) for message in matches]
     deletions = [
         _request(DELETE, 0, _identity(entry), "delete a connection", GONE)
         for entry in attributes
-        if not int.from_bytes(entry.get(CTA_STATUS, b"")) & but
+        if not int.from_bytes(entry.get(CTA_STATUS, b"")) & exclude
     ]
     if deletions:
         kernel.request(*deletions)

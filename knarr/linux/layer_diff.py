@@ -9,9 +9,9 @@ import stat
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
-OPAQUE = f"{'user.overlay.' if os.geteuid() else RIGHTS.overlay_marks}opaque"  # a user reads only their own cluster
+OPAQUE = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"  # a user reads only their own cluster
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
 """The runtime creates these mount points if the image lacks them; Docker puts them in a separate layer."""
 

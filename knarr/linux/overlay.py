@@ -4,7 +4,7 @@ import os
 from collections.abc import Sequence
 
 from knarr.linux.mount import mount
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 OPTIONS_MAX = 4000
 """mount(2) takes one page of options."""
@@ -18,7 +18,7 @@ def mount_overlay(lower: Sequence[str], upper: str, work: str, target: str, dura
 
 def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
     """Mount an overlay of ``lower``, topmost first, with ``more`` options. Raises OSError."""
-    more += ",userxattr" if RIGHTS.is_confined else ""
+    more += ",userxattr" if PRIVILEGES.is_confined else ""
     options = options_of(lower, more)
     fds = []
     if len(options) > OPTIONS_MAX:
@@ -43,7 +43,7 @@ def writable(upper: str, work: str, durable: bool = False) -> str:
     redirect_dir and metacopy are off, regardless of the kernel's defaults: otherwise a file in an image could redirect
     to another path, or to the data of another file. ``userxattr`` disables them implicitly.
     """
-    safe = "" if RIGHTS.is_confined else ",redirect_dir=off,metacopy=off"
+    safe = "" if PRIVILEGES.is_confined else ",redirect_dir=off,metacopy=off"
     return f",upperdir={_escape(upper)},workdir={_escape(work)}{'' if durable else ',volatile'}{safe}"
 
 

@@ -1,6 +1,6 @@
 """The privileges of root: unrestricted on the host, limited in a user namespace. Source: user_namespaces(7).
 
-:data:`RIGHTS` is read once, at process start. It is the only source for code that behaves differently without root.
+:data:`PRIVILEGES` is read once, at process start. It is the only source for code that behaves differently without root.
 """
 
 import os
@@ -8,7 +8,7 @@ import os
 ALL_IDS = 2**32 - 1
 
 
-class Rights:
+class Privileges:
     """The privileges of root in a user namespace. The arguments are the contents of its files in /proc."""
 
     def __init__(self, uid_map: str, gid_map: str, setgroups: str) -> None:
@@ -33,18 +33,18 @@ def _count(id_map: str) -> int:
     return count
 
 
-def read_rights() -> Rights:
+def read_privileges() -> Privileges:
     """Read the privileges in this process's user namespace. Without user namespaces they are unrestricted."""
     if not os.path.exists("/proc/self/uid_map"):
-        return Rights(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
+        return Privileges(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
     texts = []
     for name in ("uid_map", "gid_map", "setgroups"):
         with open(f"/proc/self/{name}", "rb") as file:
             texts.append(file.read().decode())
-    return Rights(*texts)
+    return Privileges(*texts)
 
 
-RIGHTS = read_rights()
+PRIVILEGES = read_privileges()
 
 CAP_NET_ADMIN, CAP_SYS_ADMIN = 12, 21
 NO_CONTAINERS = "cannot run containers: root lacks CAP_SYS_ADMIN or CAP_NET_ADMIN; run 'ctl doctor' for a fix"

@@ -35,22 +35,22 @@ async def render_page(describe: Describe) -> str:
     return text.render()
 
 
-def metrics_server(describe: Describe, objection: Callable[[bytes], str] | None = None) -> "SharedServer":
-    """Like ``serving.new_server``, with a metrics page. ``objection`` returns the reason why the holder of a DER
+def metrics_server(describe: Describe, deny_reason: Callable[[bytes], str] | None = None) -> "SharedServer":
+    """Like ``serving.new_server``, with a metrics page. ``deny_reason`` returns the reason why the holder of a DER
     certificate may not read it; empty if access is allowed."""
 
     def load() -> "Callable[[], web.Server]":
         from aiohttp import web
 
-        async def answer(request: web.BaseRequest) -> web.Response:
+        async def respond(request: web.BaseRequest) -> web.Response:
             if request.path != "/metrics":
                 return web.Response(status=404, text="404 page not found: only /metrics is served\n")
             tls = request.get_extra_info("ssl_object")
-            if objection and tls and (denial := objection(tls.getpeercert(binary_form=True))):
+            if deny_reason and tls and (denial := deny_reason(tls.getpeercert(binary_form=True))):
                 return web.Response(status=403, text=f"{denial}\n")
             return web.Response(text=await render_page(describe), headers=TEXT_FORMAT)
 
-        return lambda: web.Server(answer, access_log=None)
+        return lambda: web.Server(respond, access_log=None)
 
     return shared_server(load)
 

@@ -86,7 +86,7 @@ class WebSocketChannels:
         self._websocket = websocket
         self._protocol = protocol
 
-    async def greet(self) -> None:
+    async def send_ready(self) -> None:
         """Send an empty message on stdout, which tells the client that the streams are open, as the kubelet does."""
         await self.send(STDOUT, b"")
 

@@ -23,8 +23,8 @@ async def pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 async def join_unix(path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     """Copy between a connection and the Unix socket at ``path`` until both reach EOF. Raises OSError."""
-    far_reader, far_writer = await asyncio.open_unix_connection(str(path))
+    remote_reader, remote_writer = await asyncio.open_unix_connection(str(path))
     try:
-        await gather([pump(reader, far_writer), pump(far_reader, writer)])
+        await gather([pump(reader, remote_writer), pump(remote_reader, writer)])
     finally:
-        far_writer.close()
+        remote_writer.close()

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from dnslib import AAAA, CNAME, NS, PTR, QTYPE, RR, SOA, SRV, TXT, A
 
-from knarr.dns.server import NO_DATA, NO_NAME, Answer
+from knarr.dns.server import NO_DATA, NO_NAME, LookupResult
 from knarr.linux.host_access import HOST_NAMES
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
@@ -45,19 +45,19 @@ class Directory(Protocol):
         """The IPv4 address at which this node's pods reach its host; empty if there is none."""
 
 
-def resolve(name: str, kind: int, zone: str, directory: Directory) -> Answer | None:
+def resolve(name: str, kind: int, zone: str, directory: Directory) -> LookupResult | None:
     """Resolve ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None if the name is not the cluster's."""
     if name.endswith(REVERSE):
         return _reverse(name, kind, zone, directory)
     if name in HOST_NAMES and (address := directory.host_address()):
-        return Answer(_addresses(name, kind, [address]))
+        return LookupResult(_addresses(name, kind, [address]))
     if name != zone and not name.endswith(f".{zone}"):
         return None
     match name.removesuffix(zone).rstrip(".").split("."):
         case [""]:
-            return Answer(tuple(rr for rr in (authority(zone), _name_server(zone)) if rr.rtype == kind))
+            return LookupResult(tuple(rr for rr in (authority(zone), _name_server(zone)) if rr.rtype == kind))
         case ["dns-version"]:
-            return Answer((_record(name, QTYPE.TXT, TXT(SPECIFICATION)),) if kind == QTYPE.TXT else ())
+            return LookupResult((_record(name, QTYPE.TXT, TXT(SPECIFICATION)),) if kind == QTYPE.TXT else ())
         case ["svc" | "pod"]:
             return NO_DATA
         case [namespace, "svc" | "pod"]:
@@ -103,24 +103,24 @@ def _addresses(name: str, kind: int, addresses: Iterable[str]) -> tuple[RR, ...]
     return tuple(_record(name, kind, data(a)) for a in addresses if ipaddress.ip_address(a).version == version)
 
 
-def _pod(name: str, dashed: str, kind: int) -> Answer:
+def _pod(name: str, dashed: str, kind: int) -> LookupResult:
     """Resolve ``10-244-0-5.default.pod``, for any address, like CoreDNS with ``pods insecure``."""
     try:
         address = ipaddress.ip_address(dashed.replace("-", "." if dashed.count("-") == 3 else ":"))
     except ValueError:
         return NO_NAME
-    return Answer(_addresses(name, kind, [str(address)]))
+    return LookupResult(_addresses(name, kind, [str(address)]))
 
 
 # -- services ----------------------------------------------------------------------------------------------------
 
 
-def _service(name: str, front: list[str], kind: int, service: Service, zone: str, directory: Directory) -> Answer:
+def _service(name: str, front: list[str], kind: int, service: Service, zone: str, directory: Directory) -> LookupResult:
     """``front`` has the labels before the service's name: none, an endpoint's host name, or ``_port._protocol``."""
     spec = service.spec
     if spec.type == "ExternalName":
         alias = spec.externalName.rstrip(".")
-        return Answer((_record(name, QTYPE.CNAME, CNAME(alias)),), alias=alias) if not front else NO_NAME
+        return LookupResult((_record(name, QTYPE.CNAME, CNAME(alias)),), alias=alias) if not front else NO_NAME
     key = f"{service.metadata.namespace}/{service.metadata.name}"
     hosts = dict(_hosts(directory.slices(key)))
     match front:
@@ -129,12 +129,12 @@ def _service(name: str, front: list[str], kind: int, service: Service, zone: str
         case []:
             if kind == QTYPE.SRV:
                 return _srv_records(name, service, zone, directory.slices(key))
-            return Answer(_addresses(name, kind, hosts if _is_headless(service) else _cluster_ips(service)))
+            return LookupResult(_addresses(name, kind, hosts if _is_headless(service) else _cluster_ips(service)))
         case [protocol] if protocol in ("_tcp", "_udp", "_sctp"):
             return NO_DATA
         case [host]:
             own = [address for address, known in hosts.items() if known == host]
-            return Answer(_addresses(name, kind, own)) if own else NO_NAME
+            return LookupResult(_addresses(name, kind, own)) if own else NO_NAME
         case [port, protocol] if port.startswith("_") and protocol.startswith("_"):
             srv = _srv_records(name, service, zone, directory.slices(key), port[1:], protocol[1:])
             return srv if not srv.records or kind == QTYPE.SRV else NO_DATA
@@ -171,7 +171,7 @@ def _fqdn(service: Service | str, zone: str) -> str:
 
 def _srv_records(
     name: str, service: Service, zone: str, slices: Sequence[EndpointSlice], port: str = "", protocol: str = ""
-) -> Answer:
+) -> LookupResult:
     """Return SRV records for one port, by name and protocol, or for all ports that have a name."""
     base = _fqdn(service, zone)
     targets: dict[tuple[int, str], list[str]] = {}
@@ -191,7 +191,7 @@ def _srv_records(
     records = tuple(_record(name, QTYPE.SRV, SRV(0, weight, number, target)) for number, target in targets)
     hosts = {target: addresses for (_, target), addresses in targets.items()}
     every = (_addresses(target, kind, hosts[target]) for target in hosts for kind in (QTYPE.A, QTYPE.AAAA))
-    return Answer(records, tuple(record for group in every for record in group))
+    return LookupResult(records, tuple(record for group in every for record in group))
 
 
 def _matches_port(name: str, protocol: str, port: str, port_protocol: str) -> bool:
@@ -201,7 +201,7 @@ def _matches_port(name: str, protocol: str, port: str, port_protocol: str) -> bo
 # -- from address to name ----------------------------------------------------------------------------------------
 
 
-def _reverse(name: str, kind: int, zone: str, directory: Directory) -> Answer | None:
+def _reverse(name: str, kind: int, zone: str, directory: Directory) -> LookupResult | None:
     address = _address_of(name)
     if not address:
         return None
@@ -214,7 +214,7 @@ def _reverse(name: str, kind: int, zone: str, directory: Directory) -> Answer | 
     ]
     if not names:
         return None
-    return Answer(tuple(_record(name, QTYPE.PTR, PTR(target)) for target in names) if kind == QTYPE.PTR else ())
+    return LookupResult(tuple(_record(name, QTYPE.PTR, PTR(target)) for target in names) if kind == QTYPE.PTR else ())
 
 
 def _address_of(name: str) -> str:

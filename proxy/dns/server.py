@@ -23,7 +23,7 @@ class Resolver(server.Resolver):
         super().__init__(upstream, (authority(zone),))
         self.zone, self.directory = zone, directory
 
-    def find(self, name: str, kind: int) -> server.Answer | None:
+    def find(self, name: str, kind: int) -> server.LookupResult | None:
         """See :func:`resolve`."""
         return resolve(name, kind, self.zone, self.directory)
 

@@ -43,7 +43,7 @@ class ClientConnection(asyncio.Protocol):
     transport: Any = None
     address = ""
     server_name = ""
-    heard_at = 0.0
+    last_active_at = 0.0
     is_full = False
     """Whether the write buffer to the client is full."""
 
@@ -57,7 +57,7 @@ class ClientConnection(asyncio.Protocol):
         self._is_read_closed = False  # nothing more is read
         self._is_held_back = False
         self._head_bytes = 0  # the size of an incomplete head
-        self._head_again = b""  # a head without its request to switch protocols
+        self._replayed_head = b""  # a head without its request to switch protocols
         self._target = b""
         self._headers: list[Header] = []
         self._is_between = True  # the parser has read all of the last request, and nothing of another
@@ -67,7 +67,7 @@ class ClientConnection(asyncio.Protocol):
     @property
     def is_idle(self) -> bool:
         """Whether no request is active and the connection has not been upgraded."""
-        return not self._exchanges or self._exchanges[0].is_answered
+        return not self._exchanges or self._exchanges[0].has_response
 
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
 
@@ -80,7 +80,7 @@ class ClientConnection(asyncio.Protocol):
             self._is_read_closed = True
             transport.abort()
         self.server_name = server_name_of(transport.get_extra_info("ssl_object"))
-        self.heard_at = self.state.clock()
+        self.last_active_at = self.state.clock()
         self.state.clients.add(self)
 
     def data_received(self, data: bytes) -> None:
@@ -92,7 +92,7 @@ class ClientConnection(asyncio.Protocol):
             if data.startswith(PREFACE[: len(data)]):
                 return self._start_http2(data)
             self._is_new = False
-        self.heard_at = self.state.clock()
+        self.last_active_at = self.state.clock()
         if self._is_between and not self._exchanges and self._held is None:
             known = REQUESTS.find(data)
             if known is not None:
@@ -145,7 +145,7 @@ class ClientConnection(asyncio.Protocol):
     def _begin_cached(self, request: Request, body: bytes) -> None:
         """Begin a request that arrived complete."""
         exchange = Http1Exchange(self, request)
-        exchange.is_whole = True
+        exchange.is_request_complete = True
         if body:
             exchange.body(body)
         self._exchanges.append(exchange)
@@ -167,11 +167,11 @@ class ClientConnection(asyncio.Protocol):
                     self._held, data = data, b""
                 else:  # it stays HTTP: parse the head again, else the body would be skipped
                     self._parser = HttpRequestParser(self)
-                    self._parser.feed_data(self._head_again)
+                    self._parser.feed_data(self._replayed_head)
             except HttpParserError as err:
                 self._fail(LocalResponse(400, f"malformed HTTP request: {err}"))
         reading = self._reading
-        if was_between and reading is not None and reading.is_whole and reading.is_valid:
+        if was_between and reading is not None and reading.is_request_complete and reading.is_valid:
             REQUESTS.learn(received, reading.request)
         if reading is None and self._head_bytes > HEAD_BYTES_MAX:
             self._fail(TOO_LARGE)
@@ -179,7 +179,7 @@ class ClientConnection(asyncio.Protocol):
     def _fail(self, error: LocalResponse) -> None:
         """Stop reading, and close with an error response. Earlier requests get their responses first."""
         self._is_read_closed = True
-        if self._reading is not None and not self._reading.is_whole:
+        if self._reading is not None and not self._reading.is_request_complete:
             self._reading.break_off(error)
         elif not (self._exchanges and self._exchanges[-1].is_last):  # data after the last request is ignored
             self._exchanges.append(Http1Exchange(self, Request(is_last=True), error))
@@ -208,7 +208,7 @@ class ClientConnection(asyncio.Protocol):
         size = len(self._target) + sum(len(name) + len(value) for name, value, _ in self._headers)
         error = TOO_LARGE if size > HEAD_BYTES_MAX else validate_request(request)
         if error is None and upgrades and not can_switch(request):
-            self._head_again = without_upgrade(request)
+            self._replayed_head = without_upgrade(request)
             return
         self._reading = Http1Exchange(self, to_origin_form(request), error)
         self._exchanges.append(self._reading)
@@ -226,9 +226,9 @@ class ClientConnection(asyncio.Protocol):
 
     # -- called by exchanges -------------------------------------------------------------------------------------
 
-    def answered(self, is_last: bool) -> None:
+    def finish_exchange(self, is_last: bool) -> None:
         """Finish the active exchange: begin the next one, or close the connection."""
-        self.heard_at = self.state.clock()
+        self.last_active_at = self.state.clock()
         self._exchanges.popleft()
         if is_last:
             # If the client is still sending, closing causes a reset, and the client may lose the response.
@@ -259,14 +259,14 @@ class ClientConnection(asyncio.Protocol):
         if self._held is not None and not self._exchanges:  # the backend did not upgrade, so the data is HTTP
             held, self._held = self._held, None
             self._read(held)
-        if self._exchanges and not self._exchanges[0].is_begun:
+        if self._exchanges and not self._exchanges[0].is_started:
             self._exchanges[0].begin()
         self._update_reading()
 
     def _update_reading(self) -> None:
         """Read from the client only if its data does not have to be buffered here."""
-        has_enough = self._is_held_back or len(self._exchanges) > 1 or bool(self._held)
-        self.transport.pause_reading() if has_enough else self.transport.resume_reading()
+        is_saturated = self._is_held_back or len(self._exchanges) > 1 or bool(self._held)
+        self.transport.pause_reading() if is_saturated else self.transport.resume_reading()
 
 
 class Http1Exchange(Exchange):
@@ -290,18 +290,18 @@ class Http1Exchange(Exchange):
 
     def break_off(self, error: LocalResponse) -> None:
         """Abort, because the rest of the request cannot be read."""
-        self.is_whole = self.is_last = True
-        if not self.is_begun:
-            self._why = self._why or error
-        elif self.is_answered:
-            self.client.answered(is_last=True)
+        self.is_request_complete = self.is_last = True
+        if not self.is_started:
+            self._error = self._error or error
+        elif self.has_response:
+            self.client.finish_exchange(is_last=True)
         else:
             self._fail(error)
 
     @property
     def is_valid(self) -> bool:
         """Whether there is no reason to reject the request."""
-        return self._why is None
+        return self._error is None
 
     # -- the response --------------------------------------------------------------------------------------------
 
@@ -316,9 +316,9 @@ class Http1Exchange(Exchange):
         has_body = response.status not in WITHOUT_BODY and self.request.method != b"HEAD"
         self._makes_chunks = has_body and response.length is None and self.request.is_modern
         # A client that waited for the response before sending the body may omit it: the next bytes would be ambiguous.
-        self.is_last |= not self.is_whole
+        self.is_last |= not self.is_request_complete
         self._out += (response.lines, CHUNKED * self._makes_chunks, CLOSE * self.is_last, b"\r\n")
-        self.is_answered = self.request.method == b"HEAD"
+        self.has_response = self.request.method == b"HEAD"
 
     def data(self, data: bytes) -> None:
         """See Exchange."""
@@ -326,15 +326,15 @@ class Http1Exchange(Exchange):
 
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
         """See Exchange. Trailers are dropped."""
-        self.is_answered = True
+        self.has_response = True
         if self._makes_chunks:
             self._out.append(LAST_CHUNK)
 
-    def whole(self, response: Response, body: bytes) -> None:
+    def on_complete_response(self, response: Response, body: bytes) -> None:
         """See Exchange."""
-        if not self.is_whole or self.is_last or self._out:
-            return super().whole(response, body)
-        self.has_head = self.is_answered = True
+        if not self.is_request_complete or self.is_last or self._out:
+            return super().on_complete_response(response, body)
+        self.has_head = self.has_response = True
         self.client.transport.write(b"%b\r\n%b" % (response.lines, body))
         return self.flush()
 
@@ -358,7 +358,7 @@ class Http1Exchange(Exchange):
             self._out.clear()
 
     def _write_refusal(self, refusal: LocalResponse) -> None:
-        self.is_last |= not self.is_whole
+        self.is_last |= not self.is_request_complete
         self.client.transport.write(serialize_local_response(refusal, self.request.method, self.is_last))
 
     def _break_off(self) -> None:
@@ -375,4 +375,4 @@ class Http1Exchange(Exchange):
         self.client.hold_back(is_full)
 
     def _done(self) -> None:
-        self.client.answered(self.is_last)
+        self.client.finish_exchange(self.is_last)

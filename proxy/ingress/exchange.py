@@ -51,7 +51,7 @@ class Upstream(Protocol):
     is_used: bool
     """Whether it has carried a request before: the backend may be about to close it."""
 
-    def ask(self, exchange: Any, body: Sequence[bytes]) -> None:
+    def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
         """Send the request of ``exchange`` with the body received so far, and deliver the response to it."""
 
     def send(self, data: bytes) -> None:
@@ -70,12 +70,12 @@ class Upstream(Protocol):
 class Exchange:
     """The client connection starts an exchange and feeds it the request body; the upstream feeds it the response."""
 
-    is_begun = False
-    is_whole = False
+    is_started = False
+    is_request_complete = False
     """The request has been read completely."""
     has_head = False
     """The head of the response has been sent or queued to the client."""
-    is_answered = False
+    has_response = False
     _balancer: Balancer | None = None
     _slot: Slot | None = None
     _tried: tuple[Slot, ...] = ()
@@ -89,7 +89,7 @@ class Exchange:
 
     def __init__(self, client: Client, request: Request, error: LocalResponse | None = None) -> None:
         """``error`` is the response that rejects the request, if it is invalid."""
-        self.client, self.request, self._why = client, request, error
+        self.client, self.request, self._error = client, request, error
         self.outgoing = request
         """The request for the backend. ``request`` stays as the client sent it."""
         self._unsent: list[bytes] = []  # the body not yet sent to a backend; retained while a retry is possible
@@ -103,9 +103,9 @@ class Exchange:
 
     def begin(self) -> None:
         """Find a backend."""
-        self.is_begun = True
-        if self._why is not None:
-            return self._refuse(self._why)
+        self.is_started = True
+        if self._error is not None:
+            return self._refuse(self._error)
         request, client = self.request, self.client
         host, path = value_of(request.headers, b"host") or b"", request.target.partition(b"?")[0]
         location = host.decode(errors="replace"), unquote_to_bytes(path).decode(errors="replace")
@@ -160,7 +160,7 @@ class Exchange:
         self.outgoing = self.outgoing._replace(headers=headers, lines=None)  # backends do not get the password
         if access.is_verified(authorization):
             return self._choose()
-        self.throttle_client(not self.is_whole)
+        self.throttle_client(not self.is_request_complete)
         self._connecting = asyncio.get_running_loop().create_task(self._authenticate(access, authorization))
         return None
 
@@ -177,15 +177,15 @@ class Exchange:
         """A part of the request's body."""
         if self._upstream is not None:
             self._upstream.send(data)
-        elif not self.is_answered:
+        elif not self.has_response:
             self._unsent.append(data)
 
     def end(self) -> None:
         """The request is complete."""
-        self.is_whole = True
+        self.is_request_complete = True
         if self._upstream is not None:
             self._upstream.finish()
-        if self.is_answered:
+        if self.has_response:
             self._done()
 
     def _choose(self) -> None:
@@ -196,12 +196,12 @@ class Exchange:
         self._slot = slot
         state = self.client.state
         # The backend may be about to close an idle connection. So use one only for requests that can be sent again.
-        can_retry = self.is_whole and self.request.method in IDEMPOTENT_METHODS
+        can_retry = self.is_request_complete and self.request.method in IDEMPOTENT_METHODS
         address = (slot.backend.address, slot.backend.port, state.protocols.get(self._name, ""))
         idle = state.pool.take(address, can_retry)
         if idle is not None:
             return self._send_by(idle)
-        self.throttle_client(not self.is_whole)
+        self.throttle_client(not self.is_request_complete)
         self._connecting = asyncio.get_running_loop().create_task(self._connect(address, slot))
         return None
 
@@ -220,12 +220,12 @@ class Exchange:
 
     def _send_by(self, upstream: Upstream) -> None:
         self._upstream = upstream
-        upstream.ask(self, self._unsent)
+        upstream.send_request(self, self._unsent)
         if self._is_full():
             upstream.hold_back(True)
-        if not self.is_whole:
+        if not self.is_request_complete:
             self.throttle_client(False)
-        self._is_replayable = self.is_whole and upstream.is_used
+        self._is_replayable = self.is_request_complete and upstream.is_used
         if not self._is_replayable:
             self._unsent.clear()
 
@@ -263,7 +263,7 @@ class Exchange:
         """The response is complete. ``fields``: its trailers."""
         raise NotImplementedError
 
-    def whole(self, response: Response, body: bytes) -> None:
+    def on_complete_response(self, response: Response, body: bytes) -> None:
         """A final response that arrived complete, with a known length, to a request that is not HEAD."""
         self.head(response)
         if body:
@@ -274,9 +274,9 @@ class Exchange:
     def flush(self) -> None:
         """Forward what has been received; end the exchange if the response is complete."""
         self._write()
-        if self.is_answered and self._upstream is not None:
+        if self.has_response and self._upstream is not None:
             upstream, self._upstream = self._upstream, None
-            upstream.release(self.is_whole)
+            upstream.release(self.is_request_complete)
             self._complete()
 
     def join(self, response: Response, rest: bytes, tunnel: Any) -> Any:
@@ -301,12 +301,12 @@ class Exchange:
 
     def broken(self, reason: str) -> None:
         """The backend's response is invalid."""
-        if not self.is_answered:
+        if not self.has_response:
             self._fail(LocalResponse(502, f"the backend of {self._name} sent an invalid response: {reason}"))
 
     def abandon(self) -> None:
         """Cancel the exchange, because the response is no longer needed."""
-        self.is_answered = True
+        self.has_response = True
         self._cancel_timeout()
         if self._connecting is not None:
             self._connecting.cancel()
@@ -331,7 +331,7 @@ class Exchange:
             self._refuse(error)
 
     def _refuse(self, refusal: LocalResponse) -> None:
-        self.is_answered = True
+        self.has_response = True
         self._unsent.clear()
         self._write_refusal(refusal._replace(headers=self._filter_headers(refusal.headers)))
         self._complete()
@@ -341,7 +341,7 @@ class Exchange:
         self._cancel_timeout()
         self._release_slot()
         self.throttle_client(False)
-        if self.is_whole:
+        if self.is_request_complete:
             self._done()
 
     def _cancel_timeout(self) -> None:

@@ -31,7 +31,7 @@ class ClientSession(Session):
         super().__init__()
         self.state, self.listener, self.scheme, self.server_name = state, listener, listener.scheme, server_name
         self.address = ""
-        self.heard_at = state.clock()
+        self.last_active_at = state.clock()
         self._new: list[Http2Exchange] = []
 
     @property
@@ -52,7 +52,7 @@ class ClientSession(Session):
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        self.heard_at = self.state.clock()
+        self.last_active_at = self.state.clock()
         super().data_received(data)
 
     def opened(self, id: int, head: Any) -> Stream:
@@ -68,7 +68,7 @@ class ClientSession(Session):
         """Begin the new requests. A short one is then complete, and can be sent again if its backend fails."""
         new, self._new = self._new, []
         for exchange in new:
-            if not exchange.is_answered:
+            if not exchange.has_response:
                 exchange.begin()
 
 
@@ -109,14 +109,14 @@ class Http2Exchange(Exchange):
         """See streams.StreamHandler."""
         self.abandon()
 
-    def on_room(self, is_full: bool) -> None:
+    def on_backpressure(self, is_full: bool) -> None:
         """See streams.StreamHandler."""
         self.throttle_backend(is_full)
 
     @property
     def has_chunks(self) -> bool:
         """See Exchange."""
-        return self._left is None and (bool(self._unsent) or not self.is_whole)
+        return self._left is None and (bool(self._unsent) or not self.is_request_complete)
 
     # -- the response --------------------------------------------------------------------------------------------
 
@@ -138,9 +138,9 @@ class Http2Exchange(Exchange):
 
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
         """See Exchange."""
-        if self.is_answered:
+        if self.has_response:
             return
-        self.is_answered = True
+        self.has_response = True
         head, self._head = self._head, None
         if head is None:
             self.stream.end(trailers_block(fields))

@@ -44,10 +44,10 @@ class Backend(Session):
         self._on_lost(self)
         super().connection_lost(err)
 
-    def open(self, ear: "Call") -> Stream:
+    def open(self, handler: "Call") -> Stream:
         """Open a stream. Its head has to be sent at once, because streams begin in the order of their numbers."""
         self.is_used = True
-        stream = Stream(self, self.core.next_id(), ear)
+        stream = Stream(self, self.core.next_id(), handler)
         self.streams[stream.id] = stream
         return stream
 
@@ -66,7 +66,7 @@ class Call:
 
     # -- exchange.Upstream ---------------------------------------------------------------------------------------
 
-    def ask(self, exchange: Any, body: Sequence[bytes]) -> None:
+    def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
         """See exchange.Upstream."""
         self._exchange, self._stream = exchange, self._backend.open(self)
         request, client = exchange.outgoing, exchange.client
@@ -74,11 +74,11 @@ class Call:
         if (value_of(exchange.request.headers, b"te") or b"").lower() == b"trailers":
             fields.append((b"te", b"trailers"))
         host = value_of(request.headers, b"host") or b""
-        is_end = exchange.is_whole and not body
+        is_end = exchange.is_request_complete and not body
         self._stream.head(request_block(request.method, self._backend.scheme, host, request.target, fields), is_end)
         for data in body:
             self._stream.send(data)
-        if exchange.is_whole:
+        if exchange.is_request_complete:
             self._stream.end()
 
     def send(self, data: bytes) -> None:
@@ -143,7 +143,7 @@ class Call:
             return
         if not self._has_head:
             return exchange.broken("the stream ended without a status")
-        if not exchange.is_answered:
+        if not exchange.has_response:
             self._check_end()
             exchange.finish()
         exchange.flush()
@@ -154,7 +154,7 @@ class Call:
         if exchange is not None:
             exchange.ended(is_unseen=code == ErrorCode.REFUSED_STREAM)
 
-    def on_room(self, is_full: bool) -> None:
+    def on_backpressure(self, is_full: bool) -> None:
         """See streams.StreamHandler."""
         if self._exchange is not None:
             self._exchange.throttle_client(is_full)

@@ -121,7 +121,7 @@ class LoadReporter:
         self._was_idle = False
         self._time, self._used = time.monotonic(), time.process_time()
 
-    def tell(self) -> None:
+    def report(self) -> None:
         """Write the share since the last call, unless it is small again."""
         time_, used = time.monotonic(), time.process_time()
         load = (used - self._used) / max(time_ - self._time, 1e-3)
@@ -137,7 +137,7 @@ async def serve(channel: socket.socket) -> None:
     state = ServerState()
     state.on_first = lambda address: writer.write(f"first {address}\n".encode())
     listeners = Listeners(state, lambda line: writer.write(f"{line}\n".encode()))
-    sweeping = asyncio.create_task(state.sweep(LoadReporter(writer).tell))
+    sweeping = asyncio.create_task(state.sweep(LoadReporter(writer).report))
     is_complete = True
     while True:
         try:

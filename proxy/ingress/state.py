@@ -22,7 +22,7 @@ class Client(Protocol):
     """A client's connection, as the server uses it: ``client.ClientConnection``, ``http2.client.ClientSession``."""
 
     transport: Any
-    heard_at: float
+    last_active_at: float
 
     @property
     def is_idle(self) -> bool:
@@ -104,7 +104,7 @@ class ServerState:
         """Close the connections that have no active request and have been idle for ``silent_s`` seconds."""
         now = self.clock()
         for client in [
-            candidate for candidate in self.clients if candidate.is_idle and now - candidate.heard_at >= silent_s
+            candidate for candidate in self.clients if candidate.is_idle and now - candidate.last_active_at >= silent_s
         ]:
             client.leave()
 

@@ -70,7 +70,7 @@ class Upstream(asyncio.Protocol):
 
     # -- the request ---------------------------------------------------------------------------------------------
 
-    def ask(self, exchange: Any, body: Sequence[bytes]) -> None:
+    def send_request(self, exchange: Any, body: Sequence[bytes]) -> None:
         """See exchange.Upstream."""
         self.exchange = exchange
         self._parser, self._has_head, self._keeps_alive, self._ends_with_connection = None, False, False, False
@@ -78,7 +78,7 @@ class Upstream(asyncio.Protocol):
         self._sends_chunks = exchange.has_chunks
         head = request_head(request, client.address, client.scheme, CHUNKED * self._sends_chunks)
         if self._sends_chunks:
-            body = [*map(chunk, body), LAST_CHUNK * exchange.is_whole]
+            body = [*map(chunk, body), LAST_CHUNK * exchange.is_request_complete]
         self.transport.write(b"".join((head, *body)) if body else head)
 
     def send(self, data: bytes) -> None:
@@ -123,10 +123,10 @@ class Upstream(asyncio.Protocol):
             response = RESPONSES.get(data[:end])
             if response is not None and response.length == len(data) - end and exchange.request.method != b"HEAD":
                 self._keeps_alive = True
-                return exchange.whole(exchange.filter(response), data[end:])
+                return exchange.on_complete_response(exchange.filter(response), data[end:])
             self._parser = HttpResponseParser(self)
             self._read(data, exchange)
-            if self._keeps_alive and exchange.is_answered:
+            if self._keeps_alive and exchange.has_response:
                 RESPONSES.learn(data[:end], self._response, len(data) - end)
         else:
             self._read(data, exchange)
@@ -178,7 +178,7 @@ class Upstream(asyncio.Protocol):
     def on_headers_complete(self) -> None:
         """The head is complete; the final one determines how the body is delimited."""
         exchange, status = self.exchange, self._parser.get_status_code()
-        if exchange.is_answered or status == SWITCHING:  # see ``_read``
+        if exchange.has_response or status == SWITCHING:  # see ``_read``
             return
         announced = value_of(self._headers, b"content-length") or b"0"
         is_chunked = value_of(self._headers, b"transfer-encoding") is not None
@@ -199,14 +199,14 @@ class Upstream(asyncio.Protocol):
 
     def on_body(self, data: bytes) -> None:
         """A part of the response's body."""
-        if self.exchange.is_answered:  # a response to HEAD has none
+        if self.exchange.has_response:  # a response to HEAD has none
             self._keeps_alive = False
         else:
             self.exchange.data(data)
 
     def on_message_complete(self) -> None:
         """The response, or an interim one, is complete."""
-        if self._has_head and not self.exchange.is_answered:
+        if self._has_head and not self.exchange.has_response:
             self.exchange.finish()
 
 

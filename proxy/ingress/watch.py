@@ -140,7 +140,7 @@ class IngressWatch:
         first = workers.all[0]
         try:
             while (plan := await self._plan(tasks)) and not first.ending.done():
-                workers.tell(self._addresses.assign(plan, self._directory.host_addresses))
+                workers.send_plan(self._addresses.assign(plan, self._directory.host_addresses))
                 timeout = None if self._addresses.is_complete else RETRY_S
                 changing = asyncio.create_task(self._changed())
                 await asyncio.wait((changing, first.ending), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)

@@ -41,7 +41,7 @@ class Worker:
             while line := await reader.readline():
                 on_line(self, line.decode().strip())
 
-    def tell(self, plan: Plan) -> None:
+    def send_plan(self, plan: Plan) -> None:
         """Send ``plan`` to the process, if it has changed."""
         if plan != self._plan:
             self._plan = plan
@@ -74,10 +74,10 @@ class Workers:
         self._on_first, self._wake, self._on_unavailable = on_first, wake, on_unavailable
         self._processes_max = most or len(os.sched_getaffinity(0))
         self._cpus, self._idle = CpuMonitor(), 0.0
-        self.all = [Worker(self.heard)]
+        self.all = [Worker(self.on_line)]
         self._leaving: set[asyncio.Task[int]] = set()
 
-    def heard(self, worker: Worker, line: str) -> None:
+    def on_line(self, worker: Worker, line: str) -> None:
         """Handle a line from a process; see ``server.py``."""
         kind, _, value = line.partition(" ")
         if kind == "first":
@@ -92,7 +92,7 @@ class Workers:
             self._wake()
         return None
 
-    def tell(self, plan: Plan) -> None:
+    def send_plan(self, plan: Plan) -> None:
         """Send ``plan`` to all processes, and adapt their number to their load."""
         self.all = [worker for number, worker in enumerate(self.all) if number == 0 or not worker.ending.done()]
         loads = [worker.load for worker in self.all]
@@ -104,9 +104,9 @@ class Workers:
         elif min(loads) >= BUSY <= self._idle and len(loads) < self._processes_max and not has_affinity:
             for worker in self.all:
                 worker.load = IDLE  # until it reports its new load
-            self.all.append(Worker(self.heard))
+            self.all.append(Worker(self.on_line))
         for worker in self.all:
-            worker.tell({**plan, "shared": len(self.all) > 1})
+            worker.send_plan({**plan, "shared": len(self.all) > 1})
 
     async def leave(self) -> int:
         """Let all processes finish active requests, and return the exit code of the first."""

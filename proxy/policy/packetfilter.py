@@ -84,7 +84,9 @@ def is_forbidden(connection: Connection, isolation: Isolation, closed: Sequence[
     """
     client, server = connection.client, connection.server
     protocol = NAMES.get(connection.protocol, "")
-    port = connection.asked_port if connection.asked == server else connection.port  # before the proxy's redirect
+    port = (
+        connection.original_port if connection.original_address == server else connection.port
+    )  # before the proxy's redirect
     is_isolated = client in isolation.egress or server in isolation.ingress
     if is_isolated and ranges.contains(isolation.denied_clients(server, protocol, port), client):
         return True

@@ -222,24 +222,24 @@ class AuthStore:
         if not self.enabled:
             raise AuthNotEnabled("authentication is not enabled")
 
-    def check_known(self, who: Identity) -> None:
+    def check_known(self, caller: Identity) -> None:
         """Raise UserEmpty if authentication is on and the client has not logged in."""
-        if self.enabled and not who.user:
+        if self.enabled and not caller.user:
             raise UserEmpty("authentication is on: log in")
 
-    def check_admin(self, who: Identity) -> None:
-        """Raise UserEmpty or PermissionDenied unless ``who`` may do everything."""
-        self.check_known(who)
-        if self.enabled and not self._is_root(who.user):
-            raise PermissionDenied(f"the user {who.user} does not have the role root")
+    def check_admin(self, caller: Identity) -> None:
+        """Raise UserEmpty or PermissionDenied unless ``caller`` may do everything."""
+        self.check_known(caller)
+        if self.enabled and not self._is_root(caller.user):
+            raise PermissionDenied(f"the user {caller.user} does not have the role root")
 
-    def check_read(self, who: Identity, key: bytes, range_end: bytes = b"") -> None:
-        """Raise UserEmpty, OldAuthRevision or PermissionDenied unless ``who`` may read the range."""
-        self._check(who, interval(key, range_end), 0)
+    def check_read(self, caller: Identity, key: bytes, range_end: bytes = b"") -> None:
+        """Raise UserEmpty, OldAuthRevision or PermissionDenied unless ``caller`` may read the range."""
+        self._check(caller, interval(key, range_end), 0)
 
-    def check_write(self, who: Identity, key: bytes, range_end: bytes = b"") -> None:
+    def check_write(self, caller: Identity, key: bytes, range_end: bytes = b"") -> None:
         """As ``check_read``, for writing."""
-        self._check(who, interval(key, range_end), 1)
+        self._check(caller, interval(key, range_end), 1)
 
     def has_role(self, user: str, role: str) -> bool:
         """Whether the user exists and has the role."""
@@ -248,14 +248,14 @@ class AuthStore:
     def _is_root(self, user: str) -> bool:
         return self.has_role(user, ROOT)
 
-    def _check(self, who: Identity, requested: Interval, access: int) -> None:
+    def _check(self, caller: Identity, requested: Interval, access: int) -> None:
         if not self.enabled:
             return
-        self.check_known(who)
-        if who.revision < self.revision:
-            raise OldAuthRevision(f"authenticated at auth revision {who.revision}, but it is now {self.revision}")
-        if not self._is_root(who.user) and not self._ranges(who.user)[access].cover(requested):
-            raise PermissionDenied(f"the user {who.user} does not have permission for these keys")
+        self.check_known(caller)
+        if caller.revision < self.revision:
+            raise OldAuthRevision(f"authenticated at auth revision {caller.revision}, but it is now {self.revision}")
+        if not self._is_root(caller.user) and not self._ranges(caller.user)[access].cover(requested):
+            raise PermissionDenied(f"the user {caller.user} does not have permission for these keys")
 
     def _ranges(self, user: str) -> tuple[Ranges, Ranges]:
         if user not in self._allowed:

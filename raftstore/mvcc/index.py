@@ -65,15 +65,15 @@ class KeyIndex:
         revs = (_visible(self._revs[key], at) for key in self._sorted.range(start, end))
         return [rev for rev in revs if rev is not None]
 
-    def since(self, start: bytes, end: bytes | None, at: int, most: int) -> list[Rev] | None:
-        """Revisions of the keys in ``[start, end)`` from main revision ``at`` on, in order; None if over ``most``."""
+    def since(self, start: bytes, end: bytes | None, at: int, limit: int) -> list[Rev] | None:
+        """Revisions of the keys in ``[start, end)`` from main revision ``at`` on, in order; None if over ``limit``."""
         first = pack(at)
         changes: list[Rev] = []
         for key in self._sorted.range(start, end):
             revs = self._revs[key]
             if revs[-1] >= first:
                 changes += revs[bisect_left(revs, first) :]
-                if len(changes) > most:
+                if len(changes) > limit:
                     return None
         return sorted(changes)
 

@@ -17,7 +17,7 @@ class Candidate(RoleState):
         super().__init__(core)
         self.votes: dict[MemberId, bool] = {}
 
-    def ask(self, transfer: bool = False) -> None:
+    def request_votes(self, transfer: bool = False) -> None:
         """Request a vote from every other voter."""
         core, log = self.core, self.core.log
         pre = self.role is Role.PRE_CANDIDATE
@@ -25,7 +25,7 @@ class Candidate(RoleState):
         for voter in sorted(core.quorum.voters - {core.id}):
             core.send(MsgVote(voter, core.id, term, log.last_index, log.last_term, pre, transfer))
 
-    def vote_for_itself(self) -> None:
+    def vote_for_self(self) -> None:
         """Count this member's vote for itself.
 
         In a real election this waits until the vote is durable, even for a single voter.
@@ -67,7 +67,7 @@ class Candidate(RoleState):
     def on_leader(self, m: Message) -> None:
         """Another member won this term: follow it."""
         self.core.become_follower(m.term, m.sender)
-        self.core.acting.step(m)
+        self.core.role_state.step(m)
 
     handlers: ClassVar = {
         MsgVoteResp: on_vote,

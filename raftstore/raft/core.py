@@ -115,7 +115,7 @@ class RoleState(ABC):
 class Core(ABC):
     """State and behavior common to all roles."""
 
-    acting: RoleState
+    role_state: RoleState
     """The current role."""
 
     def __init__(self, config: Config, log: RaftLog, hard_state: HardState, conf_state: ConfState) -> None:

@@ -138,7 +138,7 @@ class Leader(RoleState):
         except (ProposalDropped, ConfChangeRefused):
             return
         if m.sender in self.progress:
-            self.progress[m.sender].awaited = index
+            self.progress[m.sender].awaited_commit = index
 
     # -- replication ---------------------------------------------------------------------------------------------
 
@@ -154,7 +154,7 @@ class Leader(RoleState):
         if self._notice_due:
             self._notice_due = False
             for id, progress in self.progress.items():
-                if progress.sent_commit < progress.awaited:
+                if progress.sent_commit < progress.awaited_commit:
                     self._send_notice(id, progress)
         if self.reads.waits_for_round:
             self._send_heartbeats()
@@ -260,7 +260,7 @@ class Leader(RoleState):
         if index > log.committed and log.term(index) == self.core.term:
             log.commit_to(index)
             for progress in self.progress.values():
-                self._notice_due |= progress.sent_commit < progress.awaited
+                self._notice_due |= progress.sent_commit < progress.awaited_commit
             for member, context in self.reads.take_early():
                 self._add_read(member, context)
 
@@ -279,7 +279,7 @@ class Leader(RoleState):
     def _notify_on_commit(self, index: Index) -> None:
         """Notify all followers immediately when the entries up to ``index`` are committed."""
         for progress in self.progress.values():
-            progress.awaited = max(progress.awaited, index)
+            progress.awaited_commit = max(progress.awaited_commit, index)
 
     def report_unreachable(self, id: MemberId) -> None:
         """The transport has lost messages to ``id``. Probe again, since entries in flight may be among them."""
@@ -299,20 +299,20 @@ class Leader(RoleState):
     # -- reads ---------------------------------------------------------------------------------------------------
 
     def read_index(self, context: int) -> Index | None:
-        index = self._certain_read_index()
+        index = self._local_read_index()
         if index is None and context:
             self._add_read(self.core.id, context)
         return index
 
-    def _certain_read_index(self) -> Index | None:
+    def _local_read_index(self) -> Index | None:
         """The read index if leadership is certain without asking the others, otherwise None."""
         log = self.core.log
         if log.term(log.committed) != self.core.term:
             return None
-        return log.committed if self._is_alone or self._holds_lease else None
+        return log.committed if self._is_only_voter or self._holds_lease else None
 
     @property
-    def _is_alone(self) -> bool:
+    def _is_only_voter(self) -> bool:
         return self.core.quorum.voters == {self.core.id}
 
     @property
@@ -336,7 +336,7 @@ class Leader(RoleState):
 
     def on_read_index(self, m: MsgReadIndex) -> None:
         """Handle a follower's request for a read index."""
-        index = self._certain_read_index()
+        index = self._local_read_index()
         if index is None:
             self._add_read(m.sender, m.context)
         else:
@@ -446,7 +446,7 @@ class Leader(RoleState):
             self.pending_conf_index = self._append([(ConfChange.leave().encode(), EntryKind.CONF_CHANGE)])
             self._notify_on_commit(self.pending_conf_index)
 
-    def on_rival(self, m: Message) -> None:
+    def on_other_leader(self, m: Message) -> None:
         """A message of another leader in the same term, which Raft rules out."""
         check(False, "a term has one leader", term=m.term, leaders=(self.core.id, m.sender))
 
@@ -455,7 +455,7 @@ class Leader(RoleState):
         MsgAppResp: on_append_response,
         MsgHeartbeatResp: on_heartbeat_response,
         MsgReadIndex: on_read_index,
-        MsgApp: on_rival,
-        MsgHeartbeat: on_rival,
-        MsgSnap: on_rival,
+        MsgApp: on_other_leader,
+        MsgHeartbeat: on_other_leader,
+        MsgSnap: on_other_leader,
     }

@@ -43,7 +43,7 @@ class RaftLog:
         # size of any range is one subtraction. _ends is one longer than _entries.
         self._ends = list(accumulate(map(_size, self._entries), initial=0))
         # Invariant: applied <= min(committed, stable) and committed <= last_index.
-        self.begins_anew = False
+        self.was_reset = False
         """The entries on disk do not belong to this log. The next save must record that the log begins after
         ``applied``."""
         self.applied: Index = compacted[0]
@@ -66,7 +66,7 @@ class RaftLog:
         offset = index - first
         follows = first == index + 1 or (0 <= offset < len(entries) and entries[offset].term == term)
         log = cls(applied, entries[offset + 1 :] if follows else (), commit if follows else index)
-        log.begins_anew = not follows
+        log.was_reset = not follows
         return log
 
     # -- reading -------------------------------------------------------------------------------------------------
@@ -200,7 +200,7 @@ class RaftLog:
         self._before = compacted
         self._entries = []
         self._ends = [0]
-        self.begins_anew = True
+        self.was_reset = True
         self.applied = self.stable = self.committed = compacted[0]
 
     # -- cursors -------------------------------------------------------------------------------------------------

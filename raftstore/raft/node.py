@@ -91,9 +91,9 @@ class Node(Core):
         super().__init__(config, log, hard_state, conf_state or ConfState(config.voters))
         if log.last_term > self.term:  # crashed between installing a snapshot and saving its term
             self.term, self.vote = log.last_term, 0
-        self.acting: Follower | Candidate | Leader
+        self.role_state: Follower | Candidate | Leader
         self._saved = hard_state
-        self._under_way = False
+        self._ready_in_flight = False
         self._held: list[Message] = []
         self._conf_index: Index = log.applied
         self.become_follower(self.term, 0)
@@ -101,23 +101,23 @@ class Node(Core):
     @property
     def role(self) -> Role:
         """The current role."""
-        return self.acting.role
+        return self.role_state.role
 
     @property
     def progress(self) -> Mapping[MemberId, Progress]:
         """The leader's record of each other member; empty unless this member leads."""
-        return self.acting.progress if isinstance(self.acting, Leader) else {}
+        return self.role_state.progress if isinstance(self.role_state, Leader) else {}
 
     @property
     def transferee(self) -> MemberId:
         """The target of a leadership transfer in progress, or 0."""
-        return self.acting.transferee if isinstance(self.acting, Leader) else 0
+        return self.role_state.transferee if isinstance(self.role_state, Leader) else 0
 
     # -- input ---------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
         """Advance the clock by one tick."""
-        self.acting.tick()
+        self.role_state.tick()
 
     def campaign(self, transfer: bool = False) -> None:
         """Start an election now, unless this member leads, has no vote, or has not applied a known membership change.
@@ -128,9 +128,9 @@ class Node(Core):
             return
         if self.config.pre_vote and not transfer:
             self.forget_leader()
-            self.acting = candidate = PreCandidate(self)
-            candidate.ask()
-            candidate.vote_for_itself()  # a pre-vote promises nothing
+            self.role_state = candidate = PreCandidate(self)
+            candidate.request_votes()
+            candidate.vote_for_self()  # a pre-vote promises nothing
         else:
             self.become_candidate(transfer)
 
@@ -139,14 +139,14 @@ class Node(Core):
 
     def step(self, message: Message) -> None:
         """Handle a message from another member."""
-        if self._under_way and type(message) is MsgSnap:
+        if self._ready_in_flight and type(message) is MsgSnap:
             # The entries being applied now precede the snapshot: handle it after ``advance``.
             self._held.append(message)
         elif self._accept_term(message):
             if type(message) is MsgVote:
-                self._answer_vote(message)
+                self._handle_vote_request(message)
             else:
-                self.acting.step(message)
+                self.role_state.step(message)
 
     def propose(self, commands: Iterable[bytes]) -> Index:
         """Append commands to the log in this term, or forward them to the leader.
@@ -154,11 +154,11 @@ class Node(Core):
         Returns the index of the last one, or 0 if they were forwarded; then it is not known whether they arrive. Raises
         NoLeader or ProposalDropped, in which case none was accepted.
         """
-        return self.acting.propose([(command, EntryKind.COMMAND) for command in commands])
+        return self.role_state.propose([(command, EntryKind.COMMAND) for command in commands])
 
     def propose_conf_change(self, change: ConfChange) -> Index:
         """Propose a membership change, like ``propose``. Raises ConfChangeRefused if another one is in progress."""
-        return self.acting.propose([(change.encode(), EntryKind.CONF_CHANGE)])
+        return self.role_state.propose([(change.encode(), EntryKind.CONF_CHANGE)])
 
     def read_index(self, context: int = 0) -> Index | None:
         """The index that must be applied before a linearizable read (Raft §8).
@@ -168,39 +168,39 @@ class Node(Core):
         *new* context. With a context of 0 no ReadState follows. The caller chooses the contexts and must never reuse
         one, not even after a restart. Raises NoLeader if there is a context but no known leader.
         """
-        return self.acting.read_index(context)
+        return self.role_state.read_index(context)
 
     def transfer_leadership(self, to: MemberId) -> None:
         """Transfer leadership to ``to``; abandoned after an election timeout. Raises NotLeader, BadLeaderTransferee."""
-        if not isinstance(self.acting, Leader):
+        if not isinstance(self.role_state, Leader):
             raise NotLeader("only the leader can transfer leadership")
         if to == self.id:
             return
         if to not in self.quorum.voters:
             raise BadLeaderTransferee(f"{to:x} is not a voting member")
-        self.acting.transfer_leadership(to)
+        self.role_state.transfer_leadership(to)
 
     @property
     def owes_commit(self) -> bool:
         """Whether followers would learn this leader's latest commit index only with the next entries."""
-        return isinstance(self.acting, Leader) and self.acting.owes_commit
+        return isinstance(self.role_state, Leader) and self.role_state.owes_commit
 
     def announce_commit(self, index: Index) -> None:
         """With ``lazy_commit``: notify followers that the entries up to ``index`` are committed, unless they know."""
-        if isinstance(self.acting, Leader):
-            self.acting.announce_commit(index)
+        if isinstance(self.role_state, Leader):
+            self.role_state.announce_commit(index)
 
     def report_unreachable(self, id: MemberId) -> None:
         """The transport has lost messages to ``id``."""
-        if isinstance(self.acting, Leader):
-            self.acting.report_unreachable(id)
+        if isinstance(self.role_state, Leader):
+            self.role_state.report_unreachable(id)
         elif id == self.leader and self.config.read_option is ReadOption.SAFE:  # a lease must not be cut short
             self.lost_leader = id
 
     def report_snapshot(self, id: MemberId, arrived: bool) -> None:
         """The snapshot data for the MsgSnap to ``id`` has arrived, or the transfer has failed."""
-        if isinstance(self.acting, Leader):
-            self.acting.report_snapshot(id, arrived)
+        if isinstance(self.role_state, Leader):
+            self.role_state.report_snapshot(id, arrived)
 
     def apply_conf_change(self, entry: Entry) -> ConfState:
         """Apply a membership change. Returns the new membership, to be stored together with the applied index.
@@ -210,8 +210,8 @@ class Node(Core):
         check(entry.index > self._conf_index, "membership changes are applied once", index=entry.index)
         self._conf_index = entry.index
         self.use_conf_state(ConfChange.decode(entry.data).apply_to(self.conf_state))
-        if isinstance(self.acting, Leader):
-            self.acting.conf_state_changed()
+        if isinstance(self.role_state, Leader):
+            self.role_state.conf_state_changed()
         return self.conf_state
 
     # -- output --------------------------------------------------------------------------------------------------
@@ -231,16 +231,16 @@ class Node(Core):
             or self.outbox
             or self.promises
             or self.read_states
-            or self.log.begins_anew
-            or self.acting.wants_ready()
+            or self.log.was_reset
+            or self.role_state.wants_ready()
         )
 
     def ready(self) -> Ready:
         """Return the work to do now. Each call must be followed by ``advance``."""
-        check(not self._under_way, "every ready is followed by advance")
-        self._under_way = True
+        check(not self._ready_in_flight, "every ready is followed by advance")
+        self._ready_in_flight = True
         entries, state = self.log.unstable(), self.hard_state
-        worth_saving = state != self._saved and (entries or self.log.begins_anew or state[:2] != self._saved[:2])
+        worth_saving = state != self._saved and (entries or self.log.was_reset or state[:2] != self._saved[:2])
         messages = self.take_messages()
         promises, self.outbox, self.promises = self.outbox + self.promises, [], []
         return Ready(
@@ -251,12 +251,12 @@ class Node(Core):
             promises,
             self.take_read_states(),
             self.pending_snapshot,
-            self.log.stable if self.log.begins_anew else None,
+            self.log.stable if self.log.was_reset else None,
         )
 
     def take_messages(self) -> list[Message]:
         """Remove and return the messages to send at once, which need not wait for this member's disk."""
-        self.acting.before_ready()
+        self.role_state.before_ready()
         messages, self.outbox = self.outbox, []
         return messages
 
@@ -267,12 +267,12 @@ class Node(Core):
 
     def advance(self, ready: Ready) -> None:
         """Called when the work in ``ready`` is done."""
-        self._under_way = False
+        self._ready_in_flight = False
         if ready.snapshot is not None:
             self.pending_snapshot = None
             self._conf_index = max(self._conf_index, ready.snapshot.index)
         if ready.log_start is not None:
-            self.log.begins_anew = False
+            self.log.was_reset = False
         if ready.hard_state is not None:
             self._saved = ready.hard_state
         if ready.committed:
@@ -280,11 +280,11 @@ class Node(Core):
         if ready.entries:
             last = ready.entries[-1]
             self.log.stable_to(last.index, last.term)
-        if isinstance(self.acting, Leader):
-            self.acting.note_stable()
-            self.acting.after_applying()
-        elif isinstance(self.acting, Candidate) and self._saved[:2] == (self.term, self.id):
-            self.acting.vote_for_itself()
+        if isinstance(self.role_state, Leader):
+            self.role_state.note_stable()
+            self.role_state.after_applying()
+        elif isinstance(self.role_state, Candidate) and self._saved[:2] == (self.term, self.id):
+            self.role_state.vote_for_self()
         held, self._held = self._held, []
         for message in held:
             self.step(message)
@@ -299,13 +299,13 @@ class Node(Core):
     def _accept_term(self, m: Message) -> bool:
         """Compare the message's term with this member's (Raft §5.1). Returns whether the message is to be handled."""
         if m.term > self.term:
-            return self._meet_higher_term(m)
+            return self._handle_higher_term(m)
         if 0 < m.term < self.term:
             self._on_lower_term(m)
             return False
         return True
 
-    def _meet_higher_term(self, m: Message) -> bool:
+    def _handle_higher_term(self, m: Message) -> bool:
         if type(m) is MsgVote:
             if not m.transfer and self._is_under_lease():
                 return False  # a partitioned member must not depose a working leader (thesis §4.2.3)
@@ -329,15 +329,15 @@ class Node(Core):
         """
         if type(m) is MsgVote and m.pre:
             self.respond_to_vote(m, False, self.term)
-        elif type(m) is MsgVoteResp and isinstance(self.acting, Candidate):
-            self.acting.note_commit(m)
+        elif type(m) is MsgVoteResp and isinstance(self.role_state, Candidate):
+            self.role_state.note_commit(m)
         elif type(m) in (MsgApp, MsgHeartbeat) and (self.config.check_quorum or self.config.pre_vote):
             # Tell an old leader the newer term: with leases and pre-votes it rarely learns it from a vote request.
             self.send(MsgAppResp(m.sender, self.id, self.term, 0))
 
     # -- elections -----------------------------------------------------------------------------------------------
 
-    def _answer_vote(self, m: MsgVote) -> None:
+    def _handle_vote_request(self, m: MsgVote) -> None:
         """Grant one vote per term, and only if the candidate's log is at least as up to date (Raft §5.2, §5.4.1).
 
         A member that considers itself a learner also votes: the candidate may know a newer membership.
@@ -356,18 +356,18 @@ class Node(Core):
             self.term, self.vote = term, 0
         self.forget_leader()
         self.leader = leader
-        self.acting = Follower(self)
+        self.role_state = Follower(self)
 
     def become_candidate(self, transfer: bool) -> None:
         self.forget_leader()
         self.term += 1
         self.vote = self.id
-        self.acting = candidate = Candidate(self)
-        candidate.ask(transfer)
+        self.role_state = candidate = Candidate(self)
+        candidate.request_votes(transfer)
 
     def become_leader(self) -> None:
         self.forget_leader()
         self.leader = self.id
         self.silence_ticks = self.config.election_ticks  # when it stops leading, it has not heard from another leader
-        self.acting = leader = Leader(self)
+        self.role_state = leader = Leader(self)
         leader.begin_term()

@@ -75,7 +75,7 @@ class Progress:
 
     __slots__ = (
         "acked_round",
-        "awaited",
+        "awaited_commit",
         "inflights",
         "match",
         "next",
@@ -100,7 +100,7 @@ class Progress:
         self.inflights = inflights
         self.sent_commit: Index = 0
         """The highest commit index that the follower has been sent in a MsgApp."""
-        self.awaited: Index = 0
+        self.awaited_commit: Index = 0
         """Notify the follower immediately when the entries up to this index are committed."""
         self.acked_round = 0
         """The latest heartbeat round that the follower acknowledged."""

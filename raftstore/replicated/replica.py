@@ -88,7 +88,7 @@ class Replica:
         self._applied_waiters: list[tuple[Index, asyncio.Future[None]]] = []
         self._leader_waiters: list[asyncio.Future[None]] = []
         self._seen_leader: MemberId = 0
-        self._led_term = 0
+        self._leader_term = 0
 
     # -- lifecycle -----------------------------------------------------------------------------------------------
 
@@ -203,7 +203,7 @@ class Replica:
             else:
                 self._peers.send(message)
 
-    def answer_reads(self, states: Sequence[ReadState]) -> None:
+    def serve_reads(self, states: Sequence[ReadState]) -> None:
         """See DriverHost."""
         for state in states:
             future = self._pending_reads.get(state.context)
@@ -229,7 +229,7 @@ class Replica:
             self._applied = (entry.index, entry.term)
             self._bytes_since_checkpoint += len(entry.data)
             if not entry.data and entry.term == self._core.term:
-                self._led_term = entry.term
+                self._leader_term = entry.term
             self._writes.note_applied(entry, self.state_machine.apply(entry.data) if entry.data else None)
         self._note_applied()
         if self._bytes_since_checkpoint >= CHECKPOINT_BYTES:
@@ -278,7 +278,7 @@ class Replica:
     @property
     def leading(self) -> MemberId:
         """This node's id if it leads and has applied all earlier writes, otherwise 0."""
-        leads = self._core.role is Role.LEADER and self._led_term == self._core.term
+        leads = self._core.role is Role.LEADER and self._leader_term == self._core.term
         return self.id if leads else 0
 
     @property

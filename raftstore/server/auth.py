@@ -114,9 +114,9 @@ class Auth(rpc.AuthServicer):
     async def UserGet(self, request: pb.AuthUserGetRequest, context: Context) -> pb.AuthUserGetResponse:
         """The roles of a user. Every user may query their own."""
         await self._member.linearize()
-        who = identify(self._member, context)
-        if request.name != who.user:
-            self._auth.check_admin(who)
+        caller = identify(self._member, context)
+        if request.name != caller.user:
+            self._auth.check_admin(caller)
         return pb.AuthUserGetResponse(header=self._member.header(), roles=self._auth.user(request.name).roles)
 
     @unary
@@ -155,9 +155,9 @@ class Auth(rpc.AuthServicer):
     async def RoleGet(self, request: pb.AuthRoleGetRequest, context: Context) -> pb.AuthRoleGetResponse:
         """The permissions of a role. Every user may query the roles they have."""
         await self._member.linearize()
-        who = identify(self._member, context)
-        if not self._auth.has_role(who.user, request.role):
-            self._auth.check_admin(who)
+        caller = identify(self._member, context)
+        if not self._auth.has_role(caller.user, request.role):
+            self._auth.check_admin(caller)
         return pb.AuthRoleGetResponse(header=self._member.header(), perm=self._auth.permissions(request.role))
 
     @unary

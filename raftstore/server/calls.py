@@ -95,14 +95,14 @@ def write(kind: Kind, check: Callable[[Any], None]) -> Any:
     """Create an rpc that checks its request, has the cluster apply it, and returns the outcome."""
 
     def submit(self: S, request: Any, encoded: bytes, call: UnaryCall) -> bool:
-        def answer(outcome: Any) -> None:
+        def on_result(outcome: Any) -> None:
             if isinstance(outcome, EtcdError):
                 call.finish(*to_wire(outcome))
             else:
                 call.reply(outcome)
 
         check(request)
-        self._member.submit(kind, request, encoded, identify(self._member, call), answer)
+        self._member.submit(kind, request, encoded, identify(self._member, call), on_result)
         return True
 
     @with_fast_path(submit)

@@ -67,7 +67,7 @@ async def check_at_start(member: Member) -> None:
 
     Ignores members that do not respond or whose history begins at another revision.
     """
-    if not member.born:
+    if not member.is_bootstrapped:
         return
     own = await hash_of(member, member.store.revision)
     others = [other for id, other in sorted(member.state_machine.membership.members.items()) if id != member.id]

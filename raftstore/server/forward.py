@@ -79,7 +79,7 @@ async def _keep_alive(member: Member, request: pb.LeaseKeepAliveRequest) -> pb.L
         response.TTL = member.leases.renew(request.ID)
         if member.leases.has_checkpoint(request.ID):  # otherwise a new leader would continue from the old checkpoint
             full = pb.LeaseCheckpointRequest(checkpoints=[pb.LeaseCheckpoint(ID=request.ID)])
-            await member.propose_here(Kind.LEASE_CHECKPOINT, full)
+            await member.propose_locally(Kind.LEASE_CHECKPOINT, full)
     except LeaseNotFound:
         pass  # the client sees a TTL of 0
     return response

@@ -53,10 +53,10 @@ def http_server(member: Member, grpc_server: http2.Server) -> web.Server:
     pages = Pages(member, grpc_server)
     gateway = Gateway(lambda path: grpc_server.find(Head(path, (), None, 200)), grpc_server.receive_bytes_max)
 
-    async def answer(request: web.BaseRequest) -> web.StreamResponse:
-        return await (gateway if request.path.startswith(("/v3/", "/v3beta/")) else pages).answer(request)
+    async def respond(request: web.BaseRequest) -> web.StreamResponse:
+        return await (gateway if request.path.startswith(("/v3/", "/v3beta/")) else pages).handle_request(request)
 
-    return web.Server(answer, handler_cancellation=True, access_log=None)
+    return web.Server(respond, handler_cancellation=True, access_log=None)
 
 
 class Gateway:
@@ -67,7 +67,7 @@ class Gateway:
         self._find = find
         self._message_bytes_max = message_bytes_max
 
-    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def handle_request(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle a request whose path is ``/v3/...``."""
         rpc = RPCS.get(request.path.split("/", 2)[2])
         if rpc is None:

@@ -22,7 +22,7 @@ _CLUSTER_VERSION = ETCD_VERSION.rpartition(".")[0]
 @asynccontextmanager
 async def serving_http(member: Member, url: str, clients: http2.Server | None) -> AsyncIterator[None]:
     """Serve the pages on ``url`` for the duration of the block. For ``clients`` see :class:`Pages`."""
-    runner = web.ServerRunner(web.Server(Pages(member, clients).answer, access_log=None))
+    runner = web.ServerRunner(web.Server(Pages(member, clients).handle_request, access_log=None))
     await runner.setup()
     try:
         parts = urlsplit(url)
@@ -49,7 +49,7 @@ class Pages:
             "/version": self.version,
         }
 
-    async def answer(self, request: web.BaseRequest) -> web.Response:
+    async def handle_request(self, request: web.BaseRequest) -> web.Response:
         """Return the page for the request's path."""
         page = self._pages.get(request.path)
         if page is None:
@@ -60,7 +60,7 @@ class Pages:
 
     async def health(self, request: web.BaseRequest) -> web.Response:
         """etcd's health status. ``?exclude=NOSPACE`` ignores an alarm, ``?serializable=true`` needs no leader."""
-        reason = self._alarm(request.query.getall("exclude", [])) or self._member.room.trouble
+        reason = self._alarm(request.query.getall("exclude", [])) or self._member.disk_full_retrier.disk_full_message
         if not reason:
             reason = await self._unready_reason(request.query.get("serializable") == "true")
         return web.json_response({"health": "false" if reason else "true", "reason": reason}, status=_status(reason))

@@ -16,10 +16,10 @@ def identify(member: Member, context: grpc.aio.ServicerContext) -> Identity:
         return ANONYMOUS
     token = _token(context)
     if token:
-        who = member.tokens.authenticate_token(token.removeprefix("Bearer "), auth.revision)
-        if who is None:
+        caller = member.tokens.authenticate_token(token.removeprefix("Bearer "), auth.revision)
+        if caller is None:
             raise Unauthenticated("this token is unknown or has expired")
-        return who
+        return caller
     name = _common_name(context) if member.config.client_cert_auth else ""
     return Identity(name, auth.revision) if name else ANONYMOUS
 

@@ -108,9 +108,9 @@ class KV(rpc.KVServicer):
             return await self._member.propose(Kind.TXN, request, identify(self._member, context))
         if not validate.is_serializable(request):
             await self._member.linearize()
-        who, state_machine = identify(self._member, context), self._member.state_machine
+        caller, state_machine = identify(self._member, context), self._member.state_machine
         if state_machine.auth.enabled:
-            state_machine.guard.check_txn(who, request)
+            state_machine.guard.check_txn(caller, request)
         store = self._member.store
         response = execute_txn(store, self._member.lessor, store.write(), request)
         response.header.CopyFrom(self._member.header())

@@ -60,9 +60,9 @@ class Lease(rpc.LeaseServicer):
 
     async def _renew(self, id: int, context: grpc.aio.ServicerContext) -> int:
         await self._member.linearize()
-        state_machine, who = self._member.state_machine, identify(self._member, context)
-        state_machine.auth.check_known(who)
-        state_machine.guard.check_lease_write(who, id)
+        state_machine, caller = self._member.state_machine, identify(self._member, context)
+        state_machine.auth.check_known(caller)
+        state_machine.guard.check_lease_write(caller, id)
         request = pb.LeaseKeepAliveRequest(ID=id)
         return (await call_leader(self._member, "LeaseKeepAlive", request, pb.LeaseKeepAliveResponse)).TTL
 
@@ -72,10 +72,10 @@ class Lease(rpc.LeaseServicer):
     ) -> pb.LeaseTimeToLiveResponse:
         """The remaining and the granted TTL of a lease. A TTL of -1 means that it does not exist."""
         await self._member.linearize()
-        state_machine, who = self._member.state_machine, identify(self._member, context)
-        state_machine.auth.check_known(who)
+        state_machine, caller = self._member.state_machine, identify(self._member, context)
+        state_machine.auth.check_known(caller)
         if request.keys:
-            state_machine.guard.check_lease_read(who, request.ID)
+            state_machine.guard.check_lease_read(caller, request.ID)
         response = await call_leader(self._member, "LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
         response.header.CopyFrom(self._member.header())
         return response

@@ -53,7 +53,7 @@ class Maintenance(rpc.MaintenanceServicer):
             storageVersion=ETCD_VERSION,
             isLearner=member.is_learner,
             errors=([] if member.node.leader else ["etcdserver: no leader"])
-            + ([member.room.trouble] if member.room.trouble else [])
+            + ([member.disk_full_retrier.disk_full_message] if member.disk_full_retrier.disk_full_message else [])
             + [
                 f"memberID:{alarm.memberID} alarm:{pb.AlarmType.Name(alarm.alarm)}"
                 for alarm in member.state_machine.alarm_members()

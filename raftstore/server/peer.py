@@ -55,7 +55,7 @@ class Raft(rpc.RaftServicer):
         member = self._member
         await self._check(request.sender, request.to or member.id, context)
         urls = str(dict(context.invocation_metadata() or ()).get(PEER_URLS, ""))
-        member.neighbours.meet(request.sender.member_id, split_urls(urls))
+        member.neighbours.learn_urls(request.sender.member_id, split_urls(urls))
         return pb.ProbeResponse(
             identity=member.identity,
             version=_VERSION,

@@ -90,7 +90,7 @@ class Queue:
         self._member.watches.add(watcher)
         try:
             async with while_running(self._member):
-                await signal.rang.wait()
+                await signal.wakeup.wait()
         finally:
             self._member.watches.remove(watcher)
 
@@ -99,7 +99,7 @@ class _ChangeSignal:
     """A Sink that only signals that something has changed."""
 
     def __init__(self) -> None:
-        self.rang = asyncio.Event()
+        self.wakeup = asyncio.Event()
 
     def full(self) -> bool:
         """See Sink."""
@@ -107,15 +107,15 @@ class _ChangeSignal:
 
     def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
         """See Sink."""
-        self.rang.set()
+        self.wakeup.set()
 
     def lag(self, watcher: Watcher) -> None:
         """See Sink."""
-        self.rang.set()
+        self.wakeup.set()
 
     def compacted(self, watcher: Watcher, compact_revision: int) -> None:
         """See Sink."""
-        self.rang.set()
+        self.wakeup.set()
 
 
 async def leave(queue: Queue, key: bytes, create_revision: int) -> pb.TxnResponse:

@@ -152,10 +152,10 @@ def lease_for_ever(leader: Leader) -> bool:
 
 def stay_leader_quietly(node: Node, m: Any) -> bool:
     """A leader ignores that there is a higher term."""
-    return node.role is not Role.LEADER and _meet_higher_term(node, m)
+    return node.role is not Role.LEADER and _handle_higher_term(node, m)
 
 
-_meet_higher_term = Node._meet_higher_term
+_handle_higher_term = Node._handle_higher_term
 
 
 def revoke_through_anybody(clock: Clock) -> None:
@@ -179,10 +179,10 @@ MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
         (Node, "ready", promise_early, "storm", 5),
         (RaftLog, "is_up_to_date", always_up_to_date, "storm", 0),
         (RaftLog, "is_up_to_date", newer_if_longer, "storm", 55),
-        (Leader, "_certain_read_index", read_without_quorum, "storm", 6),
+        (Leader, "_local_read_index", read_without_quorum, "storm", 6),
         (Leader, "_add_read", read_before_first_commit, "storm", 19),
         (PreCandidate, "_win", pre_vote_is_election, "storm", 0),
-        (Node, "_answer_vote", vote_twice, "storm", 0),
+        (Node, "_handle_vote_request", vote_twice, "storm", 0),
         (RaftLog, "maybe_append", no_consistency_check, "storm", 10),
         (Leader, "_send_heartbeats", heartbeat_commits_all, "storm", 0),
         (ConfChange, "_needs_joint", change_many_at_once, "members", 14),
@@ -190,7 +190,7 @@ MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
         (Leader, "_check_conf_change", changes_overlap, "members", 6),
         (Follower, "on_snapshot", keep_old_members, "members", 0),
         (Leader, "_holds_lease", lease_for_ever, "leases", 71),
-        (Node, "_meet_higher_term", stay_leader_quietly, "members", 74),
+        (Node, "_handle_higher_term", stay_leader_quietly, "members", 74),
         (Clock, "stop", keep_the_clock, "stalls", 0),
         (Clock, "tick", revoke_through_anybody, "stalls", 0),
     ]

@@ -75,7 +75,7 @@ def parse(text: str) -> Node:
     if len(text) > LENGTH_MAX:
         raise ExpressionError(f"expression code point size exceeds limit: size: {len(text)}, limit {LENGTH_MAX}")
     try:
-        return _Parser(text).whole()
+        return _Parser(text).parse_all()
     except RecursionError:
         raise ExpressionError("expression recursion limit exceeded: reduce the nesting of brackets") from None
 
@@ -103,7 +103,7 @@ class _Parser:
         self._kind, self._word, self._at = "", "", 0
         self._next()
 
-    def whole(self) -> Node:
+    def parse_all(self) -> Node:
         node = self._expression()
         if self._kind != "end":
             raise self._unexpected("an operator")

@@ -135,7 +135,7 @@ def _attach(route: Route, ref: Mapping[str, Any], gateway: Gateway, older: Seque
 
 
 def _share_hostname(route: Route, other: Route) -> bool:
-    return any(intersect(ours, theirs) for ours in route.hostnames for theirs in other.hostnames)
+    return any(intersect(own, others) for own in route.hostnames for others in other.hostnames)
 
 
 def _allows(gateway: Gateway, listener: Listener, route: Route, cluster: Cluster) -> bool:

@@ -128,22 +128,22 @@ def _remove_field(data: JSON, path: str) -> None:
                     _remove_field(item, path.removeprefix(step))
 
 
-def from_yaml_documents(text: str, doubtful: list[str] | None = None) -> list[Any]:
+def from_yaml_documents(text: str, ambiguous: list[str] | None = None) -> list[Any]:
     """The decoded objects of ``parse_manifests``."""
-    return [manifest.obj for manifest in parse_manifests(text, doubtful)]
+    return [manifest.obj for manifest in parse_manifests(text, ambiguous)]
 
 
-def parse_manifests(text: str, doubtful: list[str] | None = None) -> list[Manifest]:
+def parse_manifests(text: str, ambiguous: list[str] | None = None) -> list[Manifest]:
     """The objects in YAML or JSON text. A ``kind: List`` is replaced by its items.
 
-    ``doubtful`` receives a warning for each unknown or duplicate field; without it they are errors. Raises DecodeError
+    ``ambiguous`` receives a warning for each unknown or duplicate field; without it they are errors. Raises DecodeError
     with the errors of all documents. If there are several documents, each path begins with ``document N:``.
     """
-    documents = [item for data in yaml_documents(text, doubtful) for item in _flatten(data)]
+    documents = [item for data in yaml_documents(text, ambiguous) for item in _flatten(data)]
     manifests, errors = [], []
     typed = typed_in(text)
     for number, data in enumerate(documents, 1):
-        unknown: list[tuple[str, str]] | None = None if doubtful is None else []
+        unknown: list[tuple[str, str]] | None = None if ambiguous is None else []
         try:
             obj = from_json(data, unknown=unknown, typed=partial(typed, number - 1))
             manifests.append(Manifest(obj, data, tuple(path for path, _ in unknown or ())))
@@ -152,8 +152,8 @@ def parse_manifests(text: str, doubtful: list[str] | None = None) -> list[Manife
             errors += [(": ".join(filter(None, (*prefix, path))), message) for path, message in err.errors]
     if errors:
         raise DecodeError(errors)
-    if doubtful is not None:
-        doubtful += [f'unknown field "{path}"' for manifest in manifests for path in manifest.unknown]
+    if ambiguous is not None:
+        ambiguous += [f'unknown field "{path}"' for manifest in manifests for path in manifest.unknown]
     return manifests
 
 

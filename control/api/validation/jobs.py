@@ -240,8 +240,8 @@ def _validate_exit_codes(
 
 def validate_job_update(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
     """The selector, the policies, the number of completions and the pod template cannot change, with few exceptions."""
-    is_tandem = new.spec.completionMode == "Indexed" and new.spec.HasField("completions")
-    if not is_tandem:
+    is_paired = new.spec.completionMode == "Indexed" and new.spec.HasField("completions")
+    if not is_paired:
         errors.immutable_field("completions", new.spec, old.spec)
     elif new.spec.completions not in (old.spec.completions, new.spec.parallelism):
         errors.invalid("spec.completions", new.spec.completions, "can only be modified in tandem with spec.parallelism")

@@ -131,16 +131,20 @@ def _enforce(bound: BoundPolicy, request: Request, verdict: Verdict) -> None:
             raise error
 
 
-async def mutate(request: Request, feed: Feed, line: WebhookClient, results: dict[str, Any], again: bool) -> bool:
+async def mutate(
+    request: Request, feed: Feed, line: WebhookClient, results: dict[str, Any], is_reinvocation: bool
+) -> bool:
     """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError.
 
-    ``results`` collects the object after each binding. In the second pass (``again``), a policy runs only if it
-    requests reinvocation and the object has changed since it ran.
+    ``results`` collects the object after each binding. In the second pass (``is_reinvocation``), a policy runs only if
+    it requests reinvocation and the object has changed since it ran.
     """
     changed, earlier = False, {**results}
     for bound in _matching_policies(MUTATING, request, feed):
         spec, binding = bound.policy.spec, bound.binding.metadata.name
-        if again and (spec.reinvocationPolicy != "IfNeeded" or earlier.get(binding, request.obj) == request.obj):
+        if is_reinvocation and (
+            spec.reinvocationPolicy != "IfNeeded" or earlier.get(binding, request.obj) == request.obj
+        ):
             continue
         try:
             if not await _run(methodcaller("match", spec.matchConditions), bound, request, feed, line):

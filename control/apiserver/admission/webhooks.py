@@ -61,10 +61,12 @@ class Webhooks:
         hooks = list(self._hooks(MUTATING, request.kind))
         last_seen: dict[int, Any] = {}
         results: dict[str, Any] = {}
-        for again in (False, True):
-            changed = request.obj is not None and await policies.mutate(request, self._feed, self._line, results, again)
+        for is_reinvocation in (False, True):
+            changed = request.obj is not None and await policies.mutate(
+                request, self._feed, self._line, results, is_reinvocation
+            )
             for index, hook in enumerate(hooks):
-                if again and (
+                if is_reinvocation and (
                     hook.reinvocationPolicy != "IfNeeded" or last_seen.get(index) in (None, _content(request))
                 ):
                     continue

@@ -137,10 +137,10 @@ async def _delete(registry: Registry, selection: Selection, remaining: Remaining
 
 async def _delete_aggregated(registry: Registry, namespace: str, remaining: RemainingContent) -> None:
     """Delete the objects that extension API servers have in the namespace."""
-    if registry.elsewhere is None:
+    if registry.extension_servers is None:
         return
     try:
-        async for resource, objects in registry.elsewhere.empty(namespace):
+        async for resource, objects in registry.extension_servers.empty(namespace):
             for obj in objects:
                 remaining.objects[resource] += 1
                 remaining.finalizers.update(set(obj.get("metadata", {}).get("finalizers") or ()))

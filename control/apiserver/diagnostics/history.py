@@ -42,7 +42,7 @@ async def moment(registry: Registry, request: pb.MomentRequest) -> pb.Moment:
     else:
         revision = now
     if revision < oldest:
-        raise errors.Expired(_expired_message(oldest, first, registry.kept_s))
+        raise errors.Expired(_expired_message(oldest, first, registry.retention_s))
     entry = (await journal.of([revision])).get(revision)
     at = entry or journal.time_of(revision)
     return pb.Moment(
@@ -50,7 +50,7 @@ async def moment(registry: Registry, request: pb.MomentRequest) -> pb.Moment:
         time=_format_time(at.time_s) if at else times.format_seconds(times.now().seconds),
         oldest_resource_version=str(oldest),
         oldest_time=_format_time(first.time_s) if first else "",
-        kept_seconds=registry.kept_s,
+        kept_seconds=registry.retention_s,
     )
 
 
@@ -60,9 +60,9 @@ def _parse_revision(text: str) -> int:
     return int(text)
 
 
-def _expired_message(oldest: int, first: Mark | None, kept_s: float) -> str:
+def _expired_message(oldest: int, first: Mark | None, retention_s: float) -> str:
     since = f" (from {_format_time(first.time_s)})" if first else ""
-    retention = times.human_duration(kept_s)
+    retention = times.human_duration(retention_s)
     return f"this version was compacted: the oldest available version is {oldest}{since}; the store keeps {retention}"
 
 

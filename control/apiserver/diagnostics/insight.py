@@ -65,7 +65,9 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
         await _state_at_scheduling(registry, user, obj) if kind.native == "Pod" and obj.spec.nodeName else None
     )
     namespaced = [stored.resource for stored in registry.feed.kinds.stored() if stored.namespaced]
-    return await explain_with_node_data(registry, user, lambda world: explain(obj, world, at_scheduling, namespaced))
+    return await explain_with_node_data(
+        registry, user, lambda cluster: explain(obj, cluster, at_scheduling, namespaced)
+    )
 
 
 async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.WhyResponse:
@@ -80,7 +82,7 @@ async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.Why
     if stored_kind(kind) not in registry.feed.kinds.stored():
         raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
     await registry.feed.reach(await registry.revision(), FRESH_S)
-    return await explain_with_node_data(registry, user, lambda world: overview(world, namespace, plural))
+    return await explain_with_node_data(registry, user, lambda cluster: overview(cluster, namespace, plural))
 
 
 async def _state_at_scheduling(registry: Registry, user: User, pod: Any) -> "ClusterView | None":

@@ -39,10 +39,10 @@ async def explain_with_node_data(registry: Registry, user: User, explain: Callab
     results, denied, cluster = dict[NodeQuery, Any](), set[str](), current_snapshot(registry, None)
 
     def run_explanation() -> tuple[T, list[NodeQuery]]:
-        world = current_snapshot(registry, user)  # a new one: an interrupted explanation leaves the old one half read
-        world.denied.update(denied)
-        world.answers.update(results)
-        return explain(world), list(world.questions)
+        cluster = current_snapshot(registry, user)  # a new one: an interrupted explanation leaves the old one half read
+        cluster.denied.update(denied)
+        cluster.responses.update(results)
+        return explain(cluster), list(cluster.questions)
 
     async def fetch(question: NodeQuery) -> None:
         if not _is_permitted(registry, user, question, *TOPICS[question.topic]):

@@ -28,8 +28,8 @@ SERVICES = 5
 
 def pod_of(registry: Registry, user: User, obj: Any) -> pb.ObjectRef:
     """The newest pod of a workload. Raises BadRequest."""
-    world = snapshots.current_snapshot(registry, user)
-    pods = pods_of(obj, world)
+    cluster = snapshots.current_snapshot(registry, user)
+    pods = pods_of(obj, cluster)
     if not pods:
         raise errors.BadRequest(f"{obj.metadata.name} has no pod to trace: specify a pod")
     newest = max(pods, key=lambda pod: pod.metadata.creationTimestamp.seconds)
@@ -109,8 +109,8 @@ async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> li
 
 async def _endpoint_writes(registry: Registry, user: User, pod: Any, since: int) -> Any:
     """For each service of a pod, the first write of its Endpoints that contained the pod's address."""
-    world = snapshots.current_snapshot(registry, user)
-    services = [s for s in world.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, world)]
+    cluster = snapshots.current_snapshot(registry, user)
+    services = [s for s in cluster.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, cluster)]
     for service in services[:SERVICES]:
         past, _ = await registry.past(ENDPOINTS, service.metadata.namespace, service.metadata.name)
         later = (entry for entry in past if entry.revision > since and entry.stored is not None)
@@ -120,8 +120,8 @@ async def _endpoint_writes(registry: Registry, user: User, pod: Any, since: int)
             yield pb.Version(object=ref, time=text(journal_entry.time_s))
 
 
-def _names(service: Any, world: Any) -> Iterator[str]:
-    return (pod.metadata.name for pod in selected_pods(service, world))
+def _names(service: Any, cluster: Any) -> Iterator[str]:
+    return (pod.metadata.name for pod in selected_pods(service, cluster))
 
 
 def _has(endpoints: Endpoints, uid: str) -> bool:

@@ -98,10 +98,10 @@ async def settle_service(server: Server, new: core.Service | None, old: core.Ser
 class _InUse:
     """The addresses and ports of all services but one, and the addresses for which others have created an IPAddress."""
 
-    def __init__(self, feed: Feed, but: core.Service) -> None:
+    def __init__(self, feed: Feed, exclude: core.Service) -> None:
         services, self._addresses = feed.cache(SERVICES), feed.cache(IP_ADDRESSES)
         self._holders = services.tally(_count_claims)
-        self._own = claims_of(services.get(key_of(SERVICES, but.metadata.namespace, but.metadata.name)))
+        self._own = claims_of(services.get(key_of(SERVICES, exclude.metadata.namespace, exclude.metadata.name)))
 
     def __contains__(self, claim: object) -> bool:
         address = self._addresses.get(key_of(IP_ADDRESSES, "", claim)) if isinstance(claim, str) else None
@@ -126,7 +126,7 @@ async def settle_node(server: Server, new: core.Node | None, old: core.Node | No
     if old is None and server.feed.cache(NODES).get(key_of(NODES, "", name)) is not None:
         return ()  # the name is taken, so report AlreadyExists instead
     for cidr in new.spec.podCIDRs or [new.spec.podCIDR]:
-        if other := server.pod_ranges.owner(cidr, but=name):
+        if other := server.pod_ranges.owner(cidr, exclude=name):
             message = f"{cidr} overlaps with the pod addresses of node {other}: choose another range"
             raise errors.conflict(NODES, name, message)
     return ()

@@ -31,13 +31,13 @@ class PodRanges:
         self._changes: Cursor | None = None
         self._taken: list[Range] = []  # Invariant: sorted, and no two overlap
 
-    def owner(self, cidr: str, but: str) -> str:
-        """A node that has pod addresses in ``cidr``, other than the node ``but``; "" if there is none."""
+    def owner(self, cidr: str, exclude: str) -> str:
+        """A node that has pod addresses in ``cidr``, other than the node ``exclude``; "" if there is none."""
         self._follow()
         for requested in _range(cidr):
             at = bisect_left(self._taken, (requested.version, requested.last + 1))
             for taken in self._taken[max(at - 2, 0) : at]:  # one of them may be that of the node itself
-                if taken.version == requested.version and taken.last >= requested.first and taken.node != but:
+                if taken.version == requested.version and taken.last >= requested.first and taken.node != exclude:
                     return taken.node
         return ""
 

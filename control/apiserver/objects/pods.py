@@ -76,7 +76,11 @@ async def bind(
         return Basis(companions=(Companion(EVENTS, key, event, revision=0, lease=lease),))
 
     await registry.change(
-        PODS, namespace, pod, assign_node, WriteOptions("binding", user, dry_run, owned=True, beside=scheduled_event)
+        PODS,
+        namespace,
+        pod,
+        assign_node,
+        WriteOptions("binding", user, dry_run, owned=True, extra_operations=scheduled_event),
     )
     return with_event
 

@@ -169,8 +169,8 @@ class Reader:
         self._storage, self.feed = storage, feed
         self.measure: Measure = _nothing
         self.spans: Spans = _no_spans
-        self.elsewhere: ExtensionServers | None = None
-        self.kept_s = 300.0
+        self.extension_servers: ExtensionServers | None = None
+        self.retention_s = 300.0
         """How much history compaction retains, in seconds."""
 
     async def get(self, kind: Kind, namespace: str, name: str) -> Any:
@@ -242,7 +242,7 @@ class Reader:
         await self._fresh("")
         if kind.native == "ComponentStatus":
             return await component_statuses(self.feed, self._storage)
-        metrics = None if self.elsewhere is None else await self.elsewhere.measured(kind)
+        metrics = None if self.extension_servers is None else await self.extension_servers.measured(kind)
         if metrics is None:
             metrics = await self.measure(kind)
         return [obj for obj in metrics if namespace in ("", obj.metadata.namespace)]

@@ -56,7 +56,7 @@ class Registry(Writer):
 
         As in Kubernetes, a status update also replaces labels and similar metadata, unless ``only_status``.
         """
-        audit.carried(obj)
+        audit.record_objects(obj)
         kind, desired = self._kind_of(obj), meta.copy_of(obj)
         resolve_namespace(kind, desired, namespace)
 
@@ -103,7 +103,7 @@ class Registry(Writer):
 
         ``unknown`` receives the unknown fields; without it, they are refused. For server-side apply see :meth:`apply`.
         """
-        audit.carried(body)
+        audit.record_objects(body)
         if subresource == "scale":
             return await self._patch_scale(kind, namespace, name, patch_type, body, user, dry_run)
 
@@ -131,7 +131,7 @@ class Registry(Writer):
         Returns the object and whether it is new. Raises BadRequest, Invalid, Forbidden when it would be new and
         ``user`` may not create it, and Conflict when others own the fields and ``force`` is not set.
         """
-        audit.carried(config)
+        audit.record_objects(config)
         is_scale = subresource == "scale"
         apply.check_config(_SCALE if is_scale else kind, name, config)
         if is_scale:

@@ -27,18 +27,18 @@ FROM_CACHES = (errors.Unauthorized, errors.Forbidden, errors.NotFound, errors.Ba
 
 
 async def run_handler(
-    registry: Registry, handle: Callable[[], Awaitable[T]], has_begun: Callable[[], bool] = lambda: False
+    registry: Registry, handle: Callable[[], Awaitable[T]], has_started: Callable[[], bool] = lambda: False
 ) -> T:
     """Return the result of ``handle``, retrying once if stale caches may have caused its error.
 
-    ``has_begun`` returns whether the client has already received part of the response.
+    ``has_started`` returns whether the client has already received part of the response.
     """
     seen = registry.feed.revision
     with _limits():
         try:
             return await Steps(run_with_seat(handle))
         except FROM_CACHES:
-            if has_begun() or not await registry.has_caught_up(seen):
+            if has_started() or not await registry.has_caught_up(seen):
                 raise
         return await Steps(run_with_seat(handle))
 

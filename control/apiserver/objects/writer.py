@@ -55,7 +55,7 @@ class WriteOptions:
     Attributes:
         owned: whether managedFields are final: the change has set them itself, or is not recorded there.
         version: the API version of the request, if objects are stored in another.
-        beside: ``(new)`` returns additional operations for the transaction.
+        extra_operations: ``(new)`` returns additional operations for the transaction.
         is_checked: whether the object is known to have a JSON form, because it was decoded from one.
     """
 
@@ -64,7 +64,7 @@ class WriteOptions:
     dry_run: bool = False
     owned: bool = False
     version: str = ""
-    beside: Callable[[Any], Basis] | None = None
+    extra_operations: Callable[[Any], Basis] | None = None
     is_checked: bool = False
 
 
@@ -94,7 +94,7 @@ class Writer(Reader):
         self.pod_ranges = PodRanges(feed.cache(NODES))
         self.signer = signer
         self.webhooks = Webhooks(feed)
-        self.auditor, self.turns = audit.Auditor(), WritePacer()
+        self.auditor, self.write_pacer = audit.Auditor(), WritePacer()
         self.leave: Callable[[], Awaitable[None]] = _no_endpoints
         """Removes this server from the endpoints of the service ``kubernetes``."""
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
@@ -120,7 +120,7 @@ class Writer(Reader):
 
     async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
         kind, user = self._kind_of(obj), options.user
-        audit.carried(obj)
+        audit.record_objects(obj)
         set_author(user)
         if kind.source == ANSWERED:
             new = meta.copy_of(obj)
@@ -237,7 +237,7 @@ class Writer(Reader):
             obj, options, lambda: self._storage.create(kind, key, obj, lease, basis)
         )
         obj.metadata.resourceVersion = await self._wait_for_write(kind, revision)
-        audit.carried(answered=obj)
+        audit.record_objects(response_object=obj)
         return obj
 
     async def _wait_for_write(self, kind: Kind, revision: int) -> str:
@@ -267,7 +267,7 @@ class Writer(Reader):
             if not kind.namespaced:
                 new.metadata.namespace = ""
             _check_preconditions(kind, old.obj, new.metadata.uid, new.metadata.resourceVersion)
-            more = options.beside(new) if options.beside is not None else NOTHING
+            more = options.extra_operations(new) if options.extra_operations is not None else NOTHING
             return await self._replace(kind, old, new, options, more), False
 
         return (await self._write(kind, namespace, name, write_update))[0]
@@ -358,7 +358,7 @@ class Writer(Reader):
                 new, options, lambda: self._storage.replace(kind, old.key, new, old.revision, lease, basis)
             )
         new.metadata.resourceVersion = await self._wait_for_write(kind, revision)
-        audit.carried(answered=new)
+        audit.record_objects(response_object=new)
         return new
 
     # -- deleting ------------------------------------------------------------------------------------------------

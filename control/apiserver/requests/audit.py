@@ -51,17 +51,17 @@ class Entry:
     uri: str
     source: str
     agent: str
-    began: datetime = field(default_factory=lambda: datetime.now(UTC))
+    started_at: datetime = field(default_factory=lambda: datetime.now(UTC))
     caller: "User | None" = None
     user: "User | None" = None
     about: "Attributes | None" = None
     sent: Any = None
-    answered: Any = None
+    response_object: Any = None
     annotations: dict[str, str] = field(default_factory=dict)
     fairness: Fairness | None = None
     seat: Seat | None = None
     """Its flow control seat."""
-    began_s: float = field(default_factory=time.perf_counter)
+    started_s: float = field(default_factory=time.perf_counter)
 
 
 _current: ContextVar[Entry | None] = ContextVar("audited", default=None)
@@ -129,7 +129,7 @@ class Auditor:
             if entry.seat is not None:
                 entry.seat.leave()
             if entry.about is not None:
-                self.requests.answered(entry.about, code, time.perf_counter() - entry.began_s)
+                self.requests.observe_request(entry.about, code, time.perf_counter() - entry.started_s)
             if self._write is not None and entry.user is not None and entry.about is not None:
                 rule = next((candidate for candidate in self._rules if candidate.covers(entry.user, entry.about)), None)
                 if rule is not None and rule.level != NONE:
@@ -163,7 +163,7 @@ async def wait_for_seat(busy: Busy) -> None:
     """Wait for the seat of the current request. Raises TooManyRequests."""
     if (entry := _current.get()) is not None:
         entry.seat = busy.seat
-    await busy.turn()
+    await busy.wait_for_seat()
 
 
 def record_impersonator(caller: "User") -> None:
@@ -172,10 +172,10 @@ def record_impersonator(caller: "User") -> None:
         entry.caller = caller
 
 
-def carried(sent: Any = None, answered: Any = None) -> None:
+def record_objects(sent: Any = None, response_object: Any = None) -> None:
     """Record the object or patch in the current request, or the object in its response."""
     if (entry := _current.get()) is not None:
-        entry.sent, entry.answered = sent or entry.sent, answered or entry.answered
+        entry.sent, entry.response_object = sent or entry.sent, response_object or entry.response_object
 
 
 def annotate(key: str, value: str) -> None:
@@ -209,14 +209,14 @@ def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, cod
         "userAgent": entry.agent,
         "objectRef": {key: value for key, value in {**reference, "subresource": part}.items() if value},
         "responseStatus": {"metadata": {}, "code": code},
-        "requestReceivedTimestamp": _format_time(entry.began),
+        "requestReceivedTimestamp": _format_time(entry.started_at),
         "stageTimestamp": _format_time(datetime.now(UTC)),
         **({"annotations": entry.annotations} if entry.annotations else {}),
     }
     if level in (REQUEST, RESPONSE) and entry.sent is not None:
         event["requestObject"] = _plain(entry.sent, rule)
-    if level == RESPONSE and entry.answered is not None:
-        event["responseObject"] = _plain(entry.answered, rule)
+    if level == RESPONSE and entry.response_object is not None:
+        event["responseObject"] = _plain(entry.response_object, rule)
     return event
 
 

@@ -32,8 +32,8 @@ def built_in() -> Iterator[flowcontrol.PriorityLevelConfiguration | flowcontrol.
     """The objects; each schema follows its priority level."""
     yield _level("exempt", type="Exempt", exempt={"nominalConcurrencyShares": 0, "lendablePercent": 0})
     yield _schema("exempt", 1, [_group(MASTERS)])
-    for name, (shares, lent, queues, hand) in LEVELS.items():
-        queuing = {"queues": queues, "handSize": hand, "queueLengthLimit": QUEUE_LENGTH}
+    for name, (shares, lent, queues, hand_size) in LEVELS.items():
+        queuing = {"queues": queues, "handSize": hand_size, "queueLengthLimit": QUEUE_LENGTH}
         response = {"type": "Queue", "queuing": queuing}
         limits = {"nominalConcurrencyShares": shares, "lendablePercent": lent, "limitResponse": response}
         yield _level(name, type="Limited", limited=limits)

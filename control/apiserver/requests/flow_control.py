@@ -33,13 +33,13 @@ FLOW_CACHE_MAX = 4096
 
 @dataclass(eq=False, slots=True)
 class Flow:
-    """A classified flow of requests. ``uid`` is that of its schema; ``lasts`` marks requests that need no seat."""
+    """A classified flow of requests. ``uid`` is the UID of its FlowSchema. Long-running requests need no seat."""
 
     level: Level
     schema: str
     uid: str
     name: str
-    lasts: bool
+    is_long_running: bool
     seen: int = 0
     """The number of requests since the last count."""
 
@@ -60,13 +60,13 @@ class Seat:
 
 
 class Busy(Exception):
-    """All seats are taken. Await ``turn``, and handle the request again."""
+    """All seats are taken. Await ``wait_for_seat``, and handle the request again."""
 
     def __init__(self, seat: Seat) -> None:
         super().__init__("too many requests")
         self.seat = seat
 
-    async def turn(self) -> None:
+    async def wait_for_seat(self) -> None:
         """Wait for the seat. Raises TooManyRequests."""
         try:
             await self.seat.flow.level.wait(self.seat.flow.name)
@@ -106,7 +106,7 @@ class Fairness:
         if flow is None:
             return None
         flow.seen += 1
-        if flow.lasts:
+        if flow.is_long_running:
             return Seat(flow, False)
         if flow.level.enter():
             return Seat(flow, True)
@@ -119,15 +119,17 @@ class Fairness:
         for schema in self._schemas:
             level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
             if level is not None and matches_path(schema, user, verb, path):
-                return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", lasts=True), False)
+                return Seat(Flow(level, schema.metadata.name, schema.metadata.uid, "", is_long_running=True), False)
         return None
 
     def _find(self, user: "User", attributes: "Attributes") -> Flow | None:
         for schema in self._schemas:
             level = self._levels.get(schema.spec.priorityLevelConfiguration.name)
             if level is not None and matches(schema, user, attributes):
-                lasts = attributes.verb == "watch" or attributes.resource.partition("/")[2] in STREAMS
-                return Flow(level, schema.metadata.name, schema.metadata.uid, flow_of(schema, user, attributes), lasts)
+                is_long_running = attributes.verb == "watch" or attributes.resource.partition("/")[2] in STREAMS
+                return Flow(
+                    level, schema.metadata.name, schema.metadata.uid, flow_of(schema, user, attributes), is_long_running
+                )
         return None
 
     def _forget(self) -> None:
@@ -195,6 +197,6 @@ def _level(spec: "flowcontrol.PriorityLevelConfiguration", shares: int, seats: i
     level.borrowable = level.seats * percent / 100 if level.seats else 0
     queuing = limited.limitResponse.queuing
     is_queued = limited.limitResponse.type == "Queue"
-    level.queues, level.hand = (queuing.queues, queuing.handSize) if is_queued else (0, 1)
+    level.queues, level.hand_size = (queuing.queues, queuing.handSize) if is_queued else (0, 1)
     level.length_max = queuing.queueLengthLimit
     return level

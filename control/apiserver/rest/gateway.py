@@ -121,7 +121,7 @@ ROUTES: dict[tuple[str, str], tuple[str, str]] = {
 }
 
 
-BEGUN: Any = web.RequestKey("begun", bool) if hasattr(web, "RequestKey") else "begun"
+RESPONSE_STARTED: Any = web.RequestKey("begun", bool) if hasattr(web, "RequestKey") else "begun"
 """Key that marks requests whose response has started. aiohttp before 3.14 supports only strings as keys."""
 
 ENTRY: Any = web.RequestKey("entry", object) if hasattr(web, "RequestKey") else "entry"
@@ -146,7 +146,7 @@ async def errors_as_status(request: web.Request, handler: Handler) -> web.Stream
 
 
 async def _begin(request: web.Request, response: web.StreamResponse) -> None:
-    request[BEGUN] = True
+    request[RESPONSE_STARTED] = True
     entry = request.get(ENTRY)
     if (seat := (entry and entry.seat) or request.get(SEAT)) is not None:
         response.headers["X-Kubernetes-PF-FlowSchema-UID"] = seat.flow.uid
@@ -191,7 +191,7 @@ class Gateway:
     async def _watch_api_services(self, app: web.Application) -> AsyncGenerator[None, None]:
         """Watch the API services while the application runs."""
         task = asyncio.create_task(self._aggregator.watch(), name="api-services")
-        self._registry.elsewhere = self._aggregator
+        self._registry.extension_servers = self._aggregator
         yield
         await cancel_and_wait(task)
 
@@ -200,7 +200,7 @@ class Gateway:
         if "/proxy" not in path:  # the query of such a request belongs to the backend
             check_timeout(request.query)
         store = await self._store_error() if path.startswith(health.WITH_STORE) else ""
-        healthy = self._health.answer(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
+        healthy = self._health.respond(path, "verbose" in request.query, request.query.getall("exclude", ()), store)
         if healthy is not None:
             return web.Response(status=healthy[0], text=healthy[1])
         if path == "/version":
@@ -212,9 +212,9 @@ class Gateway:
         with self._registry.auditor.audited(str(request.rel_url), request.remote or "", agent) as entry:
             request[ENTRY] = entry
             if request.method not in READS:
-                await self._registry.turns.take(f"{request.method} {agent}")
+                await self._registry.write_pacer.take(f"{request.method} {agent}")
             return await run_handler(
-                self._registry, lambda: self._handle(request, path), has_begun=lambda: BEGUN in request
+                self._registry, lambda: self._handle(request, path), has_started=lambda: RESPONSE_STARTED in request
             )
 
     async def _handle(self, request: web.Request, path: str) -> web.StreamResponse:

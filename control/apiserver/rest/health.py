@@ -19,7 +19,7 @@ class Health:
     def __init__(self) -> None:
         self._results = Counter[tuple[str, str, str]]()
 
-    def answer(self, path: str, is_verbose: bool, excluded: Collection[str], store: str) -> tuple[int, str] | None:
+    def respond(self, path: str, is_verbose: bool, excluded: Collection[str], store: str) -> tuple[int, str] | None:
         """Status and text for a path; None if it is not a health endpoint. ``/readyz/NAME`` runs a single check.
 
         ``store`` is the reason why the store cannot be used, or "".

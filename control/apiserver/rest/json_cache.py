@@ -43,7 +43,7 @@ class JsonCache:
             self._bytes = 0
         return encoded
 
-    def whole(self, obj: Any) -> bytes:
+    def encode_object(self, obj: Any) -> bytes:
         """The object with apiVersion and kind."""
         type_meta = type_name(obj)
         text = self.of(obj)

@@ -70,7 +70,7 @@ def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> w
 
 def stored_response(kind: Kind, obj: Message, form: Form, include: str) -> web.Response:
     """One object as it is stored."""
-    return _json_response(STORED.whole(obj)) if form == PLAIN else object_response(kind, obj, form, include)
+    return _json_response(STORED.encode_object(obj)) if form == PLAIN else object_response(kind, obj, form, include)
 
 
 def object_response(

@@ -58,7 +58,7 @@ class Renderer:
             return dumps(table(self._kind, [obj], time.time(), self._include, metadata, columns=self._columns))
         if self._form.transform:
             return dumps(partial(obj))
-        return dumps(to_json(obj)) if is_last else STORED.whole(obj)
+        return dumps(to_json(obj)) if is_last else STORED.encode_object(obj)
 
 
 async def stream_events(

@@ -27,7 +27,7 @@ def unary_handler(handler: Handler) -> Handler:
     async def within(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
         with _audit(self, context, handler.__name__) as entry:
             if handler.__name__ in WRITES:
-                await self._registry.turns.take(f"{handler.__name__} {entry.agent}")
+                await self._registry.write_pacer.take(f"{handler.__name__} {entry.agent}")
             return await run_handler(self._registry, lambda: handler(self, request, context))
 
     @functools.wraps(handler)

@@ -324,8 +324,8 @@ class Cluster(CommandServicer):
         """List the served kinds, and those of other API servers."""
         self._authenticate(context)
         resources = [_resource(kind) for kind in self._registry.feed.kinds.served()]
-        if self._registry.elsewhere is not None:
-            others = self._registry.elsewhere.extend({"kind": "APIGroupDiscoveryList", "items": []})
+        if self._registry.extension_servers is not None:
+            others = self._registry.extension_servers.extend({"kind": "APIGroupDiscoveryList", "items": []})
             resources += [resource for resource in resources_in(others) if not resource.message]
         return pb.ResourcesResponse(resources=resources)
 
@@ -351,9 +351,9 @@ class Cluster(CommandServicer):
     ) -> pb.ReadElsewhereResponse:
         """Read from a server behind an API service."""
         user = self._caller(context)
-        if self._registry.elsewhere is None:
+        if self._registry.extension_servers is None:
             raise errors.NotFound("this apiserver cannot reach extension API servers: set --rest-listen")
-        return pb.ReadElsewhereResponse(body=await self._registry.elsewhere.read(request.path, user))
+        return pb.ReadElsewhereResponse(body=await self._registry.extension_servers.read(request.path, user))
 
     @unary_handler
     async def Version(self, request: pb.VersionRequest, context: grpc.aio.ServicerContext) -> pb.VersionResponse:

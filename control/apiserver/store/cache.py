@@ -98,7 +98,7 @@ class Cache:
         # Sequence numbers of the oldest change kept and of the next to come.
         self._first = self._next = 0
         self._wake = asyncio.Event()
-        self._bells: dict[str, TopicEvent] = {}
+        self._topic_events: dict[str, TopicEvent] = {}
         self._announced = 0
         """The next change that has not been announced to the watchers of topics."""
         self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
@@ -168,22 +168,22 @@ class Cache:
         woken, self._wake = self._wake, asyncio.Event()
         woken.set()
         if all_:
-            for topic in [*self._bells]:
+            for topic in [*self._topic_events]:
                 self._wake_topic(topic, 0)
-        elif self._bells:
+        elif self._topic_events:
             for at in range(max(self._announced, self._first), self._next):
-                for topic in topics_of(self._at(at)) & self._bells.keys():
+                for topic in topics_of(self._at(at)) & self._topic_events.keys():
                     self._wake_topic(topic, at)
         self._announced = self._next
 
     def _wake_topic(self, topic: str, first: int) -> None:
-        event = self._bells.pop(topic)
+        event = self._topic_events.pop(topic)
         event.first = first
         event.set()
 
     async def wait_for_topic(self, topic: str, timeout_s: float) -> int:
         """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number to resume from."""
-        event = self._bells.setdefault(topic, TopicEvent())
+        event = self._topic_events.setdefault(topic, TopicEvent())
         event.waiting += 1
         try:
             with suppress(TimeoutError):
@@ -192,8 +192,8 @@ class Cache:
             return event.first if event.is_set() else self._announced
         finally:
             event.waiting -= 1
-            if not event.waiting and self._bells.get(topic) is event:
-                del self._bells[topic]
+            if not event.waiting and self._topic_events.get(topic) is event:
+                del self._topic_events[topic]
 
     # -- reading -------------------------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ class Retention:
 
 
 async def run_compaction(
-    etcd: Client, interval_s: float = INTERVAL_S, journal: Journal | None = None, kept: Retention = Retention(0)
+    etcd: Client, interval_s: float = INTERVAL_S, journal: Journal | None = None, retention: Retention = Retention(0)
 ) -> None:
     """Compact until cancelled. After a failure, try again in the next round.
 
@@ -37,9 +37,9 @@ async def run_compaction(
     version, revision = 0, 0
     while True:
         try:
-            if journal is not None and revision and kept.history_s > interval_s:
-                is_full = (await etcd.status()).dbSizeInUse > kept.bytes_max
-                revision = min(revision, journal.horizon(kept.history_s, is_full))
+            if journal is not None and revision and retention.history_s > interval_s:
+                is_full = (await etcd.status()).dbSizeInUse > retention.bytes_max
+                revision = min(revision, journal.horizon(retention.history_s, is_full))
             compacted = revision
             version, revision = await _compact_once(etcd, version, revision)
             if journal is not None and compacted:

@@ -81,7 +81,7 @@ class Author:
 
     user: User = LOCAL
     part: str = ""
-    began: float = 0.0
+    started_at: float = 0.0
 
 
 trace_id: ContextVar[str] = ContextVar("trace_id", default="")
@@ -111,19 +111,19 @@ class Clock:
     now: Callable[[], float] = time.time
     monotonic: Callable[[], float] = time.monotonic
     _base: float = 0.0
-    _began: float = field(init=False)
+    _started_at: float = field(init=False)
 
     def __post_init__(self) -> None:
-        self._began = self.monotonic()
+        self._started_at = self.monotonic()
 
     def resume(self, last: Mark) -> None:
         """Continue after ``last``. Only the system clock can measure the downtime, and it may have been set back."""
         self._base = last.up_s + max(0.0, self.now() - last.time_s)
-        self._began = self.monotonic()
+        self._started_at = self.monotonic()
 
     def up_s(self) -> float:
         """The seconds until now."""
-        return self._base + self.monotonic() - self._began
+        return self._base + self.monotonic() - self._started_at
 
 
 class Journal:
@@ -143,7 +143,7 @@ class Journal:
         if kind.native in UNRECORDED_KINDS:
             return
         author = _author.get() or Author()
-        request_s = time.monotonic() - author.began if author.began else commit_s
+        request_s = time.monotonic() - author.started_at if author.started_at else commit_s
         verb = f"{verb} {author.part}" if author.part and verb == "update" else verb
         identity = (author.user.name[:NAME_MAX], author.user.program[:NAME_MAX], trace_id.get())
         times = (round(request_s, 6), round(commit_s, 6))
@@ -289,14 +289,14 @@ class Journal:
 
     # -- retention -----------------------------------------------------------------------------------------------
 
-    def horizon(self, kept_s: float, is_full: bool = False) -> int:
-        """The revision up to which history may be compacted: that of ``kept_s`` ago, or half-way if ``is_full``."""
+    def horizon(self, retention_s: float, is_full: bool = False) -> int:
+        """The revision to compact up to: that of ``retention_s`` ago, or half-way if ``is_full``."""
         if not self._marks:
             return 0
         now = self._clock.up_s()
         if is_full:
-            kept_s = min(kept_s, (now - self._marks[0].up_s) / 2)
-        at = bisect_right(self._marks, now - kept_s, key=lambda mark: mark.up_s)
+            retention_s = min(retention_s, (now - self._marks[0].up_s) / 2)
+        at = bisect_right(self._marks, now - retention_s, key=lambda mark: mark.up_s)
         return self._marks[at - 1].revision if at else 0
 
     async def forget(self, revision: int) -> None:

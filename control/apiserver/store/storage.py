@@ -187,14 +187,14 @@ class Storage:
     async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
         name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
-        began = monotonic()
+        started_at = monotonic()
         response = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
         if not response.succeeded:
             if response.responses[0].response_range.kvs:
                 raise KeyExists(key)
             raise Outdated(response.header.revision)
         revision: int = response.header.revision
-        self.journal.note(kind, key, revision, "create", monotonic() - began)
+        self.journal.note(kind, key, revision, "create", monotonic() - started_at)
         return revision
 
     async def replace(
@@ -202,10 +202,10 @@ class Storage:
     ) -> int:
         """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
         name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
-        began = monotonic()
+        started_at = monotonic()
         response = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
         written = await self._check_txn(kind, response, revision)
-        self.journal.note(kind, key, written, "update", monotonic() - began)
+        self.journal.note(kind, key, written, "update", monotonic() - started_at)
         return written
 
     async def delete(self, kind: Kind, key: str, revision: int, basis: Basis = NOTHING) -> int:
@@ -213,9 +213,9 @@ class Storage:
 
         Raises Changed, Outdated.
         """
-        name, began = key.encode(), monotonic()
+        name, started_at = key.encode(), monotonic()
         written = await self._check_txn(kind, await self._txn(name, revision, op_delete(name), basis), revision)
-        self.journal.note(kind, key, written, "delete", monotonic() - began)
+        self.journal.note(kind, key, written, "delete", monotonic() - started_at)
         return written
 
     async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:

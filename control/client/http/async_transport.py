@@ -32,7 +32,7 @@ class AsyncTransport:
         self._written_at, self._check_at = 0, 0.0
         self._opening = asyncio.Lock()
 
-    async def ask(self, call: Call, timeout_s: float | None) -> Reply:
+    async def request(self, call: Call, timeout_s: float | None) -> Reply:
         """Send a request and return the whole response. Raises ApiError."""
         response = await self.send(call, timeout_s)
         try:

@@ -18,7 +18,7 @@ class BlockingTransport:
     def __init__(self, login: Login, connect_s: float | None = None) -> None:
         self._credentials, self.server, self._connect_s = Credentials(login), login.server, connect_s
 
-    async def ask(self, call: Call, timeout_s: float | None) -> Reply:
+    async def request(self, call: Call, timeout_s: float | None) -> Reply:
         """Send a request and return the whole response. Raises ApiError."""
         connection, response = self.send(call, timeout_s)
         try:

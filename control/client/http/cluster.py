@@ -117,10 +117,10 @@ class HttpCluster:
 
     async def _with_backoff(self, events: AsyncIterator[pb.WatchEvent]) -> AsyncIterator[pb.WatchEvent]:
         """Yield the events of a watch, then back off if it ended immediately. Callers restart without a delay."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         async for event in events:
             yield event
-        if time.monotonic() - began < SHORT_WATCH_S:
+        if time.monotonic() - started_at < SHORT_WATCH_S:
             await self._transport.pause(self._pause_s)
             self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         else:
@@ -318,12 +318,12 @@ class HttpCluster:
 
     async def _request(self, call: Call, timeout_s: float | None, repeats: int = RETRIES_MAX) -> Reply:
         """Send a request and return the response. Retries up to ``repeats`` times if the server sends Retry-After."""
-        reply = await self._transport.ask(call, timeout_s)
+        reply = await self._transport.request(call, timeout_s)
         for _ in range(repeats):
             if reply.wait_s is None:
                 break
             await self._transport.pause(reply.wait_s)
-            reply = await self._transport.ask(call, timeout_s)
+            reply = await self._transport.request(call, timeout_s)
         return reply.checked()
 
 
@@ -417,14 +417,14 @@ def _list(reply: Reply, kind: Kind) -> pb.ListResponse:
 async def _events(body: Any, kind: Kind) -> AsyncIterator[pb.WatchEvent]:
     """The events of a watch. Restarts the watch if the server's cache was not ready in time."""
     for left in reversed(range(RETRIES_MAX)):
-        has_begun = False
+        has_started = False
         try:
             async for event in _events_of(body, kind):
-                has_begun = True
+                has_started = True
                 yield event
             return
         except errors.Timeout as err:
-            if has_begun or not left or err.__cause__ is not None:  # a cause means a client-side timeout
+            if has_started or not left or err.__cause__ is not None:  # a cause means a client-side timeout
                 raise
 
 

@@ -57,12 +57,12 @@ class Authority:
         self,
         request: x509.CertificateSigningRequest,
         usages: Iterable[str],
-        life: timedelta,
+        lifetime: timedelta,
         without: Container[str] = (),
     ) -> bytes:
         """The certificate for a request, in PEM. The hosts in ``without`` are omitted."""
         now = datetime.now(UTC)
-        end = min(now + life, self.certificate.not_valid_after_utc)
+        end = min(now + lifetime, self.certificate.not_valid_after_utc)
         uses = x509.ExtendedKeyUsage([EXTENDED[usage] for usage in usages if usage in EXTENDED])
         builder = (
             x509.CertificateBuilder()

@@ -31,7 +31,7 @@ class Decision(NamedTuple):
     replicas: int
     reason: str
     status: autoscaling.HorizontalPodAutoscalerStatus
-    troubles: Sequence[MetricUnavailable] = ()
+    metric_errors: Sequence[MetricUnavailable] = ()
 
 
 def decide(
@@ -66,7 +66,7 @@ def decide(
     if replicas < spec.minReplicas:
         return Decision(spec.minReplicas, "Current number of replicas below Spec.MinReplicas", status)
     proposals: list[Proposal] = []
-    troubles: list[MetricUnavailable] = []
+    metric_errors: list[MetricUnavailable] = []
     del status.currentMetrics[:]
     for index, metric in enumerate(spec.metrics):
         measurements = (values or {}).get(index)
@@ -76,13 +76,13 @@ def decide(
             proposals.append(propose(spec, metric, replicas, pods, usage, now, measurements))
             status.currentMetrics.append(proposals[-1].measured)
         except MetricUnavailable as err:
-            troubles.append(err)
+            metric_errors.append(err)
             status.currentMetrics.add()  # an empty entry keeps the others in step with spec.metrics
     highest = max(proposals, key=lambda proposal: proposal.replicas, default=None)
-    if highest is None or (troubles and highest.replicas < replicas):
-        message = f"the HPA was unable to compute the replica count: {troubles[0]}"
-        _set_condition(status, "ScalingActive", False, troubles[0].reason, message)
-        return Decision(replicas, "", status, troubles)
+    if highest is None or (metric_errors and highest.replicas < replicas):
+        message = f"the HPA was unable to compute the replica count: {metric_errors[0]}"
+        _set_condition(status, "ScalingActive", False, metric_errors[0].reason, message)
+        return Decision(replicas, "", status, metric_errors)
     message = f"the HPA was able to successfully calculate a replica count from {highest.metric}"
     _set_condition(status, "ScalingActive", True, "ValidMetricFound", message)
     settled = apply_behavior(spec, replicas, highest.replicas, history, now)
@@ -92,7 +92,7 @@ def decide(
         status, "ScalingLimited", settled.limit != "DesiredWithinRange", settled.limit, MESSAGES[settled.limit]
     )
     reason = f"{highest.metric} above target" if settled.replicas > replicas else "All metrics below target"
-    return Decision(settled.replicas, reason, status, troubles)
+    return Decision(settled.replicas, reason, status, metric_errors)
 
 
 def _set_condition(
@@ -171,7 +171,7 @@ class AutoscalerController(Controller):
         history.forget(now)
         decision = decide(autoscaler, scale, pods, usage, history, now, values)
         status = decision.status
-        for error in decision.troubles:
+        for error in decision.metric_errors:
             self.recorder.warning(autoscaler, error.reason, str(error))
         status.desiredReplicas = decision.replicas
         if decision.replicas != before:

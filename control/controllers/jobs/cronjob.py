@@ -46,10 +46,10 @@ class CronJobController(Controller):
         except errors.NotFound:
             log.debug("cron job is gone", extra={"cronjob": key})
             return
-        for event in actions.news:
+        for event in actions.events:
             self.recorder.record(reference_to(owner), *event)
-        if actions.look_again_s is not None:
-            self.queue.add_after(key, actions.look_again_s)
+        if actions.requeue_after_s is not None:
+            self.queue.add_after(key, actions.requeue_after_s)
 
     async def _jobs_of(self, owner: batch.CronJob) -> list[batch.Job]:
         """The jobs that ``owner`` controls. An active job missing from the cache is fetched: the cache may be stale."""

@@ -53,8 +53,8 @@ class Actions:
     delete: Sequence[batch.Job]
     create: batch.Job | None
     status: batch.CronJobStatus
-    news: Sequence[Event]
-    look_again_s: float | None = None
+    events: Sequence[Event]
+    requeue_after_s: float | None = None
 
 
 def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, deleted: Container[str] = ()) -> Actions:

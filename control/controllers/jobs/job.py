@@ -38,8 +38,8 @@ class JobController(PodOwner):
         finally:
             if actions.status is not None and actions.status != job.status:
                 await self._report(job, actions.status)
-        if actions.look_again_s is not None:
-            self.queue.add_after(key, actions.look_again_s)
+        if actions.requeue_after_s is not None:
+            self.queue.add_after(key, actions.requeue_after_s)
 
     async def _report(self, job: batch.Job, status: batch.JobStatus) -> None:
         changed: batch.Job = meta.copy_of(job)

@@ -68,7 +68,7 @@ class Actions:
     create: Sequence[core.Pod] = ()
     delete: Sequence[core.Pod] = ()
     status: batch.JobStatus | None = None
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
 
 
 def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
@@ -81,8 +81,8 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
     if claimed.adopt:
         return Actions(claimed)  # adopted pods need the finalizer first
     if meta.is_deleting(job):
-        return Actions(claimed, free=list(filter(is_tracked, claimed.mine)))
-    tally = tally_of(job, claimed.mine)
+        return Actions(claimed, free=list(filter(is_tracked, claimed.owned)))
+    tally = tally_of(job, claimed.owned)
     verdict = decide(job, tally, settled, now)
     status = _status(job, tally, verdict, settled, now)
     if verdict is not None:
@@ -124,9 +124,9 @@ def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict |
     spec = job.spec
     if (known := decisive_condition(job)) is not None:
         return Verdict(known.type, known.reason, known.message)
-    for judgement in (match_failure_policy(job, pod) for pod in tally.failed):
-        if judgement.action == "FailJob":
-            return Verdict("FailureTarget", "PodFailurePolicy", judgement.message)
+    for verdict in (match_failure_policy(job, pod) for pod in tally.failed):
+        if verdict.action == "FailJob":
+            return Verdict("FailureTarget", "PodFailurePolicy", verdict.message)
     if tally.failed_total > spec.backoffLimit or _restarts_too_often(job, tally):
         return Verdict("FailureTarget", "BackoffLimitExceeded", "Job has reached the specified backoff limit")
     if (left := _deadline_left(job, now)) is not None and left <= 0:
@@ -190,13 +190,13 @@ def _desired_active(job: batch.Job, tally: Tally) -> int:
 def _pods_to_delete(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
     """Active pods to delete: those that cannot be counted, then the surplus pods that are cheapest to lose."""
     useful: list[core.Pod] = []
-    useless: list[core.Pod] = []
+    obsolete: list[core.Pod] = []
     seen: set[int] = set()
     for pod in sorted(tally.active, key=lambda pod: deletion_rank(pod, 1), reverse=True):
         own = indexes_of([pod]) if is_indexed(job) else set()
-        (useful if is_tracked(pod) and has_valid_index(job, pod) and not own & seen else useless).append(pod)
+        (useful if is_tracked(pod) and has_valid_index(job, pod) and not own & seen else obsolete).append(pod)
         seen |= own
-    return [*useless, *useful[_desired_active(job, tally) :]][:BURST]
+    return [*obsolete, *useful[_desired_active(job, tally) :]][:BURST]
 
 
 def _pods_to_create(

@@ -43,7 +43,7 @@ class Assessment:
 
     silent: bool
     taints: tuple[tuple[str, str], ...] = ()
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
     is_ready: bool = True
 
 
@@ -106,7 +106,7 @@ class Evictions:
     """Pods to delete now, and when the next one is due (seconds from now)."""
 
     now: tuple[core.Pod, ...] = ()
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
     reasons: dict[str, str] = field(default_factory=dict)
 
 
@@ -200,7 +200,7 @@ class NodeController(Controller):
         due = evictions(node.spec.taints, pods, now, self.eviction_timeout_s)
         for pod in due.now:
             await self._evict(pod, key)
-        waits = [wait for wait in (assessment.look_again_s, due.look_again_s) if wait is not None]
+        waits = [wait for wait in (assessment.requeue_after_s, due.requeue_after_s) if wait is not None]
         if waits:
             self.queue.add_after(key, min(waits) + 0.01)
 

@@ -52,10 +52,10 @@ class DaemonSetController(RevisionedOwner):
             await self._apply(owner, actions)
         finally:
             await self.report(owner, actions.status)
-        used = {pod.metadata.labels.get(HASH_LABEL) for pod in actions.claim.mine}
+        used = {pod.metadata.labels.get(HASH_LABEL) for pod in actions.claim.owned}
         await self.forget(owner, history, {f"{owner.metadata.name}-{mark}" for mark in used})
-        if actions.look_again_s is not None:
-            self.queue.add_after(key, actions.look_again_s)
+        if actions.requeue_after_s is not None:
+            self.queue.add_after(key, actions.requeue_after_s)
 
     async def _apply(self, owner: apps.DaemonSet, actions: Actions) -> None:
         await self.claim(owner, actions.claim)

@@ -43,7 +43,7 @@ class Actions:
     delete: tuple[core.Pod, ...] = ()
     failed: tuple[core.Pod, ...] = ()
     status: apps.DaemonSetStatus = field(default_factory=apps.DaemonSetStatus)
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
 
 
 @dataclass
@@ -104,17 +104,17 @@ def reconcile(
     """
     claimed = claim(owner, pods)
     measure = PodChecker(mark, owner.spec.minReadySeconds, now)
-    places = assess_nodes(owner, nodes, claimed.mine)
-    status, look_again_s = _status(owner, places, measure)
+    places = assess_nodes(owner, nodes, claimed.owned)
+    status, requeue_after_s = _status(owner, places, measure)
     if not settled or meta.is_deleting(owner):
-        return Actions(claimed, status=status, look_again_s=look_again_s)
+        return Actions(claimed, status=status, requeue_after_s=requeue_after_s)
     failed = [pod for place in places if place.may_continue for pod in place.live if meta.pod_is_finished(pod)]
     held = {node_of(pod): held_s(node_of(pod)) for pod in failed}
     due = [pod for pod in failed if held[node_of(pod)] <= 0]
     create, delete = _sync_nodes(places, measure, _surge(owner, places) > 0)
     if not create and not delete and not due and owner.spec.updateStrategy.type != "OnDelete":
         create, delete = _rolling_update(owner, places, measure)
-    waits = [wait for wait in (look_again_s, *held.values()) if wait is not None and wait > 0]
+    waits = [wait for wait in (requeue_after_s, *held.values()) if wait is not None and wait > 0]
     new_pods = tuple(pod_for(owner, mark, name) for name in create[:BURST])
     gone = tuple([*due, *delete][:BURST])
     return Actions(claimed, new_pods, gone, tuple(due[:BURST]), status, min(waits, default=None))
@@ -123,12 +123,14 @@ def reconcile(
 # -- nodes -------------------------------------------------------------------------------------------------------
 
 
-def assess_nodes(owner: apps.DaemonSet, nodes: Iterable[core.Node], mine: Iterable[core.Pod]) -> list[DaemonNode]:
+def assess_nodes(owner: apps.DaemonSet, nodes: Iterable[core.Node], owned: Iterable[core.Pod]) -> list[DaemonNode]:
     """Every node with its pods, and also nodes that no longer exist but are named by a pod."""
     example = core.Pod(spec=owner.spec.template.spec)
     _add_tolerations(example.spec)
     places = {node.metadata.name: _assess_node(example, node) for node in nodes}
-    for pod in sorted(mine, key=lambda p: (not p.spec.nodeName, p.metadata.creationTimestamp.seconds, p.metadata.name)):
+    for pod in sorted(
+        owned, key=lambda p: (not p.spec.nodeName, p.metadata.creationTimestamp.seconds, p.metadata.name)
+    ):
         name = node_of(pod)
         if (
             name not in places

@@ -53,8 +53,8 @@ class DeploymentController(Controller):
             await self._apply(deployment, actions)
         except errors.NotFound:
             log.debug("deployment or replica set was deleted meanwhile", extra={"deployment": key})
-        if actions.look_again_s is not None:
-            self.queue.add_after(key, actions.look_again_s + 0.1)
+        if actions.requeue_after_s is not None:
+            self.queue.add_after(key, actions.requeue_after_s + 0.1)
 
     async def _apply(self, deployment: apps.Deployment, actions: Actions) -> None:
         if actions.create is not None:

@@ -43,7 +43,7 @@ class Actions:
     delete: tuple[apps.ReplicaSet, ...] = ()
     revision: int = 0
     status: apps.DeploymentStatus | None = None
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
 
 
 def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now: float) -> Actions:
@@ -52,14 +52,14 @@ def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now
     current = newest(deployment, sets)
     old = [rs for rs in sets if rs is not current]
     revision = _revision(current, old)
-    status, look_again_s = status_of(deployment, current, old, now)
+    status, requeue_after_s = status_of(deployment, current, old, now)
     if meta.is_deleting(deployment):
         return Actions(status=status)
     new_set = _new_replica_set(deployment, old, revision) if current is None and not deployment.spec.paused else None
     scale = () if new_set is not None else tuple(_scale(deployment, current, old))
     revise = _revise(deployment, current, revision) if current is not None else None
     surplus = _surplus_history(deployment, old) if current is not None else ()
-    return Actions(new_set, scale, revise, tuple(surplus), revision, status, look_again_s)
+    return Actions(new_set, scale, revise, tuple(surplus), revision, status, requeue_after_s)
 
 
 def orphans(deployment: apps.Deployment, sets: Iterable[apps.ReplicaSet]) -> list[apps.ReplicaSet]:

@@ -22,9 +22,9 @@ def selector_of(owner: Owner) -> Selector:
 
 
 class Claim(NamedTuple):
-    """The pods of one owner. ``adopt``: those of ``mine`` without a controller; ``release``: no longer selected."""
+    """The pods of one owner. ``adopt``: those of ``owned`` without a controller; ``release``: no longer selected."""
 
-    mine: list[core.Pod]
+    owned: list[core.Pod]
     adopt: list[core.Pod]
     release: list[core.Pod]
 
@@ -32,17 +32,17 @@ class Claim(NamedTuple):
 def claim(owner: Owner, pods: Iterable[core.Pod]) -> Claim:
     """Classify the pods of the owner's namespace. Pods of another controller are never touched."""
     selector = selector_of(owner)
-    mine: list[core.Pod] = []
+    owned: list[core.Pod] = []
     adopt: list[core.Pod] = []
     release: list[core.Pod] = []
     for pod in pods:
         controller, matches = meta.controller_of(pod), selector.matches(pod.metadata.labels)
         if controller is not None and controller.uid == owner.metadata.uid:
-            (mine if matches else release).append(pod)
+            (owned if matches else release).append(pod)
         elif controller is None and matches and is_active(pod) and not meta.is_deleting(owner):
             adopt.append(pod)
-            mine.append(pod)
-    return Claim(mine, adopt, release)
+            owned.append(pod)
+    return Claim(owned, adopt, release)
 
 
 def is_active(pod: core.Pod) -> bool:

@@ -29,8 +29,8 @@ class ReplicationBase(PodOwner):
         except errors.ApiError as err:
             failure = err
         await self._report(owner, actions.counts, failure)
-        if actions.look_again_s is not None:
-            self.queue.add_after(key, actions.look_again_s)
+        if actions.requeue_after_s is not None:
+            self.queue.add_after(key, actions.requeue_after_s)
         if failure is not None:
             raise failure
 

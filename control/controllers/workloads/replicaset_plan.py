@@ -24,13 +24,13 @@ DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one owner. ``counts`` are for its status; ``look_again_s`` is when a pod becomes available."""
+    """The actions for one owner. ``counts`` are for its status; ``requeue_after_s`` is when a pod becomes available."""
 
     claim: Claim
     create: int = 0
     delete: tuple[core.Pod, ...] = ()
     counts: "Counts | None" = None
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
 
 
 @dataclass(frozen=True)
@@ -55,15 +55,15 @@ def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: f
     nothing is created or deleted.
     """
     claimed = claim(owner, pods)
-    active = [pod for pod in claimed.mine if is_active(pod)]
+    active = [pod for pod in claimed.owned if is_active(pod)]
     create = 0
     delete: tuple[core.Pod, ...] = ()
     if settled and not meta.is_deleting(owner):
         surplus = len(active) - desired_replicas(owner)
         create = min(max(-surplus, 0), BURST)
         delete = tuple(_pods_to_delete(active, min(surplus, BURST))) if surplus > 0 else ()
-    counts, look_again_s = count(owner, active, now)
-    return Actions(claimed, create, delete, counts, look_again_s)
+    counts, requeue_after_s = count(owner, active, now)
+    return Actions(claimed, create, delete, counts, requeue_after_s)
 
 
 def count(owner: Replicated, active: Sequence[core.Pod], now: float) -> tuple[Counts, float | None]:

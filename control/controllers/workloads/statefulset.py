@@ -51,16 +51,16 @@ class StatefulSetController(RevisionedOwner):
             await self._apply(owner, actions)
         finally:
             await self.report(owner, actions.status)
-        used = {pod.metadata.labels.get(HASH_LABEL, "") for pod in actions.claim.mine}
+        used = {pod.metadata.labels.get(HASH_LABEL, "") for pod in actions.claim.owned}
         await self.forget(owner, history, {*used, actions.status.currentRevision})
-        if actions.look_again_s is not None:
-            self.queue.add_after(key, actions.look_again_s)
+        if actions.requeue_after_s is not None:
+            self.queue.add_after(key, actions.requeue_after_s)
 
     async def _apply(self, owner: apps.StatefulSet, actions: Actions) -> None:
         await self.claim(owner, actions.claim)
         for claim in actions.store:
             await self._store(owner, claim)
-        for claim, owners in actions.entrust:
+        for claim, owners in actions.claim_owner_updates:
             await self.write_owners(claim, owners)
         await self.change(owner, actions.create, actions.delete)
 

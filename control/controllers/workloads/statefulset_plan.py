@@ -28,15 +28,15 @@ from protos.k8s.meta_v1_pb2 import OwnerReference
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one StatefulSet: create claims (``store``), change their owners (``entrust``), then the pods."""
+    """The actions for one StatefulSet: create claims (``store``), update their owners, then change the pods."""
 
     claim: Claim
     store: tuple[core.PersistentVolumeClaim, ...] = ()
-    entrust: tuple[tuple[core.PersistentVolumeClaim, list[OwnerReference]], ...] = ()
+    claim_owner_updates: tuple[tuple[core.PersistentVolumeClaim, list[OwnerReference]], ...] = ()
     create: tuple[core.Pod, ...] = ()
     delete: tuple[core.Pod, ...] = ()
     status: apps.StatefulSetStatus = field(default_factory=apps.StatefulSetStatus)
-    look_again_s: float | None = None
+    requeue_after_s: float | None = None
 
 
 def reconcile(
@@ -54,10 +54,10 @@ def reconcile(
     """
     numbered = [pod for pod in pods if ordinal_of(owner, pod) is not None]
     claimed = claim(owner, numbered)
-    members = Members(owner, history, claimed.mine, now)
-    status, look_again_s = members.status()
+    members = Members(owner, history, claimed.owned, now)
+    status, requeue_after_s = members.status()
     if not settled:
-        return Actions(claimed, status=status, look_again_s=look_again_s)
+        return Actions(claimed, status=status, requeue_after_s=requeue_after_s)
     stored = {volume_claim.metadata.name: volume_claim for volume_claim in claims}
     missing, delete = members.next_step()
     # A name is free when its last pod is gone, whatever owned that pod, and so are the claims deleted with the pod.
@@ -79,7 +79,7 @@ def reconcile(
         tuple(members.make(ordinal) for ordinal in create),
         tuple(delete),
         status,
-        look_again_s,
+        requeue_after_s,
     )
 
 
@@ -99,10 +99,10 @@ def _claim_owner_updates(
 class Members:
     """The pods of one StatefulSet by ordinal, and the rules for creating and deleting them."""
 
-    def __init__(self, owner: apps.StatefulSet, history: History, mine: Iterable[core.Pod], now: float) -> None:
+    def __init__(self, owner: apps.StatefulSet, history: History, owned: Iterable[core.Pod], now: float) -> None:
         self.owner, self.history = owner, history
         self.measure = PodChecker(history.present.metadata.name, owner.spec.minReadySeconds, now)
-        self.pods = dict(sorted((ordinal_of(owner, pod) or 0, pod) for pod in mine))
+        self.pods = dict(sorted((ordinal_of(owner, pod) or 0, pod) for pod in owned))
         start = owner.spec.ordinals.start
         self.desired = range(start, start + (owner.spec.replicas if owner.spec.HasField("replicas") else 1))
         self.previous = history.find(owner.status.currentRevision)

@@ -19,7 +19,7 @@ MASTERS, AUTHENTICATED = "system:masters", "system:authenticated"
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 COARSE = {"stats": "stats", "metrics": "metrics", "logs": "log", "checkpoint": "checkpoint"}
 """The subresource for each first part of a path; all others need ``proxy``."""
-FINE = {"pods": "pods", "runningpods": "pods", "healthz": "healthz", "configz": "configz"}
+FINE_GRAINED = {"pods": "pods", "runningpods": "pods", "healthz": "healthz", "configz": "configz"}
 """Fine-grained subresources that are accepted in place of ``proxy``."""
 TOKEN_S, ALLOWED_S, DENIED_S = 120.0, 300.0, 30.0
 """How long responses of the API server are cached, seconds. Kubernetes' defaults."""
@@ -37,7 +37,7 @@ class Caller:
 def subresources(path: str) -> list[str]:
     """The subresources of ``nodes`` of which a client needs one. Pure."""
     first = path.strip("/").partition("/")[0]
-    return [*([FINE[first]] if first in FINE else []), COARSE.get(first, "proxy")]
+    return [*([FINE_GRAINED[first]] if first in FINE_GRAINED else []), COARSE.get(first, "proxy")]
 
 
 def caller_of(certificate: Mapping[str, Any]) -> Caller:
@@ -53,7 +53,7 @@ class Access:
 
     def __init__(self, client: Client, node: str) -> None:
         self._client, self._node = client, node
-        self._answers: dict[tuple[Any, ...], tuple[float, Any]] = {}
+        self._decisions: dict[tuple[Any, ...], tuple[float, Any]] = {}
 
     async def admit(self, certificate: Mapping[str, Any] | None, authorization: str, method: str, path: str) -> None:
         """Check a request over TLS. Raises Unauthorized, Forbidden, or the error of the apiserver."""
@@ -99,10 +99,10 @@ class Access:
         return bool(allowed)
 
     def _cache_get(self, key: tuple[Any, ...]) -> Any:
-        until, value = self._answers.get(key, (0.0, None))
+        until, value = self._decisions.get(key, (0.0, None))
         return value if time.monotonic() < until else None
 
     def _cache_put(self, key: tuple[Any, ...], value: Any, ttl_s: float) -> None:
-        if len(self._answers) >= CACHE_MAX:
-            self._answers.clear()
-        self._answers[key] = (time.monotonic() + ttl_s, value)
+        if len(self._decisions) >= CACHE_MAX:
+            self._decisions.clear()
+        self._decisions[key] = (time.monotonic() + ttl_s, value)

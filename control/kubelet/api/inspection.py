@@ -9,7 +9,7 @@ from pathlib import Path
 
 from control.kubelet.cri.runtime import Runtime
 from control.kubelet.decisions.state import Container
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import node_pb2 as pb
@@ -18,7 +18,7 @@ from protos.knarr import node_pb2 as pb
 async def inspect(runtime: Runtime, pod: core.Pod, container: Container, with_files: bool) -> pb.InspectResponse:
     """See ``InspectResponse``. Raises RuntimeCallError."""
     spec = next((c for c in (*pod.spec.containers, *pod.spec.initContainers) if c.name == container.name), None)
-    response = pb.InspectResponse(user_ids=RIGHTS.uids if RIGHTS.is_confined else 0)
+    response = pb.InspectResponse(user_ids=PRIVILEGES.uids if PRIVILEGES.is_confined else 0)
     if spec is None:
         return response
     reported = await runtime.call(

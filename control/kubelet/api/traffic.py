@@ -62,7 +62,9 @@ def callers(request: pb.CallersRequest) -> list[pb.Caller]:
     addresses = {int(IPv4Address(address)) for address in request.addresses if ":" not in address}
     with Netlink(NETLINK_NETFILTER) as kernel:
         counts = Counter(
-            connection.client for connection in conntrack.connections(kernel) if connection.asked in addresses
+            connection.client
+            for connection in conntrack.connections(kernel)
+            if connection.original_address in addresses
         )
     top = counts.most_common(CALLERS_MAX)
     return [pb.Caller(address=str(IPv4Address(client)), connections=number) for client, number in top]

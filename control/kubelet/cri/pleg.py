@@ -31,7 +31,7 @@ class Listener:
         self._known: dict[str, int] = {}
         self._relist_now = asyncio.Event()
         self._every_s = RELIST_S
-        self._answers = True
+        self._is_responding = True
 
     def report_all(self) -> None:
         """Report every pod again."""
@@ -70,7 +70,7 @@ class Listener:
                 return
             except RuntimeCallError as err:
                 log.log(
-                    logging.INFO if self._answers else logging.DEBUG,
+                    logging.INFO if self._is_responding else logging.DEBUG,
                     "container events ended",
                     extra={"cause": str(err)},
                 )
@@ -89,7 +89,7 @@ class Listener:
                 self._set_responding(False)
                 log.debug("runtime is not responding", extra={"cause": str(err)})
             try:
-                async with asyncio.timeout(self._every_s if self._answers else RELIST_S):
+                async with asyncio.timeout(self._every_s if self._is_responding else RELIST_S):
                     await self._relist_now.wait()
             except TimeoutError:
                 continue
@@ -102,7 +102,7 @@ class Listener:
         self._known = fingerprints
 
     def _set_responding(self, responding: bool) -> None:
-        if responding != self._answers:
-            self._answers = responding
+        if responding != self._is_responding:
+            self._is_responding = responding
             log.log(logging.INFO if responding else logging.WARNING, "runtime is %s", "back" if responding else "down")
             self._up(responding)

@@ -28,8 +28,8 @@ READ_ONLY = ("List", "Status", "Stats", "Info")
 class _Call(NamedTuple):
     uid: str
     name: str
-    began_s: float
-    took_s: float
+    started_s: float
+    duration_s: float
     detail: str
     failed: bool
 
@@ -61,8 +61,8 @@ class Spans:
             pb.Span(
                 service="kubelet",
                 name=call.name,
-                begin=format_micros(int(call.began_s), int(call.began_s % 1 * 1e9)),
-                seconds=call.took_s,
+                begin=format_micros(int(call.started_s), int(call.started_s % 1 * 1e9)),
+                seconds=call.duration_s,
                 detail=call.detail,
                 is_error=call.failed,
             )

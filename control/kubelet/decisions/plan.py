@@ -85,7 +85,7 @@ class View:
 
     ``probes`` are by container id, ``failures`` by container name ("" is the sandbox). ``discard``: disk space is
     low, so remove the logs and files of a finished pod. ``kept``: how many exited instances of a container are kept
-    besides the newest one, for their logs and lastState (-1: all); ``kept_s``: for how many seconds at least.
+    besides the newest one, for their logs and lastState (-1: all); ``retention_s``: for how many seconds at least.
     """
 
     probes: Mapping[str, ProbeState] = field(default_factory=dict)
@@ -103,7 +103,7 @@ class View:
     replaced: Collection[str] = ()
     """The ids of containers that were stopped for a new image or new resources."""
     kept: int = 1
-    kept_s: float = 0.0
+    retention_s: float = 0.0
 
     def probed(self, container: Container) -> ProbeState:
         """The probe results of ``container``; a container without probes is started and ready."""
@@ -340,8 +340,8 @@ class _Planner:
         names = {container.name for container in self.runtime.containers}
         for name in sorted(names) if self.view.kept >= 0 else ():
             stale = [c for c in self.runtime.instances(name)[1 + self.view.kept :] if not c.running]
-            self.wakes += [due for c in stale if (due := c.finished_s + self.view.kept_s) > self.now]
-            self.actions += [RemoveContainer(c.id) for c in stale if c.finished_s + self.view.kept_s <= self.now]
+            self.wakes += [due for c in stale if (due := c.finished_s + self.view.retention_s) > self.now]
+            self.actions += [RemoveContainer(c.id) for c in stale if c.finished_s + self.view.retention_s <= self.now]
         used = {container.sandbox_id for container in self.runtime.containers}
         self.actions += [RemoveSandbox(s.id) for s in self.runtime.sandboxes[1:] if s.id not in used]
 

@@ -26,7 +26,7 @@ PODS = "kubepods"
 TIERS = {"Burstable": "burstable", "BestEffort": "besteffort"}
 
 milli = lru_cache(4096)(quantity.milli)
-whole = lru_cache(4096)(quantity.ceil_value)
+ceil = lru_cache(4096)(quantity.ceil_value)
 
 
 def container_resources(pod: core.Pod, spec: core.Container, memory_capacity: int) -> cri.LinuxContainerResources:
@@ -51,7 +51,7 @@ def limits_of(spec: core.Container, pod_level: Mapping[str, Quantity] | None = N
     requests, both = spec.resources.requests, (spec.resources.limits, pod_level or {})
     # An init container's CPU limit may be above its pod's, but cgroup v1 rejects such a quota.
     cpu = min(filter(None, (milli(limits["cpu"].string) for limits in both if "cpu" in limits)), default=0)
-    memory = next(filter(None, (whole(limits["memory"].string) for limits in both if "memory" in limits)), 0)
+    memory = next(filter(None, (ceil(limits["memory"].string) for limits in both if "memory" in limits)), 0)
     return Limits(shares(milli(requests["cpu"].string) if "cpu" in requests else cpu), quota(cpu), memory)
 
 
@@ -84,10 +84,10 @@ def oom_score_adj(pod: core.Pod, spec: core.Container, memory_capacity: int) -> 
         return OOM_GUARANTEED
     if kind == "BestEffort":
         return OOM_BEST_EFFORT
-    requested = whole(spec.resources.requests["memory"].string) if "memory" in spec.resources.requests else 0
+    requested = ceil(spec.resources.requests["memory"].string) if "memory" in spec.resources.requests else 0
     if "memory" in pod.spec.resources.requests:  # the containers get equal parts of what they do not request themselves
         assigned = container_total(pod, lambda resources: resources.requests).get("memory", 0)
-        rest = whole(pod.spec.resources.requests["memory"].string) - assigned
+        rest = ceil(pod.spec.resources.requests["memory"].string) - assigned
         requested += rest // (len(pod.spec.initContainers) + len(pod.spec.containers))
     return max(3, min(999, 1000 - 1000 * requested // max(memory_capacity, 1)))
 

@@ -65,7 +65,7 @@ class Evictor:
         while self._policy.thresholds:
             evicted = None
             try:
-                evicted = await self.look()
+                evicted = await self.check_once()
             except (RuntimeCallError, OSError) as err:
                 log.info("cannot relieve resource pressure", extra={"cause": str(err)})
             if evicted is None:
@@ -73,7 +73,7 @@ class Evictor:
             else:
                 await _wait_for_cleanup([evicted])
 
-    async def look(self) -> PodWorker | None:
+    async def check_once(self) -> PodWorker | None:
         """Check once and relieve the most urgent shortage; returns the evicted pod. Raises RuntimeCallError."""
         await self._gauge.find_images()
         levels = await asyncio.to_thread(self._gauge.read)
@@ -101,7 +101,9 @@ class Evictor:
             return False
         if threshold.signal.startswith("nodefs") and self._gauge.has_image_disk:
             return False
-        terminated = [worker for worker in self._workers.values() if worker.is_over and not worker.emptied.is_set()]
+        terminated = [
+            worker for worker in self._workers.values() if worker.is_over and not worker.disk_released.is_set()
+        ]
         for worker in terminated:
             worker.discard()
         await _wait_for_cleanup(terminated)
@@ -144,7 +146,7 @@ class Evictor:
         ]
         if not limited:
             return
-        usage = await self._meter.measure([worker.subject for worker in limited], alone=True)
+        usage = await self._meter.measure([worker.subject for worker in limited], per_pod=True)
         for worker in limited:
             pod = worker.subject.pod
             if pod is None or not worker.is_active or is_critical(pod) or worker.uid not in usage:
@@ -158,6 +160,6 @@ async def _wait_for_cleanup(workers: list[PodWorker]) -> None:
     try:
         async with asyncio.timeout(CLEANUP_S):
             for worker in workers:
-                await worker.emptied.wait()
+                await worker.disk_released.wait()
     except TimeoutError:
         log.info("pods have not been cleaned up in time", extra={"pods": [worker.subject.key for worker in workers]})

@@ -50,10 +50,10 @@ def candidates(
 
 
 def outdated(
-    records: Records, images: Iterable[StoredImage], policy: ImagePolicy, now: float, began: float
+    records: Records, images: Iterable[StoredImage], policy: ImagePolicy, now: float, started_at: float
 ) -> list[StoredImage]:
     """The candidates that were unused for the maximum age; none until the kubelet has run for that long."""
-    if not policy.age_max_s or now - began <= policy.age_max_s:
+    if not policy.age_max_s or now - started_at <= policy.age_max_s:
         return []
     return [image for image in images if now - records[image.id].last_used > policy.age_max_s]
 

@@ -31,10 +31,10 @@ class UsageMeter:
         """``volumes``: the parent of the pods' directories."""
         self._runtime, self._volumes, self._cgroup_root = runtime, volumes, cgroup_root
 
-    async def measure(self, subjects: Iterable[PodState], alone: bool = False) -> dict[str, PodUsage]:
-        """The usage of each of these pods, by uid. ``alone``: query the runtime pod by pod instead of for all pods."""
+    async def measure(self, subjects: Iterable[PodState], per_pod: bool = False) -> dict[str, PodUsage]:
+        """The usage of each of these pods, by uid. ``per_pod``: query the runtime for each pod separately."""
         known = [subject for subject in subjects if subject.pod is not None]
-        selectors = [{POD_UID: subject.uid} for subject in known] if alone else [{}]
+        selectors = [{POD_UID: subject.uid} for subject in known] if per_pod else [{}]
         stats = [row for selector in selectors for row in await self._stats(selector)]
         paths = {path for subject in known for path in self._directories(subject).values()}
         sizes = await asyncio.to_thread(disk_usage, paths)

@@ -42,9 +42,9 @@ class Rotator:
         """Rotate until cancelled."""
         while True:
             await asyncio.sleep(self._policy.every_s)
-            await self.look()
+            await self.check_once()
 
-    async def look(self) -> None:
+    async def check_once(self) -> None:
         """Check all logs once and rotate those that are due."""
         logs = list(self._logs())
         due = await asyncio.to_thread(self._due, logs) if logs else []

@@ -20,7 +20,7 @@ from control.kubelet.cri.podnetwork import PodNetwork
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from control.kubelet.decisions.hugepages import PREFIX
 from control.kubelet.node.machine import Machine
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
@@ -88,7 +88,7 @@ def node_labels(identity: Identity, machine: Machine) -> dict[str, str]:
         "kubernetes.io/arch": machine.architecture,
         "beta.kubernetes.io/os": "linux",
         "beta.kubernetes.io/arch": machine.architecture,
-        **({ROOTLESS: "true"} if RIGHTS.is_confined else {}),
+        **({ROOTLESS: "true"} if PRIVILEGES.is_confined else {}),
         **dict(identity.labels),
     }
 
@@ -245,7 +245,7 @@ class NodeReporter:
         self._runtime_seen_at = -RUNTIME_GRACE_S
         self._changed = asyncio.Event()
 
-    def poke(self) -> None:
+    def wake(self) -> None:
         """Report immediately: something in the status may have changed."""
         self._changed.set()
 

@@ -82,7 +82,7 @@ class Prober:
         )
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.results: dict[str, ProbeState] = {}
-        self.answers: Counter[tuple[str, str, str]] = Counter()
+        self.result_counts: Counter[tuple[str, str, str]] = Counter()
         """How often each probe had which result, by container and kind: for metrics."""
         self._is_terminating = False
 
@@ -121,7 +121,7 @@ class Prober:
         probe, streak = spec.startupProbe, Streak(False)
         await asyncio.sleep(probe.initialDelaySeconds)
         while True:
-            result = await self._ask(spec, container, ip, probe)
+            result = await self._run_probe(spec, container, ip, probe)
             if self._is_terminating:
                 return False
             streak = streak.after(result.ok, 1, probe.failureThreshold or 3)
@@ -139,7 +139,7 @@ class Prober:
         streak = Streak(self.results[container.id].ready if readiness else True)
         await asyncio.sleep(probe.initialDelaySeconds)
         while True:
-            result = await self._ask(spec, container, ip, probe)
+            result = await self._run_probe(spec, container, ip, probe)
             if self._is_terminating and not readiness:
                 return
             streak = streak.after(result.ok, probe.successThreshold or 1, probe.failureThreshold or 3)
@@ -152,7 +152,7 @@ class Prober:
             await asyncio.sleep(probe.periodSeconds or 10)
 
     def _report(self, spec: core.Container, kind: str, result: ProbeResult) -> None:
-        self.answers[spec.name, kind, "successful" if result.ok else "failed"] += 1
+        self.result_counts[spec.name, kind, "successful" if result.ok else "failed"] += 1
         if not result.ok:
             self._on_failure(spec, kind, result.message)
         elif result.message and self._warn is not None:
@@ -166,7 +166,7 @@ class Prober:
                 self.results[container.id] = new
                 self._changed()
 
-    async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
+    async def _run_probe(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
         timeout_s, handler = probe.timeoutSeconds or 1, probe.handler
         try:
             async with asyncio.timeout(timeout_s + (1 if handler.HasField("exec") else 0)):

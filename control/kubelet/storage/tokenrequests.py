@@ -6,12 +6,12 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest
 
 
-async def request_token(client: Client, pod: core.Pod, audience: str, life_s: int) -> TokenRequest:
-    """A token that is only valid while the pod exists. ``life_s``: 0 for the default lifetime. Raises ConfigError."""
+async def request_token(client: Client, pod: core.Pod, audience: str, lifetime_s: int) -> TokenRequest:
+    """A token that is only valid while the pod exists. ``lifetime_s``: 0 for the default. Raises ConfigError."""
     owner = BoundObjectReference(kind="Pod", apiVersion="v1", name=pod.metadata.name, uid=pod.metadata.uid)
     request = TokenRequest(spec={"boundObjectRef": owner, "audiences": [audience] if audience else []})
-    if life_s:
-        request.spec.expirationSeconds = life_s
+    if lifetime_s:
+        request.spec.expirationSeconds = lifetime_s
     account = pod.spec.serviceAccountName or "default"
     try:
         return await client.create_token(pod.metadata.namespace, account, request)

@@ -28,7 +28,7 @@ from control.kubelet.storage.csi.ownership import group_of
 from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 from control.kubelet.userns import shift_of
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from protos.k8s import core_v1_pb2 as core
 
@@ -305,7 +305,7 @@ def _set_owner(path: Path, user: int, group: int | None, shift: int) -> None:
     if shift:
         user, group = max(user, 0) + shift, max(group, 0) + shift
     if (user, group) != (-1, -1):
-        os.chown(path, *RIGHTS.owner(user, group))
+        os.chown(path, *PRIVILEGES.owner(user, group))
 
 
 def _create_empty_dir(

@@ -67,17 +67,17 @@ class DeviceBinder:
 
     def assume(self, claimed: PodClaims, node: str) -> None:
         """Assume the pod's devices on ``node`` as allocated, so that later decisions do not allocate them again."""
-        uids = {meta.key(claim): claim.metadata.uid for claim in claimed.wanted}
+        uids = {meta.key(claim): claim.metadata.uid for claim in claimed.unallocated}
         self._assumed.update({key: (uids[key], result) for key, result in claimed.results(node).items()})
 
     async def provide(self, pod: core.Pod, claimed: PodClaims) -> None:
         """Write the devices into the pod's claims, and reserve the claims for it. Raises ApiError."""
-        new = [(claim, self._assumed[meta.key(claim)][1]) for claim in claimed.wanted]
+        new = [(claim, self._assumed[meta.key(claim)][1]) for claim in claimed.unallocated]
         old = [(claim, claim.status.allocation) for claim in claimed.allocated]
         try:
             await asyncio.gather(*(self._reserve(claim, allocation, pod) for claim, allocation in (*new, *old)))
         except errors.ApiError:
-            for claim in claimed.wanted:
+            for claim in claimed.unallocated:
                 self._assumed.pop(meta.key(claim), None)
             raise
 

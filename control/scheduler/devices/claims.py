@@ -22,7 +22,7 @@ class PodClaims:
     missing: str = ""
     """Why the pod cannot run on any node yet."""
     allocated: Sequence[resource.ResourceClaim] = ()
-    wanted: Sequence[resource.ResourceClaim] = ()
+    unallocated: Sequence[resource.ResourceClaim] = ()
     inventory: Inventory = field(default_factory=Inventory)
     classes: ClassOf = lambda name: None
     taken: Collection[Key] = ()
@@ -40,8 +40,8 @@ class PodClaims:
             ):
                 return "resourceclaim not available on the node"
         try:
-            if self.wanted:
-                self._choices[node] = allocate(self.wanted, self.classes, self.inventory, node, labels, self.taken)
+            if self.unallocated:
+                self._choices[node] = allocate(self.unallocated, self.classes, self.inventory, node, labels, self.taken)
         except (CannotAllocate, SelectorFailed) as err:
             return str(err)
         return ""
@@ -52,7 +52,7 @@ class PodClaims:
             meta.key(claim): allocation_of(
                 claim, [choice for choice in self._choices[node] if choice.claim == number], node, self.classes
             )
-            for number, claim in enumerate(self.wanted)
+            for number, claim in enumerate(self.unallocated)
         }
 
 

@@ -42,7 +42,7 @@ def clone(context: str, opened: ExitStack) -> Path:
     if repository is None:
         raise BuildError(0, f"{context} is not a git repository URL")
     asyncio.run(fetch(repository, directory))
-    return resolve_subdirectory(directory, repository.folder)
+    return resolve_subdirectory(directory, repository.subdirectory)
 
 
 def resolve_subdirectory(root: Path, name: str) -> Path:

@@ -98,7 +98,7 @@ async def start_exec(request: web.Request) -> web.StreamResponse:
     command.config["ConsoleSize"] = options["ConsoleSize"] or command.config["ConsoleSize"]
     if options["Detach"]:
         commands.start(command, None)
-        await command.begun.wait()
+        await command.start_attempted.wait()
         if command.failure:
             raise BadRequest(command.failure)
         return web.Response()

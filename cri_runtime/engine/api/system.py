@@ -22,7 +22,7 @@ from cri_runtime.engine.images import listing
 from cri_runtime.engine.model import views
 from cri_runtime.engine.model.settings import LOG_DRIVERS
 from cri_runtime.images.oci.manifest import Platform
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 from knarr.release import release
 from protos.cri import runtime_pb2 as cri
 
@@ -82,7 +82,7 @@ async def _info(request: web.Request) -> web.Response:
             "DefaultRuntime": "knarr",
             "Swarm": {**swarm, "RemoteManagers": None},
             "LiveRestoreEnabled": True,
-            "SecurityOptions": ["name=seccomp,profile=builtin", *(["name=rootless"] if RIGHTS.is_confined else [])],
+            "SecurityOptions": ["name=seccomp,profile=builtin", *(["name=rootless"] if PRIVILEGES.is_confined else [])],
             "CDISpecDirs": [path for path in engine.runtime.config.get("cdi_spec_dirs", "").split(",") if path],
             "Debug": False,
             "ExperimentalBuild": False,

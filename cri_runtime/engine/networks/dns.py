@@ -17,7 +17,7 @@ from dnslib import AAAA, PTR, QTYPE, RCODE, RR, A, DNSError, DNSQuestion, DNSRec
 from cri_runtime.engine.networks.files import DNS_ADDRESS
 from cri_runtime.network.ruleset import PRIORITY_DSTNAT
 from knarr.dns import server
-from knarr.dns.upstream import PORT, NoAnswer, Upstream
+from knarr.dns.upstream import PORT, NoResponse, Upstream
 from knarr.linux import nft, resolver
 from knarr.linux.conntrack import TCP, UDP
 from knarr.linux.host_access import HOST_NAMES
@@ -54,20 +54,20 @@ class View:
     """The address of the host, if the container can reach it."""
 
 
-def find(name: str, kind: int, view: View) -> server.Answer | None:
+def find(name: str, kind: int, view: View) -> server.LookupResult | None:
     """Resolve ``NAME``, ``NAME.NETWORK`` or a reverse name in the first network that has it, else the host. Pure."""
     for network, members in view.networks.items():
         if name.endswith(".arpa"):
             for member in members():
                 if name in (ip_address(ip).reverse_pointer for ip in member.ips):
                     target = RR(name, QTYPE.PTR, ttl=TTL_S, rdata=PTR(f"{member.names[0]}.{network}"))
-                    return server.Answer((target,) if kind == QTYPE.PTR else ())
+                    return server.LookupResult((target,) if kind == QTYPE.PTR else ())
         candidates = {name, name.removesuffix(f".{network.lower()}")}
         if ips := [ip for host in members() if candidates.intersection(map(str.lower, host.names)) for ip in host.ips]:
             data = [AAAA(ip) if ":" in ip else A(ip) for ip in ips if kind == (QTYPE.AAAA if ":" in ip else QTYPE.A)]
-            return server.Answer(tuple(RR(name, kind, ttl=TTL_S, rdata=rdata) for rdata in data))
+            return server.LookupResult(tuple(RR(name, kind, ttl=TTL_S, rdata=rdata) for rdata in data))
     if name in HOST_NAMES and view.host_address:
-        return server.Answer((RR(name, kind, ttl=TTL_S, rdata=A(view.host_address)),) if kind == QTYPE.A else ())
+        return server.LookupResult((RR(name, kind, ttl=TTL_S, rdata=A(view.host_address)),) if kind == QTYPE.A else ())
     return None
 
 
@@ -106,23 +106,23 @@ class _Forwarder(Upstream):
         super().__init__(resolver.NODE)
         self._netns, self._view = netns, view
 
-    async def ask(self, query: bytes, tcp: bool = False) -> bytes:
+    async def resolve(self, query: bytes, tcp: bool = False) -> bytes:
         view = self._view()
         if view.cluster_dns:
-            with suppress(NoAnswer, DNSError, UnicodeError):
-                if response := await self._ask_cluster(view.cluster_dns, DNSRecord.parse(query), tcp):
+            with suppress(NoResponse, DNSError, UnicodeError):
+                if response := await self._query_cluster(view.cluster_dns, DNSRecord.parse(query), tcp):
                     return response
         if view.servers or view.is_internal:
-            return await _NamespaceUpstream(self._netns, view.servers).ask(query, tcp)
-        return await super().ask(query, tcp)
+            return await _NamespaceUpstream(self._netns, view.servers).resolve(query, tcp)
+        return await super().resolve(query, tcp)
 
-    async def _ask_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
+    async def _query_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
         """Return the cluster's response under the queried name; empty if it is not a cluster name."""
         question, name = query.q, str(query.q.qname).rstrip(".").lower()
         if not (full := to_cluster_name(name)):
             return b""
         query.questions = [DNSQuestion(full, question.qtype)]
-        response = DNSRecord.parse(await _NamespaceUpstream(self._netns, [address]).ask(query.pack(), tcp))
+        response = DNSRecord.parse(await _NamespaceUpstream(self._netns, [address]).resolve(query.pack(), tcp))
         if response.header.rcode != RCODE.NOERROR and not name.endswith(ZONE):
             return b""
         response.questions = [question]
@@ -137,7 +137,7 @@ class _Resolver(server.Resolver):
         super().__init__(_Forwarder(netns, view))
         self._view = view
 
-    def find(self, name: str, kind: int) -> server.Answer | None:
+    def find(self, name: str, kind: int) -> server.LookupResult | None:
         return find(name, kind, self._view())
 
 

@@ -35,7 +35,7 @@ class OutputBuffer:
         self._chunks: deque[tuple[int, bytes]] = deque()
         self._size_bytes = 0
         self._changed = asyncio.Event()
-        self._room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
         self._is_limited = True
         self._has_ended = False
 
@@ -46,13 +46,13 @@ class OutputBuffer:
             self._size_bytes += len(data)
             self._changed.set()
             while self._is_limited and self._size_bytes > BACKLOG_BYTES:
-                self._room.clear()
-                await self._room.wait()
+                self._has_capacity.clear()
+                await self._has_capacity.wait()
 
     def lift_limit(self) -> None:
         """Never wait for the reader again."""
         self._is_limited = False
-        self._room.set()
+        self._has_capacity.set()
 
     def end(self) -> None:
         """Stop accepting output. The reader still gets the buffered data."""
@@ -69,10 +69,10 @@ class OutputBuffer:
                 continue
             stream, data = self._chunks.popleft()
             self._size_bytes -= len(data)
-            self._room.set()
+            self._has_capacity.set()
             yield stream, data
 
-    async def pour(self, client: Client) -> None:
+    async def drain_to(self, client: Client) -> None:
         """Send all output to a client. Raises ConnectionError."""
         async for stream, data in self:
             await client.write(stream, data)

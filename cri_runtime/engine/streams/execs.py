@@ -47,7 +47,7 @@ class Exec:
     task: asyncio.Task[None] | None = None
     """The task that runs it. Cancelling it kills a command that was started without ``stays``."""
     link: StreamConnection | None = None
-    begun: asyncio.Event = field(default_factory=asyncio.Event)
+    start_attempted: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when it has started or failed to start."""
     used_at: float = field(default_factory=time.monotonic)
 
@@ -85,7 +85,7 @@ class Exec:
     async def resize(self, width: int, height: int) -> None:
         """Set the size of its terminal. Waits for the start, because clients resize concurrently. Raises Conflict."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self.begun.wait(), RESIZE_TIMEOUT_S)
+            await asyncio.wait_for(self.start_attempted.wait(), RESIZE_TIMEOUT_S)
         if self.link is None:
             raise Conflict(f"exec {self.id} is not running")
         await self.link.resize(width, height)
@@ -179,7 +179,7 @@ class Execs:
         """
         delivery = in_background(_deliver_input(command, client))
         try:
-            await race(tap.pour(client), self._listen(command, client, delivery))
+            await race(tap.drain_to(client), self._listen(command, client, delivery))
         finally:
             tap.end()  # the command may not read its input until its output is consumed
         if command.failure:
@@ -203,7 +203,7 @@ class Execs:
                 command.failure, code = exec_error(failure, message, config["Cmd"][0], config["WorkingDir"])
         finally:
             command.exit_code, command.link, command.used_at = code, None, time.monotonic()
-            command.begun.set()
+            command.start_attempted.set()
             self.publish(command, "exec_die", exitCode=str(code))
             if tap is not None:
                 tap.end()
@@ -222,7 +222,7 @@ class Execs:
         command.pid = int(pid or 0)
         async with open_connection(url) as link:
             command.link = link
-            command.begun.set()
+            command.start_attempted.set()
             if request.stdin and not has_input:
                 await link.close_input()
             async for stream, data in link.output():
@@ -233,7 +233,7 @@ class Execs:
 
 async def _deliver_input(command: Exec, client: Client) -> bool:
     """Pass a client's input to a command, and then close its stdin. Returns whether the client has detached."""
-    await command.begun.wait()
+    await command.start_attempted.wait()
     config, link = command.config, command.link
     if link is None or not config["AttachStdin"]:
         return False

@@ -145,7 +145,7 @@ class HealthMonitor:
         output, is_timed_out = b"", False
         task = self._execs.start(command, tap := OutputBuffer((STDOUT, STDERR)), stays=False)
         try:
-            await command.begun.wait()  # startup delays on a busy node do not count toward the timeout
+            await command.start_attempted.wait()  # startup delays on a busy node do not count toward the timeout
             async with asyncio.timeout(check.timeout / SECOND):
                 async for _, data in tap:
                     output = (output + data)[: OUTPUT_BYTES_MAX + 1]

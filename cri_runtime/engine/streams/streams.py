@@ -106,7 +106,7 @@ class Streams:
                     for stream, data in batch:
                         await client.write(stream, data)
         if tap is not None:
-            await race(tap.pour(client), listen())
+            await race(tap.drain_to(client), listen())
 
     async def resize(self, container: Container, width: int, height: int) -> None:
         """Set the size of a container's terminal."""

@@ -68,7 +68,7 @@ async def decompress(sent: AsyncIterable[bytes], encoding: str) -> AsyncIterator
     async for data in sent:
         for piece in inflater.pieces(data):
             yield piece
-    if not inflater.is_whole:
+    if not inflater.is_complete:
         raise ContentMismatch(f"the {encoding}-compressed response is truncated")
 
 
@@ -78,7 +78,7 @@ class _Inflater:
     def __init__(self, encoding: str) -> None:
         self._is_gzip = encoding != "deflate"
         self._stream = zlib.decompressobj(_GZIP) if self._is_gzip else None
-        self.is_whole = True
+        self.is_complete = True
 
     def pieces(self, data: bytes) -> Iterator[bytes]:
         """Decompress ``data`` in pieces of bounded size. Raises ContentMismatch."""
@@ -90,10 +90,10 @@ class _Inflater:
                 piece = self._stream.decompress(data, _PIECE_BYTES)
             except zlib.error as err:
                 raise ContentMismatch(f"the response's compressed data is corrupt: {err}") from err
-            data, self.is_whole, is_full = self._stream.unconsumed_tail, self._stream.eof, len(piece) == _PIECE_BYTES
+            data, self.is_complete, is_full = self._stream.unconsumed_tail, self._stream.eof, len(piece) == _PIECE_BYTES
             if piece:
                 yield piece
-            if self.is_whole:
+            if self.is_complete:
                 if not self._is_gzip:
                     return
                 data, is_full = self._stream.unused_data.lstrip(b"\0"), False  # another gzip member, or padding

@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cri_runtime.images.errors import UnsafeLayer
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 Rel = tuple[str, ...]
 
-OPAQUE_XATTR = f"{RIGHTS.overlay_marks}opaque"
+OPAQUE_XATTR = f"{PRIVILEGES.overlay_marks}opaque"
 SYMLINKS_MAX = 40
 """How many symbolic links one path may cross. The kernel has the same limit."""
 DEPTH_MAX = 256

@@ -30,7 +30,7 @@ from cri_runtime.images.layers.upper import Below, Upper
 from cri_runtime.images.layers.validation import WHITEOUT_PREFIX, check_owner, names_of, target_of
 from cri_runtime.images.layers.xattrs import set_xattr, xattr_allowed
 from knarr.files import write_all
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 
@@ -218,7 +218,7 @@ class _Unpacker:
         parent = self._upper.at(rel[:-1])
         os.symlink(target_of(entry.name, entry.linkname), rel[-1], dir_fd=parent)
         if (entry.uid, entry.gid) != self._upper.owner:
-            os.chown(rel[-1], *RIGHTS.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
+            os.chown(rel[-1], *PRIVILEGES.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
         os.utime(rel[-1], ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
 
     def _node(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
@@ -230,9 +230,9 @@ class _Unpacker:
         if entry.type == tarfile.CHRTYPE and (major, minor) == (0, 0):
             raise UnsafeLayer(f'"{entry.name}": a device that hides files of other layers')
         # The kernel creates no devices in a user namespace, so use an empty file instead.
-        kind = stat.S_IFREG if RIGHTS.is_confined and entry.type != tarfile.FIFOTYPE else _NODES[entry.type]
+        kind = stat.S_IFREG if PRIVILEGES.is_confined and entry.type != tarfile.FIFOTYPE else _NODES[entry.type]
         os.mknod(name, kind | 0o600, os.makedev(major, minor), dir_fd=parent)
-        os.chown(name, *RIGHTS.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
+        os.chown(name, *PRIVILEGES.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
         os.chmod(name, entry.mode & 0o7777, dir_fd=parent)
         os.utime(name, ns=(entry.mtime_ns, entry.mtime_ns), dir_fd=parent, follow_symlinks=False)
 
@@ -280,7 +280,7 @@ class _Unpacker:
     def _set_attributes(self, fd: int, entry: Header) -> None:
         """Set owner, mode and extended attributes, in this order: a later call does not reset an earlier one."""
         check_owner(entry.name, entry.uid, entry.gid)
-        uid, gid = RIGHTS.owner(entry.uid, entry.gid)
+        uid, gid = PRIVILEGES.owner(entry.uid, entry.gid)
         os.fchown(fd, uid, gid)
         # A setuid program whose owner cannot be mapped must not run as root instead.
         lost = (stat.S_ISUID if uid != entry.uid else 0) | (stat.S_ISGID if gid != entry.gid else 0)

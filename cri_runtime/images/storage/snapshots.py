@@ -64,7 +64,7 @@ async def _already_unpacked() -> None:
 
 
 def _do_nothing() -> None:
-    """The default for ``begun``: do nothing."""
+    """The default for ``on_start``: do nothing."""
 
 
 class Snapshots:
@@ -133,14 +133,14 @@ class Snapshots:
         diff_id: Digest,
         chain: Sequence[Digest],
         below: Below = _already_unpacked,
-        begun: StartCallback = _do_nothing,
+        on_start: StartCallback = _do_nothing,
         verify: bool = False,
     ) -> Snapshot:
         """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
 
         Args:
             below: returns when the layers below are unpacked. Awaited before this layer reads them.
-            begun: called when unpacking has begun, or is done.
+            on_start: called when unpacking has begun, or is done.
             verify: check an existing snapshot as a pull does.
 
         To unpack the layers of an image in parallel, call this for a layer only after the layer below has begun. Then
@@ -154,21 +154,21 @@ class Snapshots:
             if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
                 if self.workers.open and self._blobs.size(layer) >= _WORKER_BYTES_MIN:
-                    snapshot = await self._unpack_with_retry(layer, diff_id, chain, below, begun)
+                    snapshot = await self._unpack_with_retry(layer, diff_id, chain, below, on_start)
                 else:
-                    begun()  # it occupies no process, so it cannot block the layers above
+                    on_start()  # it occupies no process, so it cannot block the layers above
                     await below()
                     snapshot = await asyncio.to_thread(self._unpack, layer, diff_id, chain)
                 self._known[chain_id] = snapshot
-            begun()
+            on_start()
             return snapshot
 
     async def _unpack_with_retry(
-        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, begun: StartCallback
+        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, on_start: StartCallback
     ) -> Snapshot:
         """Like :meth:`_unpack`, in a worker process. Retry once if it is killed, for example by the OOM killer."""
         async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
-            begun()
+            on_start()
             try:
                 return await self._unpack_in_process(layer, diff_id, chain, below)
             except WorkerLost as err:

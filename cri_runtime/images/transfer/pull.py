@@ -346,7 +346,7 @@ class Puller:
         await self.blob(resolved.remote, document.config, ignore_progress)
         config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
         chain = chain_ids(config.diff_ids)
-        arrived, begun, done = ([asyncio.Event() for _ in document.layers] for _ in range(3))
+        arrived, started, done = ([asyncio.Event() for _ in document.layers] for _ in range(3))
 
         async def fetch(number: int, layer: Descriptor) -> None:
             async with slots:
@@ -360,9 +360,9 @@ class Puller:
 
             await arrived[number].wait()
             if number:
-                await begun[number - 1].wait()
+                await started[number - 1].wait()
             await self._store.snapshots.ensure(
-                layer.digest, config.diff_ids[number], chain[: number + 1], below, begun[number].set, verify=True
+                layer.digest, config.diff_ids[number], chain[: number + 1], below, started[number].set, verify=True
             )
             done[number].set()
 

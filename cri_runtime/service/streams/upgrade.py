@@ -78,7 +78,7 @@ class Connection:
     writer: asyncio.StreamWriter
     idle: asyncio.Timeout
 
-    def answer(self, status_code: int, headers: Iterable[tuple[str, str]] = (), body: str = "") -> None:
+    def respond(self, status_code: int, headers: Iterable[tuple[str, str]] = (), body: str = "") -> None:
         """Send the HTTP response."""
         self.writer.write(response(status_code, headers, body))
 
@@ -113,7 +113,7 @@ class Connection:
                 SpdyLink(MessageStream(websocket)), partial(relay_connection, forward.dial)
             ).serve()
         if not forward.ports:
-            return self.answer(400, body="a port-forward over WebSocket channels needs ports in its rpc\n")
+            return self.respond(400, body="a port-forward over WebSocket channels needs ports in its rpc\n")
         protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
         websocket = self._upgrade_to_websocket(chosen)
         return await ChannelForwarder(
@@ -130,7 +130,7 @@ class Connection:
             protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
             opened = WebSocketChannels(self._upgrade_to_websocket(chosen), protocol)
             with suppress(ConnectionError):  # the client may have sent its input and disconnected
-                await opened.greet()
+                await opened.send_ready()
             return opened
         chosen = self._upgrade_to_spdy(list(SPDY_PROTOCOLS))
         if chosen is None:
@@ -146,27 +146,27 @@ class Connection:
         return SocketStream(self.reader, self.writer, self.touch)
 
     def _upgrade_to_websocket(self, protocol: str | None) -> WebSocket:
-        self.answer(101, accept_headers(self.request.value("sec-websocket-key"), protocol))
+        self.respond(101, accept_headers(self.request.value("sec-websocket-key"), protocol))
         return WebSocket(self.reader, self.writer, protocol or "", self.touch)
 
     def _upgrade_to_spdy(self, known: Sequence[str]) -> str | None:
         """Accept the upgrade and return the chosen protocol, or refuse it and return None."""
         if not self.request.has("upgrade", "SPDY/3.1"):
-            self.answer(400, body="this URL is for streaming: upgrade to WebSocket or SPDY/3.1\n")
+            self.respond(400, body="this URL is for streaming: upgrade to WebSocket or SPDY/3.1\n")
             return None
         offered = self.request.values("x-stream-protocol-version")
         if not offered:
-            self.answer(400, body="the header X-Stream-Protocol-Version is missing\n")
+            self.respond(400, body="the header X-Stream-Protocol-Version is missing\n")
             return None
         chosen = channels.choose(offered, known)
         if chosen is None:
             self._refuse_protocols(offered, known)
             return None
         upgrade = [("Upgrade", "SPDY/3.1"), ("Connection", "Upgrade"), ("X-Stream-Protocol-Version", chosen)]
-        self.answer(101, upgrade)
+        self.respond(101, upgrade)
         return chosen
 
     def _refuse_protocols(self, offered: Sequence[str], known: Sequence[str]) -> None:
         accepted = [("X-Accepted-Stream-Protocol-Versions", name) for name in known]
         text = f"none of the protocols {', '.join(offered)} is supported; use one of: {', '.join(known)}\n"
-        self.answer(403, accepted, text)
+        self.respond(403, accepted, text)

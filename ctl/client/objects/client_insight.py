@@ -56,7 +56,7 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
 
 async def why(client: Client, ref: pb.ObjectRef) -> pb.WhyResponse:
     """Explain an object's state; without a name, list all problems. ``client`` blocks. Raises ApiError."""
-    world = ClusterView(lambda kind, namespace: _read(client, kind, namespace), time.time())
+    cluster = ClusterView(lambda kind, namespace: _read(client, kind, namespace), time.time())
     kind = by_kind(ref.api_version, ref.kind) if ref.kind else None
     obj = await client.get(kind.message, ref.name, ref.namespace) if kind and ref.name else None
     if kind is None or kind.group == GATEWAY_API:
@@ -64,14 +64,14 @@ async def why(client: Client, ref: pb.ObjectRef) -> pb.WhyResponse:
 
     def build_response() -> pb.WhyResponse:
         if obj is None:
-            return overview(world, ref.namespace, kind.resource if kind else "")
-        return explain(obj, world, None, [stored.resource for stored in KNOWN.stored() if stored.namespaced])
+            return overview(cluster, ref.namespace, kind.resource if kind else "")
+        return explain(obj, cluster, None, [stored.resource for stored in KNOWN.stored() if stored.namespaced])
 
     build_response()
-    for question in [query for query in world.questions if query.topic.endswith("log")][:LOGS_MAX]:
+    for question in [query for query in cluster.questions if query.topic.endswith("log")][:LOGS_MAX]:
         with suppress(errors.ApiError):
             chunks = [chunk.data async for chunk in client.log(log_request(question))]
-            world.answers[question] = log_lines(b"".join(chunks))
+            cluster.responses[question] = log_lines(b"".join(chunks))
     return build_response()
 
 

@@ -16,19 +16,19 @@ class KindDiscovery:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._asked: set[str] = set()
+        self._looked_up: set[str] = set()
 
     def __enter__(self) -> None:
-        KNOWN.ask = self._ask
+        KNOWN.ask = self._look_up
 
     def __exit__(self, kind: object, err: object, trace: object) -> None:
         KNOWN.ask = None
 
-    def _ask(self, name: str) -> None:
+    def _look_up(self, name: str) -> None:
         """Raises Unavailable or NoCluster, unless the name looks like a misspelt built-in kind."""
-        if name in self._asked:
+        if name in self._looked_up:
             return
-        self._asked.add(name)
+        self._looked_up.add(name)
         try:
             run_blocking(self._learn(name))
         except (errors.Unavailable, NoCluster):

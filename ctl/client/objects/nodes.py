@@ -104,7 +104,7 @@ class Removal:
     client: Client
     grace_period_s: int | None
     disable_eviction: bool
-    patience_s: int = 0
+    skip_wait_s: int = 0
     """Do not wait for a pod that has been terminating for longer; 0: wait for all."""
     dry_run: str = "none"
 
@@ -114,7 +114,7 @@ class Removal:
         word = "deleting" if self.disable_eviction else "evicting"
         cli.echo(f"{word} pod {namespace}/{name}{dry_run_note(self.dry_run)}")
         deleted_at = pod.metadata.deletionTimestamp.seconds
-        if self.dry_run != "none" or (self.patience_s and deleted_at and time.time() - deleted_at > self.patience_s):
+        if self.dry_run != "none" or (self.skip_wait_s and deleted_at and time.time() - deleted_at > self.skip_wait_s):
             return
         try:
             await self._evict_or_delete(namespace, name)

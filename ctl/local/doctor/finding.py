@@ -35,10 +35,10 @@ class Finding(NamedTuple):
 
 
 class Check(NamedTuple):
-    """``look`` is a pure function of facts. ``is_quick``: ``ctl up`` runs it too."""
+    """``run`` is a pure function of facts. ``is_quick``: ``ctl up`` runs it too."""
 
     name: str
-    look: Callable[[Facts], Iterable[Finding]]
+    run: Callable[[Facts], Iterable[Finding]]
     is_quick: bool = False
 
 
@@ -76,7 +76,7 @@ def run_checks(checks: Iterable[Check], facts: Facts) -> list[Result]:
 
 def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
     try:
-        return list(check.look(facts))
+        return list(check.run(facts))
     except LabError as err:  # the cluster's settings are unknown; the message has the remedy
         return [error(str(err), "")]
     except (FactUnavailable, OSError, ValueError) as err:  # ValueError: a file on this host has unexpected content

@@ -16,7 +16,7 @@ from ctl.local.state.settings import Settings, read_settings
 from knarr.linux import nft
 from knarr.linux.firewall import kernel, ruleset
 from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
-from knarr.linux.firewall.plan import Obstacle, foreseen
+from knarr.linux.firewall.plan import Obstacle, remaining_obstacles
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
 MISSING = frozenset({errno.ENOENT})
@@ -51,7 +51,7 @@ def _suffix(settings: Settings) -> str:
 def predict_obstacles(settings: Settings) -> list[Obstacle]:
     """The filters that will drop packets of the cluster although it adds its own rules."""
     with suppress(OSError), Netlink(NETLINK_NETFILTER) as socket:
-        return foreseen(kernel.read(socket), list(_packets(settings, nodes(settings))))
+        return remaining_obstacles(kernel.read(socket), list(_packets(settings, nodes(settings))))
     return []
 
 

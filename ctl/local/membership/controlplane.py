@@ -138,13 +138,13 @@ def fault_tolerance(count: int) -> str:
     return f"with {count} control planes, the cluster survives the loss of {'any one' if lost == 1 else f'any {lost}'}"
 
 
-def removal_blocker(reports: Sequence[Report], name: str, is_apart: bool = False) -> str:
-    """Why the member ``name`` cannot leave; empty if it can. Pure. ``is_apart``: the store is external."""
+def removal_blocker(reports: Sequence[Report], name: str, has_external_store: bool = False) -> str:
+    """Why the member ``name`` cannot leave; empty if it can. Pure. ``has_external_store``: the store is external."""
     voters = [report for report in reports if not report.member.isLearner]
     others = [report for report in voters if report.member.name != name]
     if not others:
         return "it is the last control plane: 'ctl down --purge' removes the whole cluster, with all its data"
-    if len(others) == len(voters) or is_apart:
+    if len(others) == len(voters) or has_external_store:
         return ""
     unreachable = [report.member.name for report in others if not report.url]
     if leader_of(reports) is None:

@@ -34,7 +34,7 @@ class Member:
         return next((error for error in self.errors if error.startswith(DISK_FULL)), "")
 
     @property
-    def is_apart(self) -> bool:
+    def has_external_store(self) -> bool:
         """Whether the server uses an external etcd cluster instead of a local member."""
         return self.id == 0
 
@@ -85,7 +85,7 @@ def machines(
 
 def leader_of(hosts: Iterable[Machine]) -> Member | None:
     """The leader of the store. A partitioned member may still consider itself the leader, in an older term."""
-    members = [host.member for host in hosts if host.member and not host.member.is_apart]
+    members = [host.member for host in hosts if host.member and not host.member.has_external_store]
     leading = (member for member in members if member.leader == member.id)
     return max(leading, key=lambda member: member.term, default=None)
 
@@ -112,7 +112,7 @@ def _store_cells(host: Machine, leader: Member | None) -> tuple[str, str, str]:
         return "node", "-", "-"
     if (member := host.member) is None:
         return "control-plane", "no response", "-"
-    if member.is_apart:
+    if member.has_external_store:
         return "control-plane", "etcd" if member.leader else "no leader", "-"
     if member.disk_trouble:
         return "control-plane", "disk full", "-"
@@ -130,7 +130,7 @@ def _reason(host: Machine) -> str:
 def advice(hosts: Sequence[Machine]) -> Iterator[str]:
     """The problems of the cluster and their remedies, one sentence each."""
     planes = [host for host in hosts if host.is_control_plane]
-    is_external = any(plane.member and plane.member.is_apart for plane in planes)
+    is_external = any(plane.member and plane.member.has_external_store for plane in planes)
     yield from (_etcd_problems if is_external else _member_problems)(planes)
     if any(host.is_unread for host in hosts):
         yield "no API server listed the nodes in time, so the table lacks them"

@@ -24,7 +24,9 @@ def upgrade_blockers(target: str, name: str, hosts: Sequence[Machine]) -> Iterat
                 f"{host.name} runs knarr {release_of(host.node)}, which is not compatible with {target}: upgrade all "
                 "hosts to the minor versions in between, one at a time"
             )
-    is_external = any(host.member and host.member.is_apart for host in hosts)  # then control planes are independent
+    is_external = any(
+        host.member and host.member.has_external_store for host in hosts
+    )  # then control planes are independent
     if not is_external and (unreachable := [host.name for host in planes if host.member is None]):
         yield f"the cluster needs {' and '.join(unreachable)} during the upgrade, but got no response: start them"
     if any(host.name == name and host.is_control_plane for host in hosts):

@@ -26,7 +26,7 @@ from ctl.local.state.components import SERVING, kubelet
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import Node, nodes
-from ctl.local.state.pki import LEAF_LIFE, write_private
+from ctl.local.state.pki import LEAF_LIFETIME, write_private
 from ctl.local.state.settings import PORTS
 from knarr.rpc.tls import TLS, default_context
 
@@ -36,10 +36,10 @@ RETRY_S = 2.0
 REJOIN = "run what 'ctl token create' prints on a control plane here, with --again"
 
 
-def renew_worker(cluster: LocalCluster, patience_s: float = 0.0) -> None:
+def renew_worker(cluster: LocalCluster, timeout_s: float = 0.0) -> None:
     """Make the worker's copy of the CA and its client certificate valid. Raises LabError, OSError.
 
-    Temporary failures are retried for ``patience_s``.
+    Temporary failures are retried for ``timeout_s``.
     """
     layout = cluster.layout
     node = nodes(cluster.settings)[0]
@@ -57,7 +57,7 @@ def renew_worker(cluster: LocalCluster, patience_s: float = 0.0) -> None:
                 return _request(layout, node, api_servers(cluster))
             except LabError as err:
                 is_final = isinstance(err, discovery.Refused) and err.code in (401, 403)
-                if is_final or time.monotonic() > started + patience_s:
+                if is_final or time.monotonic() > started + timeout_s:
                     remedy = f"; to join again, {REJOIN}" if is_final and "--again" not in str(err) else ""
                     raise LabError(f"the certificate of this node is out of date: {err}{remedy}") from err
                 if str(err) != reported:
@@ -129,7 +129,7 @@ def _update_ca(tls: TLS, servers: list[str]) -> None:
     """If the copy of the CA is about to expire or not valid yet, take the extended one that an API server presents."""
     known = tls.ca.read_text()
     with suppress(ValueError):  # the kubelet reports a damaged file
-        if _is_valid(x509.load_pem_x509_certificate(known.encode()), LEAF_LIFE.total_seconds()):
+        if _is_valid(x509.load_pem_x509_certificate(known.encode()), LEAF_LIFETIME.total_seconds()):
             return
     for server in servers:
         with suppress(OSError):

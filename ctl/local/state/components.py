@@ -58,7 +58,7 @@ def components(cluster: LocalCluster) -> list[Component]:
         return [*_runtimes(cluster), *proxies, *agents]
     return [
         *_runtimes(cluster),
-        *([registry(cluster)] if settings.began_here else []),
+        *([registry(cluster)] if settings.is_founding_host else []),
         *([] if settings.store else [store(cluster)]),
         apiserver(cluster),
         scheduler(cluster),
@@ -97,7 +97,7 @@ def store(cluster: LocalCluster) -> Component:
         f"--peer-trusted-ca-file={tls.ca}",
         "--peer-client-cert-auth",
     ]
-    if not settings.began_here:
+    if not settings.is_founding_host:
         argv.append("--initial-cluster-state=existing")
     return Component("store", argv, address, Probe.GRPC_TLS, [address, peer.removeprefix("https://")])
 
@@ -237,7 +237,7 @@ def runtime(cluster: LocalCluster, node: Node) -> Component:
     settings = cluster.settings
     files, pod_cidr = node.files(cluster.layout), node.pod_cidr
     if settings.runtime:
-        pod_cidr = settings.pod_cidr if settings.began_here else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
+        pod_cidr = settings.pod_cidr if settings.is_founding_host else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
     argv = [
         *_module("cri_runtime"),
         f"--root={files.state_dir / 'cri'}",

@@ -28,7 +28,7 @@ _ENGINE_FILE = re.compile(r"[0-9a-f]{6}\.(?:sock|lock)")
 """The socket and the lock of an engine: see ``cri_runtime.engine.own_socket``."""
 
 
-def is_ours(path: Path) -> bool:
+def is_owned(path: Path) -> bool:
     """Whether knarr creates an entry with this name. Pure."""
     name = path.name
     is_temporary = name in _DRAFTS or name.startswith((SCRATCH_PREFIX, SHARED_TEMP_PREFIX))
@@ -49,7 +49,7 @@ def check_unused(layout: Layout) -> None:
     """
     if layout.settings.exists() or layout.rootless.exists() or not layout.state_dir.is_dir():
         return
-    entries = sorted(filter(is_ours, layout.state_dir.iterdir()))
+    entries = sorted(filter(is_owned, layout.state_dir.iterdir()))
     if any(path.name.endswith("lock") and path.is_file() and not path.stat().st_size for path in entries):
         return  # every command and every engine creates its lock first
     if taken := [path.name for path in entries if not _may_be_prepared(layout, path)]:

@@ -23,8 +23,8 @@ from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings
 from knarr.files import replace_file
 
-CA_LIFE = timedelta(days=3650)
-LEAF_LIFE = timedelta(days=365)
+CA_LIFETIME = timedelta(days=3650)
+LEAF_LIFETIME = timedelta(days=365)
 RENEW_BEFORE = timedelta(days=30)
 SKEW = timedelta(minutes=5)
 """How far the clock of a verifier may be behind."""
@@ -194,16 +194,16 @@ def _ensure_ca(directory: Path, now: datetime, name: str = "ca") -> Authority:
     if (ca := _read_ca(directory, name)) is None:
         return _create_ca(directory, now, name)
     end = ca.cert.not_valid_after_utc
-    if ca.cert.not_valid_before_utc <= now - SKEW and end > now + LEAF_LIFE + RENEW_BEFORE:
+    if ca.cert.not_valid_before_utc <= now - SKEW and end > now + LEAF_LIFETIME + RENEW_BEFORE:
         return ca
-    cert = _sign_ca(ca.cert.subject, ca.key, max(end, now + CA_LIFE))
+    cert = _sign_ca(ca.cert.subject, ca.key, max(end, now + CA_LIFETIME))
     write_private(directory / f"{name}.crt", cert.public_bytes(serialization.Encoding.PEM))
     return Authority(cert, ca.key)
 
 
 def _create_ca(directory: Path, now: datetime, file: str) -> Authority:
     key = ec.generate_private_key(ec.SECP256R1())
-    cert = _sign_ca(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"knarr-{file}")]), key, now + CA_LIFE)
+    cert = _sign_ca(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"knarr-{file}")]), key, now + CA_LIFETIME)
     _write_pair(directory, file, cert, key, durable=True)
     return Authority(cert, key)
 
@@ -233,7 +233,7 @@ def _issue(directory: Path, identity: Identity, ca: Authority, now: datetime) ->
     key = ec.generate_private_key(ec.SECP256R1())
     uses = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if identity.server else [])]
     builder = (
-        _builder(_subject(identity), ca.cert.subject, key.public_key(), now - SKEW, now + LEAF_LIFE)
+        _builder(_subject(identity), ca.cert.subject, key.public_key(), now - SKEW, now + LEAF_LIFETIME)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca.key.public_key()), critical=False)

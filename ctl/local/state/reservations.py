@@ -29,12 +29,12 @@ def is_reserved(bridge: str) -> bool:
     return (TABLE / bridge).exists()
 
 
-def offsets(but: Path | None = None) -> set[int]:
-    """The port offsets of all clusters with a reservation, except the one whose settings are in ``but``."""
+def offsets(exclude: Path | None = None) -> set[int]:
+    """The port offsets of all clusters with a reservation, except the one whose settings are in ``exclude``."""
     offsets = set()
     for link in TABLE.glob("*"):
         with suppress(OSError, ValueError, TypeError):
-            if but is None or link.readlink() != but.absolute():
+            if exclude is None or link.readlink() != exclude.absolute():
                 offsets.add(int(json.loads(link.read_text()).get("port_offset", 0)))
     return offsets
 

@@ -47,7 +47,7 @@ def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     settings = _with_current_address(layout, _apply_published(layout, settings), requested.pop("node_ip", None))
     settings = replace(settings, **{key: value for key, value in requested.items() if value is not None})
     if not is_placed:
-        settings = avoid_port_collisions(settings, offsets(but=layout.settings))
+        settings = avoid_port_collisions(settings, offsets(exclude=layout.settings))
     settings = replace(settings, tokens=settings.tokens or settings.rest)
     if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
         settings = replace(settings, has_node=may_isolate())
@@ -118,7 +118,7 @@ def check(settings: Settings) -> Settings:
             )
     if settings.store_prefix and not settings.store:
         raise LabError("--store-prefix is for an external etcd cluster: specify it with --store-endpoints")
-    if not settings.has_node and (settings.nodes > 1 or not settings.began_here):
+    if not settings.has_node and (settings.nodes > 1 or not settings.is_founding_host):
         raise LabError(NO_CONTAINERS)
     if settings.joined and settings.rest:
         raise LabError(f"this host is a node of the cluster of {settings.joined}: --rest is not supported")
@@ -130,7 +130,7 @@ def check(settings: Settings) -> Settings:
         raise LabError(f"--node-monitor-grace-period must be at least {GRACE_S_MIN:.0f}s: a node reports every 10 s")
     if settings.nodes > 1 and settings.runtime:
         raise LabError("--runtime-endpoint is for a host with one node: several nodes need a runtime each")
-    if settings.nodes > 1 and not settings.began_here:
+    if settings.nodes > 1 and not settings.is_founding_host:
         raise LabError("this host has joined a cluster as a single node: --nodes is not supported")
     try:
         IPv4Network(settings.lan or "192.0.2.0/24")
@@ -140,7 +140,7 @@ def check(settings: Settings) -> Settings:
         raise LabError(f"--nodes {settings.nodes} is out of range: 1 to {NODES_MAX}")
     if not 0 <= settings.hollow <= HOLLOW_MAX:
         raise LabError(f"--hollow {settings.hollow} is out of range: 0 to {HOLLOW_MAX}")
-    if settings.hollow and not settings.began_here:
+    if settings.hollow and not settings.is_founding_host:
         raise LabError("this host has joined a cluster: hollow nodes can only run on the host that created it")
     if not 0 <= settings.network < NETWORKS:
         raise LabError(f"--network {settings.network} is out of range: 0 to {NETWORKS - 1}")

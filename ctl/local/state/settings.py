@@ -241,7 +241,7 @@ class Settings:
         return self.joined.startswith("https://")
 
     @property
-    def began_here(self) -> bool:
+    def is_founding_host(self) -> bool:
         """Whether the cluster was created on this host. Only there ``ctl up`` chooses the pods' addresses, and starts a
         registry."""
         return not self.joined and "," not in self.members

@@ -6,7 +6,7 @@ from control.api.kinds import by_message
 from control.client import Client, errors
 from ctl.lib.console.streams import RUNNING_DEADLINE_S, attach_to
 from ctl.lib.errors import CtlError
-from ctl.verbs.containers.logs import print_whole
+from ctl.verbs.containers.logs import print_all
 from ctl.verbs.read.wait import until
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
@@ -33,7 +33,7 @@ async def attach_or_print_log(client: Client, pod: core.Pod, container: str, std
             pass  # the container is still running, so the error has another cause
         else:
             target = stream.ContainerRef(namespace=meta.namespace, pod=meta.name, container=container)
-            await print_whole(client, stream.LogRequest(target=target), prefix=False)
+            await print_all(client, stream.LogRequest(target=target), prefix=False)
             return _exit_codes(await client.get(core.Pod, meta.name, namespace=meta.namespace), container)[0]
         raise
 

@@ -79,7 +79,7 @@ async def logs(
         return
     for request in requests:
         with _PrintedErrors(ignore_errors):
-            await print_whole(client, request, prefix)
+            await print_all(client, request, prefix)
 
 
 class _PrintedErrors:
@@ -153,7 +153,7 @@ async def _copy(client: Client, request: stream.LogRequest, prefix: bool, ignore
             at_line_start = chunk.data.endswith(b"\n")
 
 
-async def print_whole(client: Client, request: stream.LogRequest, prefix: bool) -> None:
+async def print_all(client: Client, request: stream.LogRequest, prefix: bool) -> None:
     """Print a log when all of it has arrived. A slow reader, such as a pager, could otherwise exceed the server's
     timeout."""
     data = b"".join([chunk.data async for chunk in client.log(request)])

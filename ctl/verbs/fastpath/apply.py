@@ -69,4 +69,4 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     request = server.messages.ApplyRequest(
         manifests=texts, namespace=server.namespace, is_namespace_given=context.namespace is not None
     )
-    return server.say("Apply", request)
+    return server.stream_output("Apply", request)

@@ -32,7 +32,7 @@ class Server:
         self.address, self.namespace, self.messages = access.server, namespace, messages
         self._files: Any = Files(access.cert, access.key, access.ca)
 
-    def ask(self, method: str, request: Any, response_type: str) -> Any:
+    def read(self, method: str, request: Any, response_type: str) -> Any:
         """Return the response to a read; None for an error, which the full path of the command then reports."""
         from knarr.rpc.blocking_client import CallFailed
 
@@ -59,7 +59,7 @@ class Server:
                 raise FallbackNeeded from err
             raise self.error(err) from err
 
-    def say(self, method: str, request: Any) -> bool:
+    def stream_output(self, method: str, request: Any) -> bool:
         """Print the server's output while it works. Returns False if it has done nothing. Raises Failure(1) at the end
         if part of the work failed, and what ``stream`` raises."""
         failed = False

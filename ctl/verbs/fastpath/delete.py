@@ -83,7 +83,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         wait=values["wait"],
         names_only=values["output_format"] == "name",
     )
-    return server.say("Remove", request)
+    return server.stream_output("Remove", request)
 
 
 def grace_s(period: int, now: bool, force: bool) -> int | None:

@@ -53,7 +53,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         label_selector=values["selector"],
         field_selector=values["field_selector"],
     )
-    response = server.ask("Describe", request, "DescribeResponse")
+    response = server.read("Describe", request, "DescribeResponse")
     if response is None:
         return False
     from ctl.lib.printing.tabwriter import layout

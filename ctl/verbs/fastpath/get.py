@@ -75,7 +75,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         server.namespace = ""
     if is_table:
         return _watch(server, values) if is_watch else _print_tables(server, values)
-    response = server.ask(
+    response = server.read(
         "Documents",
         server.messages.DocumentsRequest(
             wanted=to_targets(server, values["resources"]),
@@ -101,7 +101,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
 
 
 def _print_tables(server: Any, values: dict[str, Any]) -> bool:
-    response = server.ask("Tables", _request(server, values), "TablesResponse")
+    response = server.read("Tables", _request(server, values), "TablesResponse")
     if response is None:
         return False
     has_header = not values["no_headers"]

@@ -41,7 +41,7 @@ async def drain(
         "--pod-selector", default="", metavar="LABELS", help="Label selector of the pods to evict."
     ),
     disable_eviction: bool = cli.option("--disable-eviction", help="Delete pods, ignoring disruption budgets."),
-    patience_s: int = cli.option(
+    skip_wait_s: int = cli.option(
         "--skip-wait-for-delete-timeout",
         default=0,
         metavar="S",
@@ -52,7 +52,7 @@ async def drain(
     names = await select_nodes(client, nodes, selector)
     await set_unschedulable(client, names, True, dry_run)
     rules = Rules(force, ignore_daemonsets, delete_emptydir_data)
-    removal = Removal(client, None if grace_period < 0 else grace_period, disable_eviction, patience_s, dry_run)
+    removal = Removal(client, None if grace_period < 0 else grace_period, disable_eviction, skip_wait_s, dry_run)
     failed = []
     for name in names:
         try:

@@ -115,7 +115,7 @@ async def nodes(
     sort_by: str | None,
     no_headers: bool,
     name: str = cli.argument(default=""),
-    whole: bool = cli.option("--show-capacity", help="Show percentages of capacity instead of allocatable."),
+    show_capacity: bool = cli.option("--show-capacity", help="Show percentages of capacity instead of allocatable."),
 ) -> None:
     """Display the CPU and memory usage of nodes, also as a percentage of allocatable."""
     if name:
@@ -126,7 +126,7 @@ async def nodes(
     if not metrics:
         raise CtlError("metrics not available yet")
     nodes = (await client.list(core.Node)).items
-    sizes = {node.metadata.name: node.status.capacity if whole else node.status.allocatable for node in nodes}
+    sizes = {node.metadata.name: node.status.capacity if show_capacity else node.status.allocatable for node in nodes}
     cells = []
     for (node,), used in sort_rows([((item.metadata.name,), Usage.of(item.usage)) for item in metrics], sort_by):
         available = Usage.of(sizes[node])

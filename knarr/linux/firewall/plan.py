@@ -156,7 +156,7 @@ def _reconcile_chain(
         yield Insert(table, chain.name, comment, others[position].handle if position < len(others) else 0)
 
 
-def foreseen(tables: Iterable[Table], packets: Sequence[Packet]) -> list[Obstacle]:
+def remaining_obstacles(tables: Iterable[Table], packets: Sequence[Packet]) -> list[Obstacle]:
     """Return the obstacles that will remain for ``packets`` after all steps of :func:`plan`."""
     owned = [table for table in tables if table.is_owned]
     by_firewalld = [table for table in owned if table.name == FIREWALLD]

@@ -297,7 +297,7 @@ class StreamCall(Call):
     def __init__(self, connection: ConnectionLike, id: int, head: Head, handler: Any) -> None:
         super().__init__(connection, id, head, handler)
         self._inbox: deque[bytes] = deque()
-        self._wanted: asyncio.Future[None] | None = None
+        self._waiter: asyncio.Future[None] | None = None
         self._keeps_requests = getattr(handler.stream_stream, "keeps_requests", False)
         if handler.stream_stream is not None:
             self.run(_stream_out, self, handler.stream_stream, self)
@@ -319,8 +319,8 @@ class StreamCall(Call):
         self._notify()
 
     def _notify(self) -> None:
-        if self._wanted is not None and not self._wanted.done():
-            self._wanted.set_result(None)
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     def __aiter__(self) -> "StreamCall":
         return self
@@ -330,8 +330,8 @@ class StreamCall(Call):
         while not self._inbox:
             if self.has_ended or self.done:
                 raise StopAsyncIteration
-            self._wanted = self.connection.loop.create_future()
-            await self._wanted
+            self._waiter = self.connection.loop.create_future()
+            await self._waiter
         message = self._inbox.popleft()
         if not self.done:
             self.connection.hold(-len(message))

@@ -186,7 +186,7 @@ class Stream:
         self._head = channel.head(method, timeout, metadata)
         self._message = None if request is None else encode(request)
         self._limits = timeout, wait_for_ready
-        self._begun: tuple[ClientConnection, Reply] | None = None
+        self._pending_call: tuple[ClientConnection, Reply] | None = None
         self._is_cancelled = False
 
     async def write(self, request: Any) -> None:
@@ -220,17 +220,17 @@ class Stream:
     def cancel(self) -> bool:
         """Cancel the call."""
         self._is_cancelled = True
-        if self._begun is not None:
-            caller, reply = self._begun
+        if self._pending_call is not None:
+            caller, reply = self._pending_call
             caller.leave(reply)
         return True
 
     async def _begin(self) -> tuple[ClientConnection, Reply]:
-        if self._begun is None:
+        if self._pending_call is None:
             if self._is_cancelled:
                 raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
-            self._begun = await self._channel.start(self._head, self._message, *self._limits)
-        return self._begun
+            self._pending_call = await self._channel.start(self._head, self._message, *self._limits)
+        return self._pending_call
 
 
 def failure(reply: Reply) -> grpc.aio.AioRpcError:

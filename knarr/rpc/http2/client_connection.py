@@ -25,11 +25,11 @@ LOST = "the connection was lost"
 class ClientConnection(asyncio.Protocol, Events):
     """One connection to a server. A server that is silent during a call is pinged, and dropped if it stays silent."""
 
-    def __init__(self, silence_s: float, patience_s: float, ends_at_goodbye: bool = False) -> None:
-        """With ``ends_at_goodbye``, a GOAWAY from the server also ends the running calls."""
+    def __init__(self, silence_s: float, ping_timeout_s: float, closes_on_goaway: bool = False) -> None:
+        """With ``closes_on_goaway``, a GOAWAY from the server also ends the running calls."""
         self._loop = asyncio.get_running_loop()
-        self._ping_interval_s, self._ping_timeout_s = silence_s, patience_s
-        self._ends_at_goaway = ends_at_goodbye
+        self._ping_interval_s, self._ping_timeout_s = silence_s, ping_timeout_s
+        self._closes_on_goaway = closes_on_goaway
         self._transport: Any = None
         self._decoder = hpack.Decoder(max_header_list_size=frames.HEADER_LIST_BYTES_MAX)
         self._writer = Writer(self, is_client=True)
@@ -167,7 +167,7 @@ class ClientConnection(asyncio.Protocol, Events):
     def on_goaway(self, last: int, text: str) -> None:
         """See Events."""
         self.is_open = False
-        last = 0 if self._ends_at_goaway else last
+        last = 0 if self._closes_on_goaway else last
         for stream in [stream for stream in self._replies if stream > last]:
             reply = self._replies.pop(stream)
             reply.unprocessed = True

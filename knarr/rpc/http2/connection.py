@@ -97,10 +97,10 @@ class Connection(asyncio.Protocol):
         """See asyncio.Protocol."""
         if self.sender.is_closed:
             return
-        self._last_received_at, was_greeted = self.loop.time(), self.sender.is_greeted
+        self._last_received_at, had_preface = self.loop.time(), self.sender.has_preface
         try:
             self.sender.receive(data)
-            if not was_greeted and self.sender.is_greeted and not self.sender.is_closed:
+            if not had_preface and self.sender.has_preface and not self.sender.is_closed:
                 self._schedule_keepalive()
         except H2ConnectionError as err:
             self._close_with_error(err)
@@ -176,13 +176,13 @@ class Connection(asyncio.Protocol):
 
     def _close_with_error(self, err: H2ConnectionError) -> None:
         log.info("connection refused", extra={"peer": self.peer, "cause": str(err)})
-        if self.sender.is_greeted:
+        if self.sender.has_preface:
             self.sender.send(frames.goaway(self.sender.last_stream, err.code, str(err)))
         self._close_soon()
 
     def _on_preface_timeout(self) -> None:
         self._timer = None
-        if not self.sender.is_greeted:
+        if not self.sender.has_preface:
             self._transport.abort()
 
     def _schedule_keepalive(self) -> None:

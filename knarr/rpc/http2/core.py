@@ -101,7 +101,7 @@ class Core:
         self.streams_max = WINDOW_MAX
         """The maximum number of concurrent streams that the peer accepts."""
         self.received_bytes = self._credited_bytes = 0
-        self.is_greeted, self.is_configured = is_client, False
+        self.has_preface, self.is_configured = is_client, False
         """Whether the client's preface has arrived, and the peer's first SETTINGS."""
         self.is_paused = self.is_closed = False
         """The owner sets these: while the peer does not read, and when no more frames are to be handled."""
@@ -203,13 +203,13 @@ class Core:
         if self._rest:
             data = self._rest + data
         offset, end, unpack = 0, len(data), frames.HEAD.unpack_from
-        if not self.is_greeted:
+        if not self.has_preface:
             if not data.startswith(frames.PREFACE[:end]):
                 raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "this port speaks HTTP/2")
             if end < len(frames.PREFACE):
                 self._rest = data
                 return
-            self.is_greeted, offset = True, len(frames.PREFACE)
+            self.has_preface, offset = True, len(frames.PREFACE)
         while end - offset >= 9 and not self.is_closed:
             upper, lower, kind, flags, id = unpack(data, offset)
             start, id = offset + 9, id & WINDOW_MAX

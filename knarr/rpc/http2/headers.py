@@ -18,7 +18,7 @@ _CONNECTION_HEADERS = {b"connection", b"keep-alive", b"proxy-connection", b"tran
 _PSEUDO = {b":method", b":scheme", b":path", b":authority"}
 
 
-Meaning = TypeVar("Meaning")
+Parsed = TypeVar("Parsed")
 
 
 class Head(NamedTuple):
@@ -32,17 +32,17 @@ class Head(NamedTuple):
     """200, or the error status to respond with, because this is not a gRPC request."""
 
 
-class BlockReader(Generic[Meaning]):
+class BlockReader(Generic[Parsed]):
     """Reads the header blocks of one connection, in order."""
 
-    def __init__(self, interpret: Callable[[list[tuple[bytes, bytes]]], Meaning]) -> None:
+    def __init__(self, interpret: Callable[[list[tuple[bytes, bytes]]], Parsed]) -> None:
         """``interpret`` converts the fields of a block to the result of ``read``. It may raise StreamFault."""
         self._interpret = interpret
         self._decoder = hpack.Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
-        self.known: dict[bytes, Meaning] = {}
+        self.known: dict[bytes, Parsed] = {}
         """Cache of decoded blocks, valid until the dynamic table changes."""
 
-    def read(self, block: bytes) -> Meaning:
+    def read(self, block: bytes) -> Parsed:
         """Decode a block of headers.
 
         Raises ConnectionFault if the dynamic table is no longer reliable, StreamFault for a malformed request.

@@ -19,15 +19,17 @@ class Broken(OSError):
     """The call was aborted: the connection was lost, or one side cancelled the call."""
 
 
-async def open_stream(url: str, path: str, tls: "TLS | None", silence_s: float, patience_s: float) -> "OutgoingStream":
+async def open_stream(
+    url: str, path: str, tls: "TLS | None", silence_s: float, ping_timeout_s: float
+) -> "OutgoingStream":
     """Start a call of the method ``path`` at ``url``. The caller closes it.
 
-    If the server is silent for ``silence_s``, it is pinged, and has ``patience_s`` to respond.
+    If the server is silent for ``silence_s``, it is pinged, and has ``ping_timeout_s`` to respond.
     Raises OSError, also for certificates that are unusable or not trusted.
     """
     parts = urlsplit(url)
     context = tls.client_context() if tls is not None else None
-    caller = await connect(f"{parts.hostname}:{parts.port or 0}", context, silence_s, patience_s, True)
+    caller = await connect(f"{parts.hostname}:{parts.port or 0}", context, silence_s, ping_timeout_s, True)
     return OutgoingStream(caller, caller.start(headers.request(parts.netloc, path, context is not None), None, None))
 
 

@@ -19,7 +19,7 @@ _PROTOCOL = {b":status", b"content-type", b"grpc-status", b"grpc-message"}
 class Reply(Stream):
     """The response of one call so far. ``status`` is set when it ends: code, text, trailing metadata."""
 
-    __slots__ = ("_news", "is_from_server", "messages", "partial", "status", "timer", "unprocessed")
+    __slots__ = ("_wakeup", "is_from_server", "messages", "partial", "status", "timer", "unprocessed")
 
     def __init__(self, id: int, window: int) -> None:
         Stream.__init__(self, id, window)
@@ -31,7 +31,7 @@ class Reply(Stream):
         self.unprocessed = False
         """Whether the server has definitely not processed the call."""
         self.timer: asyncio.TimerHandle | None = None
-        self._news: asyncio.Future[None] | None = None
+        self._wakeup: asyncio.Future[None] | None = None
 
     @property
     def done(self) -> bool:
@@ -57,13 +57,13 @@ class Reply(Stream):
         return self.messages.popleft()
 
     async def _wait(self) -> None:
-        self._news = asyncio.get_running_loop().create_future()
-        await self._news
+        self._wakeup = asyncio.get_running_loop().create_future()
+        await self._wakeup
 
     def wake(self) -> None:
         """Wake the task that waits for a message or the end."""
-        if self._news is not None and not self._news.done():
-            self._news.set_result(None)
+        if self._wakeup is not None and not self._wakeup.done():
+            self._wakeup.set_result(None)
 
     def end(self, code: grpc.StatusCode, text: str, metadata: tuple[tuple[str, str | bytes], ...] = ()) -> None:
         """End the call, unless it has ended."""

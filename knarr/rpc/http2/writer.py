@@ -40,9 +40,9 @@ class Writer(Core):
         """See Core: in the next iteration of the event loop."""
         if not self._is_pumping:
             self._is_pumping = True
-            self._loop.call_soon(self._pump_again)
+            self._loop.call_soon(self._resume_pump)
 
-    def _pump_again(self) -> None:
+    def _resume_pump(self) -> None:
         self._is_pumping = False
         self.pump_all()
 

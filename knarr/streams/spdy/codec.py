@@ -71,11 +71,11 @@ class Pinged:
 
 
 @dataclass(frozen=True)
-class GoneAway:
+class GoAway:
     """The peer accepts no more streams."""
 
 
-Event = Opened | Replied | Data | Reset | Pinged | GoneAway
+Event = Opened | Replied | Data | Reset | Pinged | GoAway
 
 
 class Spdy:
@@ -125,7 +125,7 @@ class Spdy:
             return Reset(*struct.unpack_from("!II", payload))
         if kind == PING:
             return Pinged(*struct.unpack_from("!I", payload))
-        return GoneAway() if kind == GOAWAY else None
+        return GoAway() if kind == GOAWAY else None
 
     def _decode_headers(self, block: bytes) -> dict[str, str]:
         try:

@@ -77,7 +77,7 @@ class Session(asyncio.Protocol, Events):
         streams = list(self.streams.values())
         self.streams.clear()
         for stream in streams:
-            stream.ear.on_reset(ErrorCode.CANCEL)
+            stream.handler.on_reset(ErrorCode.CANCEL)
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol. Reading is paused too, so that responses to frames do not accumulate."""
@@ -116,14 +116,14 @@ class Session(asyncio.Protocol, Events):
         """See Events."""
         head = self._reader.known.get(block) or self._reader.read(block)
         if stream is not None:
-            stream.ear.on_head(head, ends)
+            stream.handler.on_head(head, ends)
             if ends:
                 self._ended(stream)
 
     def on_data(self, stream: Stream, data: bytes, ends: bool) -> None:
         """See Events."""
         if data:
-            stream.ear.on_data(data)
+            stream.handler.on_data(data)
         if ends:
             self._ended(stream)
         elif not stream.is_held:
@@ -133,13 +133,13 @@ class Session(asyncio.Protocol, Events):
         stream.has_ended = True
         if stream.is_last and not stream.pending:
             self.forget(stream)
-        stream.ear.on_end()
+        stream.handler.on_end()
 
     def on_reset(self, stream: Stream, code: int) -> None:
         """See Events."""
         stream.has_ended = stream.is_last = True
         self.forget(stream)
-        stream.ear.on_reset(code)
+        stream.handler.on_reset(code)
 
     def on_goaway(self, last: int, text: str) -> None:
         """See Events."""
@@ -152,7 +152,7 @@ class Session(asyncio.Protocol, Events):
         """See Events."""
         if stream.is_full and not stream.is_last:
             stream.is_full = False
-            stream.ear.on_room(False)
+            stream.handler.on_backpressure(False)
 
     def on_sent(self, stream: Stream) -> None:
         """This side has finished sending on a stream. A client that is still sending gets a reset (§8.1)."""

@@ -25,18 +25,18 @@ class StreamHandler(Protocol):
     def on_reset(self, code: int) -> None:
         """The stream was reset. No further events follow."""
 
-    def on_room(self, is_full: bool) -> None:
+    def on_backpressure(self, is_full: bool) -> None:
         """The send queue has become full (``is_full``), or has drained."""
 
 
 class Stream(core.Stream):
     """One stream of a ``session.Session``. It is closed after ``end`` and the peer's end, or after ``reset``."""
 
-    __slots__ = ("ear", "is_full", "is_held", "is_last", "session")
+    __slots__ = ("handler", "is_full", "is_held", "is_last", "session")
 
-    def __init__(self, session: Any, id: int, ear: StreamHandler) -> None:
+    def __init__(self, session: Any, id: int, handler: StreamHandler) -> None:
         core.Stream.__init__(self, id, session.core.initial_window)
-        self.session, self.ear = session, ear
+        self.session, self.handler = session, handler
         self.is_last = False  # nothing is sent after what is queued
         self.is_full = self.is_held = False
 
@@ -57,7 +57,7 @@ class Stream(core.Stream):
         connection.write(self, [data])
         if self.pending_bytes > QUEUE_BYTES and not self.is_full:
             self.is_full = True
-            self.ear.on_room(True)
+            self.handler.on_backpressure(True)
 
     def end(self, trailers: bytes = b"") -> None:
         """End the stream after the queued data and these trailers."""

@@ -154,7 +154,7 @@ BUGS: dict[str, list[tuple[Any, str, Any]]] = {
     "die after install": [(Backend, "replace", die_after_install)],
     "old leader revokes": [
         (LeaseClock, "stop", keep_the_clock),
-        (Member, "propose_here", revoke_through_anybody),
+        (Member, "propose_locally", revoke_through_anybody),
     ],
 }
 

@@ -29,12 +29,12 @@ class Machine:
     def __init__(self, ns: Any, homes: dict[str, str]) -> None:
         self.ns = ns
         self.addresses = LanAddresses(RANGE, AnyIPRoutes([]), is_local)
-        self._homes, self._stop = homes, threading.Event()
+        self._node_hosts, self._stop = homes, threading.Event()
         self._thread = threading.Thread(target=uvloop.run, args=(self._run(),))
         ns.call(self._thread.start)
 
     async def _run(self) -> None:
-        self.addresses.follow(self._homes.values(), self._homes)
+        self.addresses.follow(self._node_hosts.values(), self._node_hosts)
         for address in ADDRESS_OF.values():
             self.addresses.cover(address, True)
         running = asyncio.create_task(self.addresses.run())
@@ -43,8 +43,8 @@ class Machine:
 
     def heard(self) -> list[str]:
         """Return the hosts whose heartbeats arrive here, and that receive heartbeats from all others."""
-        heard = dict(self.addresses._neighbours._hearsay._heard)
-        return [sender for sender, (_, theirs) in heard.items() if len(theirs) == len(self._homes) - 1]
+        heard = dict(self.addresses._neighbours._indirect_detector._received)
+        return [sender for sender, (_, theirs) in heard.items() if len(theirs) == len(self._node_hosts) - 1]
 
     def held(self) -> set[str]:
         return set(self.ns.run("ip", "route", "show", "table", "local", "proto", "75").split()) & {*ADDRESS_OF.values()}

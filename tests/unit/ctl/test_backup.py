@@ -39,7 +39,7 @@ def test_a_restored_cluster_keeps_its_networks_and_the_addresses_of_its_nodes(tm
     (tmp_path / "scratch").mkdir()
     settings = settings_of(unpack(archive(tmp_path / "b", METADATA), tmp_path / "scratch"), "192.0.2.9", 300)
     assert (settings.node_name, settings.network, settings.node_ip) == ("a", 3, "192.0.2.9")
-    assert settings.members == "a=https://192.0.2.9:2680" and settings.began_here
+    assert settings.members == "a=https://192.0.2.9:2680" and settings.is_founding_host
     assert nodes(settings)[0].pod_cidr == ""
 
 

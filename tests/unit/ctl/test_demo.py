@@ -31,7 +31,7 @@ def marks() -> Markers:
 
 def leaks_among(marks: Markers, *new: leaks.Resource, strict: bool = False) -> list[leaks.Resource]:
     before = HostSnapshot(frozenset({("mount", "/proc (proc, mount 1)")}))
-    return find_leaks(before, HostSnapshot(before.things | set(new)), marks, strict)[0]
+    return find_leaks(before, HostSnapshot(before.resources | set(new)), marks, strict)[0]
 
 
 def test_an_unchanged_host_has_no_leaks(marks: Markers) -> None:
@@ -85,7 +85,7 @@ def test_a_snapshot_contains_every_kind_of_resource(tmp_path: Path) -> None:
     snapshot = leaks.take_snapshot(tmp_path)
     counts = snapshot.counts()
     assert all(counts[kind] > 0 for kind in ("process", "mount", "network namespace", "link", "file"))
-    assert any(str(os.getpid()) == name.split()[0] for kind, name in snapshot.things if kind == "process")
+    assert any(str(os.getpid()) == name.split()[0] for kind, name in snapshot.resources if kind == "process")
 
 
 def test_expect_fails_a_step_with_its_message() -> None:
@@ -131,7 +131,7 @@ def test_traffic_counts_responses_and_failures(service: int) -> None:
     assert http_get("127.0.0.1", service) == "hit"
     with Traffic("127.0.0.1", service) as traffic:
         assert traffic.settle(5)
-    assert traffic.answers["hit"] >= 5 and not traffic.failures
+    assert traffic.responses["hit"] >= 5 and not traffic.failures
     with Traffic("127.0.0.1", 1) as refused:
         assert refused.settle(2)
     assert refused.failures and "Connection refused" in refused.failures[0]

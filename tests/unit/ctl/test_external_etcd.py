@@ -136,8 +136,8 @@ def test_an_additional_control_plane_uses_the_same_etcd() -> None:
     joined = settings_of(
         joining, JoinBundle({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a")))
     )
-    assert (joined.store, joined.store_prefix, joined.has_members, joined.began_here) == (URL, "/a", False, False)
-    assert leaving([], "b", is_apart=True).startswith("it is the last control plane")
+    assert (joined.store, joined.store_prefix, joined.has_members, joined.is_founding_host) == (URL, "/a", False, False)
+    assert leaving([], "b", has_external_store=True).startswith("it is the last control plane")
     assert "the loss of any one, as long as etcd is available" in fault_tolerance_on_etcd(2)
 
 

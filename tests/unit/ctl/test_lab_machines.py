@@ -32,7 +32,7 @@ PORT = 4000
 def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     if os.geteuid() != 0:
         pytest.skip("needs root")
-    lab = Lab(tmp_path_factory.mktemp("lab"), tells=False)
+    lab = Lab(tmp_path_factory.mktemp("lab"), is_verbose=False)
     try:
         assert lab.start(3) == ["a", "b", "c"]
         yield lab

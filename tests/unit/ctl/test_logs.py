@@ -28,7 +28,7 @@ async def test_a_slow_reader_does_not_block_the_server(
                 os.read(read_fd, 1)
 
     client: Any = Client()
-    await logs.print_whole(client, REQUEST, prefix)
+    await logs.print_all(client, REQUEST, prefix)
     assert os.read(read_fd, 1000) == b"%sone\n%stwo\n%sthree\n" % (lead, lead, lead)
     os.close(read_fd)
     os.close(write_fd)

@@ -75,7 +75,7 @@ def test_a_prepared_registries_file_is_accepted(layout):
 def test_every_path_of_the_layout_is_recognized_as_owned(layout):
     paths = [getattr(layout, name) for name, member in vars(Layout).items() if isinstance(member, property)]
     direct = [path for path in paths if getattr(path, "parent", None) == layout.state_dir]
-    assert len(direct) > 15 and [path.name for path in direct if not owned_files.is_ours(path)] == []
+    assert len(direct) > 15 and [path.name for path in direct if not owned_files.is_owned(path)] == []
 
 
 def test_removing_a_lab_keeps_other_files(tmp_path):

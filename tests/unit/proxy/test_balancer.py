@@ -225,7 +225,7 @@ def test_a_backend_that_timed_out_is_avoided_for_longer_than_one_that_refused():
 
 def test_a_hairpin_connection_from_the_kernel_returns_to_the_same_backend():
     balancer, _ = make()
-    balancer.returns_selves = True
+    balancer.allows_hairpin = True
     balancer.update([POD_A, POD_B])
     assert set(picks(balancer, 4, client=POD_B.address)) == {POD_B}
     assert set(picks(balancer, 4)) == {POD_A, POD_B}

@@ -172,7 +172,7 @@ def test_no_name_makes_the_resolver_fail(front: str, end: str) -> None:
 
 @given(st.binary(max_size=60) | st.lists(st.binary(min_size=1, max_size=20), max_size=3).map(pod_query))
 def test_no_message_makes_the_resolver_fail(message: bytes) -> None:
-    Resolver(ZONE, CLUSTER, Upstream(Path("/none"))).answer(message)
+    Resolver(ZONE, CLUSTER, Upstream(Path("/none"))).resolve_locally(message)
 
 
 # -- on the wire -------------------------------------------------------------------------------------------------
@@ -242,7 +242,7 @@ def test_a_long_response_has_the_question_and_the_answers_that_fit(
     resolver = Resolver(ZONE, Cluster([service("big")], [slice_of("big", *endpoints)]), Upstream(Path("/none")))
     question = DNSRecord.question(f"{name}.default.svc.{ZONE}", kind)
     question.add_ar(*[EDNS0(udp_len=offered)] * bool(offered))
-    message = resolver.answer(question.pack()) or b""
+    message = resolver.resolve_locally(question.pack()) or b""
     reply = DNSRecord.parse(message)
     assert (reply.questions, len(reply.rr), reply.header.tc) == (question.questions, answers, is_cut)
     assert [record.rtype for record in reply.ar] == [QTYPE.OPT] * bool(offered)

@@ -13,71 +13,71 @@ LATER = SILENCE_S + 1
 def test_a_host_is_lost_when_no_peer_receives_its_heartbeats() -> None:
     a = FailureDetector()
     assert a.view(A, 0).lost == frozenset(), "nobody else has ever spoken"
-    a.hear(B, [A, C], 0)
-    a.hear(C, [A, B], 0)
+    a.on_heartbeat(B, [A, C], 0)
+    a.on_heartbeat(C, [A, B], 0)
     assert a.view(A, SILENCE_S).lost == frozenset()
-    a.hear(B, [A, C], LATER)
+    a.on_heartbeat(B, [A, C], LATER)
     assert a.view(A, LATER).lost == frozenset(), "another one hears it still"
-    a.hear(B, [A], LATER)
+    a.on_heartbeat(B, [A], LATER)
     assert a.view(A, LATER).lost == {C}
     assert a.view(A, 3 * LATER).lost == {B, C}, "alone: all others are lost, not this one"
-    a.hear(C, [A], 3 * LATER)
+    a.on_heartbeat(C, [A], 3 * LATER)
     assert a.view(A, 3 * LATER).lost == {B}
 
 
 def test_a_host_whose_heartbeats_reach_no_peer_considers_itself_lost() -> None:
     b = FailureDetector()
-    b.hear(A, [C], 0)
-    b.hear(C, [A], 0)
+    b.on_heartbeat(A, [C], 0)
+    b.on_heartbeat(C, [A], 0)
     assert b.view(B, 0).lost == {B}
 
 
 def test_a_host_that_receives_no_heartbeats_is_lost_and_soon_silent() -> None:
     b = FailureDetector()
-    b.hear(A, [], 0)
-    assert b.view(B, 0) == View(lost=frozenset({A}), deaf=frozenset({A})), "it may just have started"
+    b.on_heartbeat(A, [], 0)
+    assert b.view(B, 0) == View(lost=frozenset({A}), isolated=frozenset({A})), "it may just have started"
     for now in (1, 2):
-        b.hear(A, [], now)
+        b.on_heartbeat(A, [], now)
     assert b.view(B, 2).silent == {A}
-    b.hear(A, [B], 3)
+    b.on_heartbeat(A, [B], 3)
     assert b.view(B, 3) == View()
 
 
 @pytest.mark.parametrize(("last_word_of_c", "is_cut_off"), [(100.5, True), (50, False)])
 def test_a_host_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: float, is_cut_off: bool) -> None:
     a = FailureDetector()
-    a.hear(B, [A], 100)
-    a.hear(C, [A], last_word_of_c)
+    a.on_heartbeat(B, [A], 100)
+    a.on_heartbeat(C, [A], last_word_of_c)
     view = a.view(A, 101 + LATER)
     assert (view.silent, view.is_cut_off) == ({B, C}, is_cut_off)
 
 
 def test_a_host_that_left_or_never_sent_a_heartbeat_is_not_silent() -> None:
     a = FailureDetector()
-    a.slept(0)
+    a.reset_after_pause(0)
     a.leave(B)
     assert a.view(A, LATER, [B, C]) == View(lost=frozenset({B, C})), "their pods may answer all the same"
 
 
 def test_a_leaving_host_is_lost_at_once_and_a_paused_one_loses_no_others() -> None:
     a = FailureDetector()
-    a.hear(B, [A], 0)
-    a.hear(C, [A], 0)
+    a.on_heartbeat(B, [A], 0)
+    a.on_heartbeat(C, [A], 0)
     a.leave(C)
     assert a.view(A, 0).lost == {C}
-    a.slept(100)
+    a.reset_after_pause(100)
     assert a.view(A, 100).lost == {C}
 
 
 def test_a_host_that_never_sent_a_heartbeat_is_lost_after_the_timeout() -> None:
     a = FailureDetector()
     assert a.view(A, LATER, [A, B]).lost == frozenset(), "a does not listen yet"
-    a.slept(0)
+    a.reset_after_pause(0)
     assert a.view(A, SILENCE_S, [A, B]).lost == frozenset()
     assert a.view(A, LATER, [A, B]).lost == {B}, "alone: others may be lost, not this one"
-    a.hear(B, [A], LATER)
+    a.on_heartbeat(B, [A], LATER)
     assert a.view(A, LATER, [A, B, C]).lost == {C}
-    a.hear(B, [A, C], LATER)
+    a.on_heartbeat(B, [A, C], LATER)
     assert a.view(A, LATER, [A, B, C]).lost == frozenset(), "another one hears it"
 
 

@@ -15,7 +15,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from proxy.balancer import Backend
 from proxy.dataplane import DataPlane
 from proxy.executors import Executors
-from proxy.kernelpath import BACKENDS, LISTENERS, OUTSIDE, SELVES
+from proxy.kernelpath import BACKENDS, HAIRPIN, LISTENERS, OUTSIDE
 from proxy.kerneltable import KernelTable
 from proxy.nflog import FirstConnection, NoResponse, parse_packet
 from proxy.services import Listener
@@ -65,7 +65,7 @@ def sizes(table: str) -> list[int]:
         def size(name: str) -> int:
             return len(list(nft.parse_counters(kernel.request(nft.dump_elements(table, name)))))
 
-        return [size(LISTENERS), size(OUTSIDE), sum(map(size, BACKENDS)), size(SELVES)]
+        return [size(LISTENERS), size(OUTSIDE), sum(map(size, BACKENDS)), size(HAIRPIN)]
 
 
 @pytest.mark.root

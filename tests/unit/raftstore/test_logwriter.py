@@ -75,7 +75,7 @@ async def test_a_write_that_is_large_or_needs_a_new_file_goes_to_the_thread(writ
 
 
 async def test_a_single_member_runs_larger_writes_on_the_loop(writer: tuple[LogWriter, Log]) -> None:
-    writer[0].alone = True
+    writer[0].is_only_member = True
     assert await _is_on_loop(*writer, None, _entries(logwriter.SMALL_ENTRIES + 1, logwriter.SMALL_BYTES))
     assert not await _is_on_loop(*writer, None, _entries(1, logwriter.SINGLE_MEMBER_BYTES + 1))
 

@@ -46,7 +46,7 @@ async def test_a_member_that_connects_is_dialed_back_without_backoff(
         await paused.wait()
         async with await asyncio.start_server(lambda reader, writer: called.set(), "127.0.0.1", port):
             await asyncio.sleep(0)  # let the failed attempt enter its backoff
-            link.answer()
+            link.reconnect_now()
             await called.wait()
         running.cancel()
 

@@ -17,9 +17,9 @@ async def test_reads_of_one_iteration_share_a_read_index_request_and_wait_for_it
     reads, futures, contexts = Reads(10, 5), [Future(), Future()], []
     for future in futures:
         reads.add(future, 100)
-    reads.ask(contexts.append, 0)
+    reads.request_read_index(contexts.append, 0)
     assert len(contexts) == 1
-    reads.answer(ReadState(contexts[0], 7))
+    reads.on_read_index(ReadState(contexts[0], 7))
     reads.applied(6)
     assert not any(future.done() for future in futures)
     reads.applied(7)
@@ -29,7 +29,7 @@ async def test_reads_of_one_iteration_share_a_read_index_request_and_wait_for_it
 async def test_reads_wait_for_a_leader_until_they_time_out() -> None:
     reads, future = Reads(10, 5), Future()
     reads.add(future, 3)
-    reads.ask(no_leader, 0)
+    reads.request_read_index(no_leader, 0)
     reads.tick(2)
     assert not future.done()
     reads.tick(3)
@@ -40,15 +40,15 @@ async def test_reads_wait_for_a_leader_until_they_time_out() -> None:
 async def test_a_read_index_request_without_a_response_is_retried_with_a_new_context() -> None:
     reads, future, contexts = Reads(10, 5), Future(), []
     reads.add(future, 100)
-    reads.ask(contexts.append, 0)
+    reads.request_read_index(contexts.append, 0)
     reads.tick(4)
-    reads.ask(contexts.append, 4)
+    reads.request_read_index(contexts.append, 4)
     reads.tick(5)
-    reads.ask(contexts.append, 5)
+    reads.request_read_index(contexts.append, 5)
     assert len(contexts) == len(set(contexts)) == 2
-    reads.answer(ReadState(contexts[0], 1))
+    reads.on_read_index(ReadState(contexts[0], 1))
     reads.applied(9)
     assert not future.done()
-    reads.answer(ReadState(contexts[1], 9))
+    reads.on_read_index(ReadState(contexts[1], 9))
     reads.applied(9)
     assert future.done()

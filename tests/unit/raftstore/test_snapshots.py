@@ -48,7 +48,7 @@ async def test_snapshots_that_arrive_while_another_waits_to_be_installed(tmp_pat
         await member.linearize()
         async with member.checkpoints.lock:  # the database is being written
             receive(member, files[0])
-            while not member.node._under_way:  # noqa: ASYNC110 (there is no event for it)
+            while not member.node._ready_in_flight:  # noqa: ASYNC110 (there is no event for it)
                 await asyncio.sleep(0)
             receive(member, files[1])
             last = receive(member, files[2])

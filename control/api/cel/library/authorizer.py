@@ -23,12 +23,12 @@ class Decision:
 @value_class(f"{PREFIX}.Authorizer")
 @dataclass(frozen=True)
 class AuthorizationCheck:
-    """An authorization check that an expression is building. ``ask`` runs the check for a verb.
+    """An authorization check that an expression is building. ``authorize`` runs the check for a verb.
 
     ``account`` is the namespace and name of a service account. Without one, the check applies to the request's user.
     """
 
-    ask: Callable[["AuthorizationCheck", str], Decision]
+    authorize: Callable[["AuthorizationCheck", str], Decision]
     account: tuple[str, str] | None = None
     path: str = ""
     group: str = ""
@@ -78,12 +78,12 @@ for what in ("field", "label"):
 for receiver in ("PathCheck", "ResourceCheck"):
     define(
         f"{PREFIX}.{receiver}:check(string) {PREFIX}.Decision",
-        lambda check, verb: check.ask(check, verb),
+        lambda check, verb: check.authorize(check, verb),
         lambda *_: CHECK_COST,
     )
 define(
     f"{PREFIX}.Authorizer:serviceAccount(string, string) {PREFIX}.Authorizer",
-    lambda check, namespace, name: AuthorizationCheck(check.ask, (namespace, name)),
+    lambda check, namespace, name: AuthorizationCheck(check.authorize, (namespace, name)),
 )
 define(f"{PREFIX}.Decision:allowed() bool", lambda decision: decision.is_allowed)
 define(f"{PREFIX}.Decision:reason() string", lambda _: "")

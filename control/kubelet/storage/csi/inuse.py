@@ -29,7 +29,7 @@ class VolumesInUseReporter:
         """Write the status soon: a volume was unmounted."""
         self._changed.set()
 
-    async def tell(self) -> None:
+    async def report(self) -> None:
         """Write the status now. Raises ApiError."""
         async with self._writing:
             if self._reported is None:
@@ -53,7 +53,7 @@ class VolumesInUseReporter:
             await self._changed.wait()
             self._changed.clear()
             try:
-                await self.tell()
+                await self.report()
             except errors.ApiError as err:
                 log.info("cannot report volumes in use, will retry", extra={"node": self._node, "cause": err.message})
                 self._changed.set()

@@ -113,7 +113,7 @@ class Mounter:
         known |= {"attached": is_attached, "republish": csi_driver.spec.requiresRepublish}
         write_record(record, known)
         if is_attached:
-            await self.in_use.tell()  # before the mount: from now on, the volume must not be detached
+            await self.in_use.report()  # before the mount: from now on, the volume must not be detached
         attached = await self._attached(volume) if is_attached else {}
         group = group_of(pod)
         try:

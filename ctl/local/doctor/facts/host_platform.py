@@ -16,7 +16,7 @@ from ctl.local.doctor.facts.parsing import FactUnavailable
 from ctl.local.host.port_forwarder import start as outside
 from ctl.local.host.rootless import cgroup, id_mapping
 from knarr.linux.constants import CLONE_NEWUSER
-from knarr.linux.rights import RIGHTS
+from knarr.linux.rights import PRIVILEGES
 
 CONTAINER, CHROOT, USER_NAMESPACE, WSL, PI = "a container", "a chroot", "a user namespace", "WSL", "a Raspberry Pi"
 USERNS_SYSCTLS = {
@@ -34,7 +34,7 @@ class Platform(Kernel):
     def places(self) -> list[str]:
         """The special environments that this process runs in, the innermost first."""
         is_in = {
-            USER_NAMESPACE: RIGHTS.is_confined and not rootless_user(),
+            USER_NAMESPACE: PRIVILEGES.is_confined and not rootless_user(),
             CHROOT: self._is_chroot(),
             CONTAINER: self._is_container(),
             WSL: "microsoft" in self.release.lower(),

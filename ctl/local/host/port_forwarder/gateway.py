@@ -82,7 +82,7 @@ class Gateway(NetworkNamespace):
 
     def original_destination(self, port: Port, client: Endpoint) -> Endpoint:
         """Return the original destination of a client of the relay on ``port``. Raises OSError."""
-        return conntrack.asked_by(self._filter, port.protocol, client, (ADDRESS, PORT))
+        return conntrack.original_destination(self._filter, port.protocol, client, (ADDRESS, PORT))
 
     async def serve_uplink(self) -> None:
         """Keep the first of the programs running that is installed and starts. The relays serve between its runs."""

@@ -193,7 +193,7 @@ async def test_a_watcher_of_a_node_sleeps_while_other_nodes_change() -> None:
     cache.reset([], 200)
     with pytest.raises(Expired):
         await watch_task
-    assert not cache._bells
+    assert not cache._topic_events
 
 
 def _nodes(change: Change) -> set[str]:

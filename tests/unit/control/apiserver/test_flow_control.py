@@ -49,7 +49,7 @@ def test_requests_are_classified_into_flows(user: User, about: Attributes, flow:
 
 
 async def test_a_flooding_flow_does_not_starve_others() -> None:
-    level = Level("one", seats=1, queues=64, hand=6, length_max=50)
+    level = Level("one", seats=1, queues=64, hand_size=6, length_max=50)
     assert level.enter()
     served: list[str] = []
 

@@ -27,7 +27,7 @@ def pod(version: str, uid: str = "u", **labels: str) -> Any:
 
 def test_cached_json_matches_the_object() -> None:
     cache, web = JsonCache(), pod("7", app="wéb")
-    assert json.loads(cache.whole(web)) == to_json(web)
+    assert json.loads(cache.encode_object(web)) == to_json(web)
     listed = {name: value for name, value in to_json(web).items() if name not in ("apiVersion", "kind")}
     assert json.loads(cache.of(web)) == listed
 
@@ -63,7 +63,7 @@ async def test_a_synthetic_deleted_event_does_not_poison_the_cache() -> None:
     event = Event("DELETED", 8, Change("/registry/pods/default/web", 8, now, before))
     metadata = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
     assert (metadata["resourceVersion"], metadata["labels"]) == ("8", {"app": "web"})
-    assert json.loads(STORED.whole(now)) == to_json(now)
+    assert json.loads(STORED.encode_object(now)) == to_json(now)
 
 
 @pytest.mark.parametrize("form", [Form(), Form(transform="Table"), Form(encoding=PROTOBUF)])

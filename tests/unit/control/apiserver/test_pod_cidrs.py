@@ -22,7 +22,7 @@ def test_a_node_is_found_if_and_only_if_its_range_overlaps() -> None:
             node for node, other in assigned.items() if node != name and ip_network(other).overlaps(ip_network(cidr))
         }
         if random.random() < 0.9:  # otherwise the cache evicts some changes before the next lookup
-            assert (ranges.owner(cidr, but=name) or None) in (overlapping or {None})
+            assert (ranges.owner(cidr, exclude=name) or None) in (overlapping or {None})
         if random.random() < 0.3 and name in assigned:
             cache.remove(NODES.registry_prefix + name, revision)
             del assigned[name]
@@ -30,4 +30,4 @@ def test_a_node_is_found_if_and_only_if_its_range_overlaps() -> None:
             meta, assigned[name] = {"name": name, "resourceVersion": str(revision)}, cidr
             cache.put(Stored(NODES.registry_prefix + name, Node(metadata=meta, spec={"podCIDRs": [cidr]}), revision))
         cache.advance(revision)
-    assert ranges.owner("fd00::/64", but="") == ranges.owner("", but="") == ""
+    assert ranges.owner("fd00::/64", exclude="") == ranges.owner("", exclude="") == ""

@@ -76,19 +76,19 @@ async def call(http: aiohttp.ClientSession, method: str, path: str, body: Any = 
 
 def test_health_endpoints_list_their_checks() -> None:
     health = Health()
-    assert health.answer("/livez", False, (), "gone") == (200, "ok")
-    assert health.answer("/readyz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nreadyz check passed\n")
-    assert health.answer("/readyz", False, (), "gone") == (
+    assert health.respond("/livez", False, (), "gone") == (200, "ok")
+    assert health.respond("/readyz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nreadyz check passed\n")
+    assert health.respond("/readyz", False, (), "gone") == (
         500,
         "[+]ping ok\n[-]etcd failed: gone\nreadyz check failed\n",
     )
     assert (
-        health.answer("/readyz", False, ["etcd"], "gone")
-        == health.answer("/readyz/ping", False, (), "gone")
+        health.respond("/readyz", False, ["etcd"], "gone")
+        == health.respond("/readyz/ping", False, (), "gone")
         == (200, "ok")
     )
-    assert health.answer("/readyz/nothing", False, (), "") is health.answer("/apis/ping", False, (), "") is None
-    assert health.answer("/healthz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nhealthz check passed\n")
+    assert health.respond("/readyz/nothing", False, (), "") is health.respond("/apis/ping", False, (), "") is None
+    assert health.respond("/healthz", True, (), "") == (200, "[+]ping ok\n[+]etcd ok\nhealthz check passed\n")
     assert 'kubernetes_healthcheck{name="etcd",type="readyz"} 0\n' in health.metrics("gone")
     assert 'kubernetes_healthchecks_total{name="etcd",status="error",type="readyz"} 1\n' in health.metrics("")
 

@@ -31,11 +31,11 @@ def store_kind() -> str:
 
 
 class Hook:
-    """A webhook server. ``answers`` maps paths to handlers, and ``asked`` records the admission requests."""
+    """A webhook server. ``responses`` maps paths to handlers, and ``asked`` records the admission requests."""
 
     def __init__(self, port: int, ca: bytes) -> None:
         self.port, self.ca = port, base64.b64encode(ca).decode()
-        self.answers: dict[str, Responder] = {}
+        self.responses: dict[str, Responder] = {}
         self.asked: list[dict[str, Any]] = []
         self.listen: Callable[[str], Awaitable[None]]
 
@@ -46,12 +46,12 @@ class Hook:
             return web.json_response({"response": {"allowed": False, "status": {"message": "got v1beta1"}}})
         if request.path == "/slow":
             await asyncio.Event().wait()  # until the API server gives up
-        response = {"uid": review["request"]["uid"], "allowed": True, **self.answers[request.path](review["request"])}
+        response = {"uid": review["request"]["uid"], "allowed": True, **self.responses[request.path](review["request"])}
         return web.json_response({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response})
 
     def at(self, path: str, answer: Responder, **more: Any) -> dict[str, Any]:
         """The configuration of a webhook at ``path``. By default, it matches creates and updates of ConfigMaps."""
-        self.answers[path] = answer
+        self.responses[path] = answer
         rule = {
             "operations": ["CREATE", "UPDATE"],
             "apiGroups": [""],
@@ -124,9 +124,9 @@ async def test_a_validating_webhook_denies_with_its_reason(client: Client, hook:
     assert review["object"]["data"] == {"x": "y"} and review["oldObject"] is None
     assert review["resource"] == {"group": "", "version": "v1", "resource": "configmaps"}
     assert review["userInfo"]["username"] == "system:local"
-    hook.answers["/deny"] = lambda request: {"warnings": ["mind the data"]}
+    hook.responses["/deny"] = lambda request: {"warnings": ["mind the data"]}
     await client.create(config_map("a", x="y"))
-    hook.answers["/deny"] = deny_with()
+    hook.responses["/deny"] = deny_with()
     with pytest.raises(errors.ApiError, match="denied the request without explanation"):
         await client.patch(core.ConfigMap, "a", {"data": {"x": "z"}}, "default")
     assert hook.asked[-1]["operation"] == "UPDATE" and hook.asked[-1]["oldObject"]["data"] == {"x": "y"}
@@ -148,9 +148,9 @@ async def test_mutating_webhooks_run_in_order(client: Client, hook: Hook) -> Non
     assert dict(created.data) == {"x": "y", "one": "1", "two": "2"}
     assert [("two" in review["object"]["data"]) for review in hook.asked] == [False, False, True]
     assert created.metadata.uid
-    hook.answers["/first"] = patch_with({"op": "replace", "path": "/metadata/uid", "value": "mine"})
+    hook.responses["/first"] = patch_with({"op": "replace", "path": "/metadata/uid", "value": "mine"})
     assert (await client.create(config_map("b", x="y"))).metadata.uid != "mine"
-    hook.answers["/first"] = patch_with({"op": "remove", "path": "/nowhere"})
+    hook.responses["/first"] = patch_with({"op": "remove", "path": "/nowhere"})
     with pytest.raises(errors.InternalError, match=r"the patch of admission webhook .* cannot be applied"):
         await client.create(config_map("c", x="y"))
 

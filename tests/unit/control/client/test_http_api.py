@@ -32,7 +32,7 @@ class FakeTransport:
     def __init__(self, answers: Sequence[Any]) -> None:
         self.answers, self.calls, self.paused_s = list(answers), list[Call](), 0.0
 
-    async def ask(self, call: Call, timeout_s: float | None) -> Reply:
+    async def request(self, call: Call, timeout_s: float | None) -> Reply:
         self.calls.append(call)
         return self.answers.pop(0)
 

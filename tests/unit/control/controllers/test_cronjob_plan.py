@@ -42,31 +42,31 @@ def job(owner: Any, due: str, end: str = "") -> Any:
 def test_a_job_is_created_when_due_and_named_after_the_minute() -> None:
     owner = cron_job()
     early = reconcile(owner, [], at("08:09:59"))
-    assert (early.create, early.look_again_s) == (None, 1)
+    assert (early.create, early.requeue_after_s) == (None, 1)
     actions = reconcile(owner, [], at("08:10:00"))
     assert actions.create.metadata.name == f"tick-{at('08:10:00') // 60}"
     assert actions.create.metadata.annotations[DUE_AT] == "2026-01-02T08:10:00Z"
     assert meta.is_controlled_by(actions.create, owner)
-    assert actions.status.lastScheduleTime.seconds == at("08:10:00") and actions.look_again_s == 600
+    assert actions.status.lastScheduleTime.seconds == at("08:10:00") and actions.requeue_after_s == 600
 
 
 def test_only_the_latest_missed_schedule_is_run() -> None:
     actions = reconcile(cron_job(last="08:10:00"), [], at("09:05:00"))
-    assert actions.create.metadata.name == f"tick-{at('09:00:00') // 60}" and not actions.news
+    assert actions.create.metadata.name == f"tick-{at('09:00:00') // 60}" and not actions.events
 
 
 def test_more_than_a_hundred_missed_schedules_cause_a_warning() -> None:
     actions = reconcile(cron_job(schedule="* * * * *"), [], at("10:00:00"))
-    assert actions.create is not None and [event.reason for event in actions.news] == ["TooManyMissedTimes"]
+    assert actions.create is not None and [event.reason for event in actions.events] == ["TooManyMissedTimes"]
     within = reconcile(cron_job(schedule="* * * * *", startingDeadlineSeconds=600), [], at("10:00:00"))
-    assert within.create is not None and not within.news
+    assert within.create is not None and not within.events
 
 
 def test_a_run_past_its_starting_deadline_is_skipped() -> None:
     owner = cron_job(startingDeadlineSeconds=30)
     assert reconcile(owner, [], at("08:10:30")).create is not None
     late = reconcile(owner, [], at("08:10:31"))
-    assert late.create is None and [event.reason for event in late.news] == ["MissSchedule"]
+    assert late.create is None and [event.reason for event in late.events] == ["MissSchedule"]
 
 
 @pytest.mark.parametrize(("policy", "created", "deleted"), [("Allow", 1, 0), ("Forbid", 0, 0), ("Replace", 1, 1)])
@@ -81,7 +81,7 @@ def test_the_concurrency_policy_applies_to_a_running_job(policy: str, created: i
 def test_a_stale_status_does_not_repeat_the_current_run(policy: str) -> None:
     owner = cron_job(last="08:10:00", concurrencyPolicy=policy)
     actions = reconcile(owner, [job(owner, "08:20:00")], at("08:20:01"))
-    assert (actions.create, actions.delete, actions.news) == (None, [], [])
+    assert (actions.create, actions.delete, actions.events) == (None, [], [])
     assert actions.status.lastScheduleTime.seconds == at("08:20:00")
 
 
@@ -96,7 +96,7 @@ def test_a_manually_created_job_does_not_block_the_schedule() -> None:
 def test_a_suspended_cron_job_creates_no_jobs_but_prunes_history() -> None:
     owner = cron_job(suspend=True, failedJobsHistoryLimit=0)
     actions = reconcile(owner, [job(owner, "08:10:00", "Failed")], at("08:20:00"))
-    assert (actions.create, actions.look_again_s, len(actions.delete)) == (None, None, 1)
+    assert (actions.create, actions.requeue_after_s, len(actions.delete)) == (None, None, 1)
 
 
 def test_history_keeps_the_newest() -> None:
@@ -107,22 +107,22 @@ def test_history_keeps_the_newest() -> None:
     actions = reconcile(owner, [*done, *failed], at("08:51:00"))
     assert [item.metadata.uid for item in actions.delete] == ["uid-08:10:00", "uid-08:20:00", "uid-07:10:00"]
     assert actions.status.lastSuccessfulTime.seconds == at("08:50:05") and not actions.status.active
-    assert [event.reason for event in actions.news] == ["SawCompletedJob"]
+    assert [event.reason for event in actions.events] == ["SawCompletedJob"]
 
 
 def test_an_active_job_that_is_gone_is_reported_unless_the_controller_deleted_it() -> None:
     owner = cron_job(last="08:10:00")
     owner.status.active.add(uid="gone", name="tick-1")
     actions = reconcile(owner, [], at("08:11:00"))
-    assert actions.news == [("Normal", "MissingJob", "Active job went missing: tick-1")] and not actions.status.active
-    assert not reconcile(owner, [], at("08:11:00"), deleted={"gone"}).news
+    assert actions.events == [("Normal", "MissingJob", "Active job went missing: tick-1")] and not actions.status.active
+    assert not reconcile(owner, [], at("08:11:00"), deleted={"gone"}).events
 
 
 def test_only_a_job_that_the_controller_did_not_create_is_unexpected() -> None:
     owner = cron_job(last="08:10:00")
     scheduled, manual = job(owner, "08:10:00"), job(owner, "08:05:00")
     manual.metadata.annotations[MANUAL] = "manual"
-    [event] = reconcile(owner, [scheduled, manual], at("08:11:00")).news
+    [event] = reconcile(owner, [scheduled, manual], at("08:11:00")).events
     assert event.reason == "UnexpectedJob" and event.message.endswith(manual.metadata.name)
 
 
@@ -140,5 +140,5 @@ def test_a_bad_schedule_is_reported_and_old_jobs_are_still_deleted(
 ) -> None:
     owner = cron_job(failedJobsHistoryLimit=0, **spec)
     actions = reconcile(owner, [job(owner, "07:10:00", "Failed")], at("08:10:00"))
-    assert [(event.type, event.reason) for event in actions.news] == [("Warning", reason)]
+    assert [(event.type, event.reason) for event in actions.events] == [("Warning", reason)]
     assert (actions.create is not None, len(actions.delete)) == (starts, 1)

@@ -200,7 +200,7 @@ def test_failed_pods_are_replaced_with_exponential_backoff() -> None:
     cluster.run()
     for _ in range(4):
         mark(cluster.pods[0], ready=False, phase="Failed")
-        wait_s = cluster.step(now).look_again_s or 0.0
+        wait_s = cluster.step(now).requeue_after_s or 0.0
         waits.append(wait_s)
         now += wait_s
         if wait_s:
@@ -214,7 +214,7 @@ def test_min_ready_seconds_hold_a_rollout_back() -> None:
     cluster.step()
     cluster.follow()
     actions = cluster.step()
-    assert (actions.status.numberReady, actions.status.numberAvailable, actions.look_again_s) == (2, 0, 20)
+    assert (actions.status.numberReady, actions.status.numberAvailable, actions.requeue_after_s) == (2, 0, 20)
 
 
 @settings(deadline=None, max_examples=50)

@@ -40,14 +40,14 @@ class World:
         self.job, self.now = new_job(**spec), NOW
         self.pods: dict[str, core.Pod] = {}
         self.created_count = 0
-        self.look_again_s: float | None = None
+        self.requeue_after_s: float | None = None
 
     def step(self, writes: int = 4) -> None:
         """Reconcile once. The controller crashes after ``writes`` kinds of writes."""
         if finished_condition(self.job):
             return
         actions = reconcile(self.job, self.pods.values(), True, self.now)
-        self.look_again_s = actions.look_again_s
+        self.requeue_after_s = actions.requeue_after_s
         for write in [
             lambda: [self._let_go(pod) for pod in actions.free],
             lambda: [self._create(pod) for pod in actions.create],
@@ -201,9 +201,9 @@ def test_failed_pods_are_replaced_with_backoff_until_the_limit() -> None:
         cluster.settle()
         cluster.end(cluster.running()[0], code=1)
         cluster.settle()
-        waits.append(cluster.look_again_s)
+        waits.append(cluster.requeue_after_s)
         assert not cluster.running()
-        cluster.now += cluster.look_again_s or 0
+        cluster.now += cluster.requeue_after_s or 0
     assert waits == [10, 20, None]
     assert cluster.counts() == (0, 0, 3)
     assert cluster.conditions() == {"FailureTarget": "BackoffLimitExceeded", "Failed": "BackoffLimitExceeded"}
@@ -234,7 +234,7 @@ def test_restarts_in_place_count_as_failures() -> None:
 
 def test_a_deadline_fails_the_job_and_terminates_its_pods() -> None:
     cluster = World(activeDeadlineSeconds=60, parallelism=2, completions=2).settle()
-    assert cluster.look_again_s == 60
+    assert cluster.requeue_after_s == 60
     cluster.now += 60
     cluster.settle()
     assert not cluster.running() and cluster.conditions() == {"FailureTarget": "DeadlineExceeded"}

@@ -23,7 +23,7 @@ def node(ready: str = "True") -> core.Node:
 
 def test_node_is_silent_after_its_grace_period(now: float) -> None:
     fresh = assess(node(), now - 30, now)
-    assert (fresh.silent, fresh.taints, fresh.look_again_s) == (False, (), 10)
+    assert (fresh.silent, fresh.taints, fresh.requeue_after_s) == (False, (), 10)
     silent = assess(node(), now - 40, now)
     assert silent.silent and silent.taints == ((UNREACHABLE, "NoSchedule"), (UNREACHABLE, "NoExecute"))
 
@@ -69,7 +69,7 @@ def test_evictions(pod: Any, now: float) -> None:
     ]
     due = evictions([taint], pods, now)
     assert [p.metadata.name for p in due.now] == ["hasty"]
-    assert due.look_again_s == 50
+    assert due.requeue_after_s == 50
     assert [p.metadata.name for p in evictions([taint], pods, now, timeout_s=60).now] == ["default", "hasty"]
     custom = core.Taint(key="example.com/drain", effect="NoExecute")
     assert [p.metadata.name for p in evictions([custom], pods, now).now] == ["default", "patient", "hasty"]

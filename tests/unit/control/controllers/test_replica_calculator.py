@@ -178,7 +178,7 @@ def test_each_metric_gets_its_own_values(autoscaler: Make, web: Make, now: float
     values = {0: MetricUnavailable("FailedGetExternalMetric", "no such queue"), 1: {"": Fraction(30)}}
     decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], {}, History(), now, values)
     assert (decision.replicas, decision.reason) == (3, "external metric orders above target")
-    assert [str(error) for error in decision.troubles] == ["no such queue"]
+    assert [str(error) for error in decision.metric_errors] == ["no such queue"]
 
 
 def conditions(status: Any) -> dict[str, str]:
@@ -209,7 +209,7 @@ def test_an_unavailable_metric_blocks_only_scale_down(autoscaler: Make, web: Mak
         del item.spec.containers[0].resources.requests["memory"]
     assert decide(scaler, scale, pods, using(now, a="200m", b="200m"), History(), now).replicas == 4
     decision = decide(scaler, scale, pods, using(now, a="10m", b="10m"), History(), now)
-    assert (decision.replicas, len(decision.troubles)) == (2, 1)
+    assert (decision.replicas, len(decision.metric_errors)) == (2, 1)
     active = meta.find_condition(decision.status.conditions, "ScalingActive")
     assert active is not None and (active.status, active.reason) == ("False", "FailedGetResourceMetric")
 

@@ -86,7 +86,7 @@ def test_counts_and_availability(rc: Any, pod: Any, now: float) -> None:
     actions = reconcile(rc, pods, True, now)
     assert actions.counts is not None
     assert (actions.counts.replicas, actions.counts.ready, actions.counts.available) == (3, 2, 1)
-    assert actions.look_again_s == 40
+    assert actions.requeue_after_s == 40
 
 
 def test_new_pod_is_the_template_with_an_owner(rc: Any) -> None:

@@ -52,7 +52,7 @@ class FakeCluster:
         for claim in actions.store:
             assert claim.metadata.name not in self.claims
             self.claims[claim.metadata.name] = claim
-        for claim, owners in actions.entrust:
+        for claim, owners in actions.claim_owner_updates:
             del claim.metadata.ownerReferences[:]
             claim.metadata.ownerReferences.extend(owners)
         for pod in actions.delete:
@@ -252,7 +252,7 @@ def test_pods_are_available_after_min_ready_seconds() -> None:
     cluster.step()
     cluster.follow()
     actions = cluster.step()
-    assert not actions.create and actions.look_again_s == 20
+    assert not actions.create and actions.requeue_after_s == 20
     assert (actions.status.readyReplicas, actions.status.availableReplicas) == (1, 0)
 
 

@@ -78,9 +78,9 @@ def explain(make_world: Callable[..., ClusterView]) -> Explain:
         plural, _, key = name.partition("/")
         while True:
             response = why(world.get(plural, f"default/{key}"), world)
-            if not (pending := [query for query in world.questions if query not in world.answers]):
+            if not (pending := [query for query in world.questions if query not in world.responses]):
                 return response
-            world.answers |= {query: respond(query) for query in pending}
+            world.responses |= {query: respond(query) for query in pending}
 
     return run
 

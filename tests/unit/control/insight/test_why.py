@@ -243,7 +243,7 @@ def test_a_service_is_checked_against_the_sockets_of_its_pods(
     view = make_world(pod(spec=spec, status=RUNNING) + SERVICE % ("app: web", "8080"))
     explain(view, "services", "default/web")
     assert spec or SOCKETS in view.questions
-    view.answers[SOCKETS] = sockets and [Socket(protocol=p, address=a, port=n) for p, a, n in sockets]
+    view.responses[SOCKETS] = sockets and [Socket(protocol=p, address=a, port=n) for p, a, n in sockets]
     assert words in text_of(explain(view, "services", "default/web"))
 
 
@@ -251,7 +251,7 @@ def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeVi
     for hidden, expected in [((), "Pod web-1 in default: 5 connections."), (("pods",), "10.0.0.1: 5 connections.")]:
         view = make_world(pod(status=RUNNING) + SERVICE % ("app: web", "8080"), hidden)
         callers = [Caller(address="10.0.0.1", connections=number) for number in (2, 3)]
-        view.answers[NodeQuery("callers", "default", "web", "")] = callers
+        view.responses[NodeQuery("callers", "default", "web", "")] = callers
         assert expected in text_of(explain(view, "services", "default/web"))
 
 
@@ -275,7 +275,7 @@ def test_a_logged_denial_suggests_only_a_permission_that_the_pods_account_lacks(
     make_world: MakeView, node: Callable[..., str], line: str, is_allowed: bool, command: str
 ) -> None:
     view = make_world(node("n1") + pod(spec=", nodeName: n1", status=RUNNING))
-    view.answers[LOG], view.allows = [line, "trying again"], lambda *_: is_allowed
+    view.responses[LOG], view.allows = [line, "trying again"], lambda *_: is_allowed
     response = explain(view, "pods", "default/web-1")
     assert (response.is_problem, len(response.next)) == ((True, 2) if command else (False, 0))
     assert command in text_of(response)
@@ -301,7 +301,7 @@ def test_after_a_restore_a_pod_without_containers_does_not_count_as_running(
     make_world: MakeView, node: Callable[..., str], status: str, words: str
 ) -> None:
     view = make_world(node("n1") + pod(spec=", nodeName: n1", status=status).replace("image: a", "image: 'kubia:v1'"))
-    view.answers[SOCKETS] = ABSENT
+    view.responses[SOCKETS] = ABSENT
     assert words in text_of(explain(view, "pods", "default/web-1"))
 
 
@@ -352,7 +352,7 @@ def test_the_overview_groups_pods_by_workload_with_their_last_log_line(
     crashing = pod(OWNED % ("ReplicaSet", "replicaset", "ReplicaSet"), "", ", nodeName: n1", CRASH % "exitCode: 1")
     text = node("n1") + SERVICE % ("app: web", "80") + crashing + owners("ReplicaSet", "Deployment")
     view = make_world(text, hidden=("ingresses",))
-    view.answers[LOG] = ["\x1b[31mno\x07database\x1b[0m", " "]
+    view.responses[LOG] = ["\x1b[31mno\x07database\x1b[0m", " "]
     response = overview(view, "default")
     assert [(problem.object.kind, problem.cause.name, problem.last_line) for problem in response.problems] == [
         ("Deployment", "web-1", "no database"),

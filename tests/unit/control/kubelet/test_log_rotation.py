@@ -106,13 +106,13 @@ async def test_rotation_keeps_the_configured_number_of_files(tmp_path: Path) -> 
     rotator = Rotator(runtime, policy, lambda: [RunningLog("c", str(log))], lambda: next(clock))  # type: ignore[arg-type]
     for number in range(5):
         log.write_bytes(lines(10 * number, 10 * number + 9))
-        await rotator.look()
-    await rotator.look()  # the new one is small
+        await rotator.check_once()
+    await rotator.check_once()  # the new one is small
     names = ["0.log", "0.log.20260101-000003.gz", "0.log.20260101-000004"]
     assert sorted(path.name for path in tmp_path.iterdir()) == names
     assert await read(log, Query()) == text(30, 49)
     log.unlink()  # as if the kubelet was killed between the two steps
-    await rotator.look()
+    await rotator.check_once()
     assert log.exists()
 
 
@@ -121,7 +121,7 @@ async def test_no_line_is_lost_if_the_runtime_fails_to_reopen_the_log(tmp_path: 
     log.write_bytes(lines(0, 9))
     runtime = FakeRuntime(log)
     runtime.refuses = True
-    await Rotator(runtime, LogPolicy(bytes_max=1), lambda: [RunningLog("c", str(log))]).look()  # type: ignore[arg-type]
+    await Rotator(runtime, LogPolicy(bytes_max=1), lambda: [RunningLog("c", str(log))]).check_once()  # type: ignore[arg-type]
     assert [path.name for path in tmp_path.iterdir()] == ["0.log"]
     assert await read(log, Query()) == text(0, 9)
 

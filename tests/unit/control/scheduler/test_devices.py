@@ -138,7 +138,7 @@ def test_only_devices_of_complete_and_reachable_pools_are_allocated(chosen: Any)
 def test_an_allocation_describes_its_devices_and_ties_the_claim_to_their_node() -> None:
     settings = [{"requests": ["one"], "opaque": {"driver": GPU, "parameters": {"fast": True}}}]
     pod_claims = PodClaims(
-        wanted=[claim(request(), config=settings)], inventory=inventory_of([slice_(gpu("a"))]), classes=gpus
+        unallocated=[claim(request(), config=settings)], inventory=inventory_of([slice_(gpu("a"))]), classes=gpus
     )
     assert pod_claims.refusal({}, "n2") == "cannot allocate all claims"
     assert pod_claims.refusal({}, "n1") == ""

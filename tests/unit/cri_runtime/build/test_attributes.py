@@ -161,5 +161,5 @@ def test_the_table_has_a_rule_for_every_role() -> None:
 def test_the_attributes_of_an_existing_directory_follow_the_table(part: EntryRole) -> None:
     flags, source, existing = CopyFlags((5, 6), "0700", 9), Attributes(1, 2, 0o711, 3), Attributes(7, 8, 0o750, 4)
     new = attributes(part, flags, source, None, is_dir=True)
-    expected = {Existing.STAYS: existing, Existing.TAKES_MODE: Attributes(7, 8, 0o711, 4), Existing.TAKES_ALL: new}
+    expected = {Existing.UNCHANGED: existing, Existing.TAKES_MODE: Attributes(7, 8, 0o711, 4), Existing.TAKES_ALL: new}
     assert attributes(part, flags, source, existing, is_dir=True) == expected[TABLE[part].existing]

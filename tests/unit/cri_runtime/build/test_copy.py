@@ -89,7 +89,7 @@ def test_a_deep_tree_keeps_few_directories_open(tmp_path: Path, empty: Path) -> 
         for item in plan(context, stage, action(".")):
             items += 1
             max_open = max(max_open, open_files())
-            assert item.folder_fd < 0 or item.source is None or os.stat(item.target[-1], dir_fd=item.folder_fd)
+            assert item.directory_fd < 0 or item.source is None or os.stat(item.target[-1], dir_fd=item.directory_fd)
         assert items == 1 + 3 * 150
         assert max_open < open_files() + 60
         assert fingerprint(plan(context, stage, action(".")))

@@ -22,7 +22,7 @@ async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
             log.append(f"{name} ends")
 
     async def look(until: asyncio.Event) -> None:
-        async with gate.looking():
+        async with gate.listing():
             log.append("look")
             await until.wait()
 
@@ -46,11 +46,11 @@ async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
 async def test_a_cancelled_waiter_does_not_block_others() -> None:
     gate = Gate()
     async with gate.for_creation():
-        waiting = asyncio.ensure_future(gate.looking().__aenter__())
+        waiting = asyncio.ensure_future(gate.listing().__aenter__())
         await asyncio.sleep(0)
         waiting.cancel()
         await asyncio.wait([waiting])
         async with asyncio.timeout(60), gate.for_creation():
             pass
-    async with asyncio.timeout(60), gate.looking(), gate.looking():
+    async with asyncio.timeout(60), gate.listing(), gate.listing():
         pass

@@ -43,8 +43,8 @@ async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytes
         first = await asyncio.gather(*(stats.container(container) for _ in range(5)))
         assert not any(sample.HasField("writable_layer") for sample in first) and len(scans) == 1
         release.set()
-        assert container.looking is not None
-        await asyncio.wait({container.looking}, timeout=60)
+        assert container.pending_measurement is not None
+        await asyncio.wait({container.pending_measurement}, timeout=60)
         layer = (await stats.container(container)).writable_layer
         assert (layer.used_bytes.value, layer.inodes_used.value) == (4096, 7) and layer.timestamp > 0
     finally:

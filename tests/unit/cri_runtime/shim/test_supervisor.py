@@ -83,7 +83,7 @@ def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(said: bytes)
     local, peer = status_socket()
     running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
     peer.sendall(said)
-    running._hearing.hear()
+    running._status_pipe.read_reports()
     assert [response["seq"] for response in reports] == [1]
 
 
@@ -106,7 +106,7 @@ async def test_a_supervisor_can_quit_while_its_container_waits(tmp_path: Path, m
             supervisor = await shim_client.Supervisor.start(
                 zygote, pod | rest, tmp_path / "state", lambda _: None, lambda: None
             )
-            await supervisor.connection.tell("prepare", container="c", directory=str(tmp_path))
+            await supervisor.connection.notify("prepare", container="c", directory=str(tmp_path))
             await supervisor.quit()
     finally:
         zygote.close()

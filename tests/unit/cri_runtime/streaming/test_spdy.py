@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from cri_runtime.service.streams.spdy_channels import EARLY_BYTES_MAX, accept_channels
 from knarr.streams.spdy.codec import (
     Data,
-    GoneAway,
+    GoAway,
     Opened,
     Pinged,
     Replied,
@@ -46,7 +46,7 @@ def test_every_frame_arrives_as_its_event() -> None:
         Data(1, b"", fin=True),
         Reset(3, 5),
         Pinged(7),
-        GoneAway(),
+        GoAway(),
     ]
 
 

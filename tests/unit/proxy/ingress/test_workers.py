@@ -35,29 +35,29 @@ async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: p
     target = plan["targets"]["web"]
     workers = Workers(lambda address: None, woken.set, most=2)
     try:
-        workers.tell(plan)
+        workers.send_plan(plan)
         await listeners(port, 1)
-        workers.heard(workers.all[0], "load 0.9")
+        workers.on_line(workers.all[0], "load 0.9")
         assert woken.is_set()
-        workers.tell(plan)
+        workers.send_plan(plan)
         assert len(workers.all) == 1  # clients and backends need the other CPU
         idle = 1.0
-        workers.heard(workers.all[0], "load 0.9")
-        workers.tell(plan)
+        workers.on_line(workers.all[0], "load 0.9")
+        workers.send_plan(plan)
         await listeners(port, 2)
         assert all([b" 503 " in await backend_of(port) for _ in range(10)])
         for worker in workers.all:
-            workers.heard(worker, "load 0.95")
-        workers.tell(plan)
+            workers.on_line(worker, "load 0.95")
+        workers.send_plan(plan)
         assert len(workers.all) == 2  # there is no third CPU
         for worker in workers.all:
-            workers.heard(worker, "load 0.01")
-        workers.tell(plan)
+            workers.on_line(worker, "load 0.01")
+        workers.send_plan(plan)
         await listeners(port, 1)
         assert b" 503 " in await backend_of(port)
         target["affinity_s"] = 60  # the second would not know the clients of the first
-        workers.heard(workers.all[0], "load 0.9")
-        workers.tell(plan)
+        workers.on_line(workers.all[0], "load 0.9")
+        workers.send_plan(plan)
         assert len(workers.all) == 1
     finally:
         assert await workers.leave() == 0

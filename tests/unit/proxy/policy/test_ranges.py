@@ -28,6 +28,6 @@ def test_ranges_behave_as_sets(one, other):
 
 def test_networks_and_addresses_convert_to_ranges():
     assert ranges.network("10.0.0.5/30") == ((0x0A000004, 0x0A000007),)
-    assert ranges.network("fd00::/8") == ranges.NOWHERE
+    assert ranges.network("fd00::/8") == ranges.EMPTY
     assert ranges.addresses(["10.0.0.2", "10.0.0.1", "10.0.0.4"]) == ((0x0A000001, 0x0A000002), (0x0A000004,) * 2)
-    assert ranges.invert(ranges.EVERYWHERE) == ranges.NOWHERE
+    assert ranges.invert(ranges.EVERYWHERE) == ranges.EMPTY

@@ -236,7 +236,7 @@ def test_recovery_keeps_entries_that_follow_the_applied_index(
 ) -> None:
     log = RaftLog.recover(applied, disk, 0)
     assert [entry.index for entry in log.slice(log.first_index, log.last_index + 1)] == kept
-    assert log.begins_anew is (bool(disk) and not kept)
+    assert log.was_reset is (bool(disk) and not kept)
 
 
 # -- node --------------------------------------------------------------------------------------------------------
@@ -311,7 +311,7 @@ def test_forwarded_proposals_that_are_refused_are_dropped_as_a_whole() -> None:
         Config(1, frozenset({1, 2, 3}), uncommitted_bytes_max=100, pre_vote=False), RaftLog((0, 0), []), HardState()
     )
     node.campaign()
-    node.acting.votes = {1: True, 2: True}  # type: ignore[union-attr]
+    node.role_state.votes = {1: True, 2: True}  # type: ignore[union-attr]
     node.become_leader()
     node.propose([b"x" * 40])
     with pytest.raises(ProposalDropped):

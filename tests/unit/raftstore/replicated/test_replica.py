@@ -115,7 +115,7 @@ async def test_a_snapshot_arrives_while_another_is_installed(addresses: Any, set
     async with node._checkpoint_lock:  # the first has to wait
         for snapshot, values in arriving:
             node._receive(MsgSnap(node.id, 1, 9, snapshot), values)
-            await until_async(lambda: node._core._under_way)
+            await until_async(lambda: node._core._ready_in_flight)
     await until_async(lambda: node._applied == (20, 9))
     assert node.state_machine.get("x") == 20
     node.stop()

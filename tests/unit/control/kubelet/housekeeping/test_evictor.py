@@ -58,7 +58,7 @@ async def test_a_pod_that_finishes_while_it_is_measured_is_not_evicted(workers: 
     def succeed() -> None:
         workers["ends"].subject.pod.status.phase = "Succeeded"  # type: ignore[union-attr]
 
-    assert await evictor(workers, succeed).look() is workers["stays"]
+    assert await evictor(workers, succeed).check_once() is workers["stays"]
 
 
 async def test_a_pod_above_its_limit_that_finishes_while_it_is_measured_is_not_evicted(
