@@ -20,8 +20,8 @@ FIRST = ("startup", "kubernetes", "large", "memory", "ctl", "store", "failover",
 SECTIONS = [*dict.fromkeys((*FIRST, *sorted(path.stem[8:] for path in Path(__file__).parent.glob("section_*.py"))))]
 """Each is a module ``section_NAME`` with a function ``run(rounds, seconds)``."""
 PACKAGES = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl")
-SECTION_TIMEOUT_S = 300
-"""For each round."""
+SECTION_TIMEOUT_S = 120
+"""For the setup, and again for each round and second of load."""
 
 
 def main() -> None:
@@ -58,6 +58,7 @@ def _unwind(number: int, frame: object) -> None:
 
 
 def _time_out(number: int, frame: object) -> None:
+    traceback.print_stack()
     raise Skip("the section timed out")
 
 
@@ -73,7 +74,7 @@ def measure(name: str, rounds: int, seconds: float) -> Section:
     """Run one section, or record why it could not be measured."""
     print(f"\nmeasuring: {name} …", flush=True)
     os.sync()  # otherwise this section's syncs would wait for the previous section's files
-    signal.alarm(SECTION_TIMEOUT_S * rounds)
+    signal.alarm(round(SECTION_TIMEOUT_S * (1 + rounds * max(seconds, 1))))
     try:
         section: Section = importlib.import_module(f"bench.section_{name}").run(rounds, seconds)
         return section
