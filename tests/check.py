@@ -69,8 +69,8 @@ def tests_of(file: Path) -> list[Path]:
         rf"^\s*(from {module} import |import {module}\b|from {parent or '-'} import [^\n]*\b{name}\b)", re.MULTILINE
     )
     test_files = [test for test in (UNIT / package).rglob("test_*.py") if imports.search(test.read_text())]
-    folder = next(folder for folder in (UNIT / parent for parent in file.parents) if folder.is_dir())
-    return test_files or [*folder.glob("test_*.py")]
+    directory = next(directory for directory in (UNIT / parent for parent in file.parents) if directory.is_dir())
+    return test_files or [*directory.glob("test_*.py")]
 
 
 if __name__ == "__main__":

@@ -20,7 +20,7 @@ def violations(history: History) -> list[str]:
     events, problems = reference(history)
     timeline = Timeline(events)
     problems += watches(history, events)
-    problems += answers(history.ops, timeline)
+    problems += responses(history.ops, timeline)
     problems += real_time(history.ops)
     problems += outcomes(history.ops, events)
     problems += linearizable_by_search(history.ops)
@@ -83,7 +83,7 @@ def watches(history: History, events: list[Event]) -> list[str]:
             for count, revision in segment.promises:
                 late = [e for response in segment.responses[count:] for e in response if e.revision <= revision]
                 if late:
-                    problems.append(f"watcher {name} was told of progress to {revision}, then of {late[0]}")
+                    problems.append(f"watcher {name} got a progress notification for {revision}, then {late[0]}")
     return problems
 
 
@@ -91,14 +91,14 @@ def _difference(seen: list[Event], expected: list[Event]) -> str:
     twice = [event for event, count in Counter(seen).items() if count > 1]
     lost = [event for event in expected if event not in set(seen)]
     if twice:
-        return f"told twice: {twice[:3]}"
+        return f"delivered twice: {twice[:3]}"
     if lost:
-        return f"never told, though later ones were: {lost[:3]} ({len(lost)} in all)"
+        return f"never delivered, though later ones were: {lost[:3]} ({len(lost)} in all)"
     first = next((pair for pair in zip(seen, expected, strict=False) if pair[0] != pair[1]), (seen[-1:], expected[-1:]))
     return f"out of order: {first[0]} where {first[1]} was due"
 
 
-def answers(ops: list[Op], timeline: Timeline) -> list[str]:
+def responses(ops: list[Op], timeline: Timeline) -> list[str]:
     """Each response agrees with the events at its revision."""
     problems = []
     for op in ops:

@@ -80,12 +80,12 @@ class Faults:
         self._replacing = asyncio.Lock()
         self._changing = asyncio.Lock()
 
-    async def suffer(self, fault: Fault, tell: Callable[[list[int]], None]) -> None:
-        """Inject a fault, pass its targets to ``tell``, then revert it. Raises TimeoutError if a change times out."""
+    async def inject(self, fault: Fault, log_fault: Callable[[list[int]], None]) -> None:
+        """Inject a fault, pass its targets to ``log_fault``, then revert it. Raises TimeoutError."""
         await asyncio.sleep(fault.after)
         leader = await self._cluster.leader() if LEADER in fault.targets else None
         targets = sorted({(leader or 0) if target == LEADER else target for target in fault.targets})
-        tell(targets)
+        log_fault(targets)
         if fault.kind == "move leader":
             await self._move_leader()
         elif fault.kind in CHANGES:

@@ -223,7 +223,7 @@ class Load:
         try:
             async with asyncio.timeout(QUIET_S) as silence:
                 await call.write(pb.WatchRequest(create_request=created))
-                progress_task = asyncio.create_task(_ask_for_progress(call))
+                progress_task = asyncio.create_task(_request_progress(call))
                 try:
                     while (response := await call.read()) is not grpc.aio.EOF:
                         silence.reschedule(asyncio.get_running_loop().time() + QUIET_S)
@@ -264,7 +264,7 @@ def _event(event: kv_pb2.Event) -> Event:
     return Event(event.kv.mod_revision, event.kv.key.decode(), value)
 
 
-async def _ask_for_progress(call: grpc.aio.StreamStreamCall) -> None:
+async def _request_progress(call: grpc.aio.StreamStreamCall) -> None:
     while True:
         await asyncio.sleep(PROGRESS_S)
         try:

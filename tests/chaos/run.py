@@ -70,7 +70,7 @@ async def run(
             for storm in schedule(seed, size, seconds, chosen):
                 async with asyncio.TaskGroup() as tasks:
                     for fault in storm.faults:
-                        tasks.create_task(_suffer(injector, fault, report, start))
+                        tasks.create_task(_inject(injector, fault, report, start))
                 await asyncio.sleep(storm.calm)
             try:
                 await _until(f"{puts} puts", lambda: _has_done(load.history, puts))
@@ -91,17 +91,17 @@ async def run(
     return report
 
 
-async def _suffer(faults: Faults, fault: Fault, report: Report, began: float) -> None:
+async def _inject(faults: Faults, fault: Fault, report: Report, began: float) -> None:
     """Inject a fault, and add it to the report."""
 
-    def tell(targets: list[int]) -> None:
+    def log_fault(targets: list[int]) -> None:
         names = " ".join(f"m{number}" for number in targets)
         at, length = time.monotonic() - began, "" if fault.kind in CHANGES else f", {fault.seconds:.1f} s"
         report.happened.append(f"{at:6.1f} s  {fault.kind} {fault.amount or ''} {names}{length}")
         report.counts[fault.kind] += 1
 
     try:
-        await faults.suffer(fault, tell)
+        await faults.inject(fault, log_fault)
     except TimeoutError:
         report.wrong.append(f"{fault.kind} at {time.monotonic() - began:.1f} s was not done within its time")
 
@@ -122,7 +122,7 @@ async def _settle(cluster: Cluster, history: History) -> None:
     await _until("leases to end", lambda: _no_leases(cluster))
     await _until("members to be at one revision", lambda: _at_one_revision(cluster))
     history.revision = (await _revisions(cluster)).pop()
-    await _until(f"watchers to be told up to {history.revision}", lambda: _watchers_caught_up(history))
+    await _until(f"watchers to reach revision {history.revision}", lambda: _watchers_caught_up(history))
     for number, member in enumerate(cluster.members):
         stubs = cluster.stubs(number)
         hashed = await stubs.maintenance.HashKV(pb.HashKVRequest(revision=history.revision), timeout=10)
@@ -136,7 +136,7 @@ async def _until(what: str, condition: Callable[[], Awaitable[bool]]) -> None:
     deadline = time.monotonic() + SETTLE_S
     while not await condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited in vain for {what}")
+            raise TimeoutError(f"timed out waiting for {what}")
         await asyncio.sleep(0.2)
 
 

@@ -137,4 +137,4 @@ async def test_stale_reads_recorded_as_linearizable_are_detected(tmp_path: Path)
         honest = Load(cluster, seed=0)
         refused = Op(1, "get", "c/0", 0, member=2)
         await honest.perform(refused)
-        assert refused.revision == 0, "a linearizable read was answered without a majority"
+        assert refused.revision == 0, "a linearizable read was served without a majority"

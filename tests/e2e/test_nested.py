@@ -63,7 +63,7 @@ class Host:
         self._mounts = [f"--volume={path}:{path}:ro" for path in {str(PROJECT), sys.prefix, sys.base_prefix} - {"/usr"}]
         self._mounts.append(f"--env=PATH={sys.prefix}/bin:/usr/local/bin:/usr/bin:/bin")
 
-    def build_whole(self) -> None:
+    def build_image(self) -> None:
         root = debian_root("3.13", "trixie", "image", "python3-pip", "uidmap", "libcap2-bin", "curl")
         project = tomllib.loads((PROJECT / "pyproject.toml").read_text())
         download = [sys.executable, "-m", "pip", "download", "-q", "--python-version=3.13", "--only-binary=:all:"]
@@ -104,7 +104,7 @@ def host(request: pytest.FixtureRequest) -> Iterator[Host]:
     with Computer() as computer:
         host = Host(computer)
         try:
-            host.build_whole() if request.param == "installed" else host.build_with_mounts()
+            host.build_image() if request.param == "installed" else host.build_with_mounts()
             yield host
         finally:
             host.ctl("down", "--purge")

@@ -26,7 +26,7 @@ def plain(content: bytes) -> tuple[int, bytes]:
     return stat.S_IFREG | 0o644, content
 
 
-def folder() -> tuple[int, bytes]:
+def directory() -> tuple[int, bytes]:
     """A directory."""
     return stat.S_IFDIR | 0o755, b""
 

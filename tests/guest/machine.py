@@ -92,7 +92,7 @@ class Guest(contextlib.AbstractContextManager["Guest"]):
         with self._explained():
             with contextlib.suppress(GuestDied):  # the guest may power off before it reports the command's status
                 self._session.run(["systemctl", "reboot", "--no-block"], "/", {}, lambda data: None)
-            self._session.wait_for_end()
+            self._session.wait_for_shutdown()
         self._boot.close()
         self._session = self._start()
 
@@ -178,7 +178,7 @@ def _initramfs(parts: Parts, shared: Sequence[Path]) -> bytes:
         "guest/init": initramfs.plain(b"systemd" if parts.boots_systemd else b"agent"),
         "modules/order": initramfs.plain("".join(f"{file.name}\n" for file in modules).encode()),
         **{f"modules/{file.name}": initramfs.plain(file.read_bytes()) for file in modules},
-        **{name: initramfs.folder() for name in ("proc", "sys", "dev", "scratch", "host", "tree", "root")},
+        **{name: initramfs.directory() for name in ("proc", "sys", "dev", "scratch", "host", "tree", "root")},
     }
     return initramfs.pack(files)
 

@@ -34,7 +34,7 @@ class Session:
         self._take_until(b"\n", status.append)
         return int(b"".join(status))
 
-    def wait_for_end(self) -> None:
+    def wait_for_shutdown(self) -> None:
         """Wait until the guest is off."""
         while self._receive():
             pass

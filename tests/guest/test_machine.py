@@ -73,7 +73,7 @@ def machine() -> Iterator[Machine]:
         yield machine
 
 
-def from_the_world(address: str) -> str:
+def fetch_from_outside(address: str) -> str:
     return f"ip netns exec world {fetch(address)}"
 
 
@@ -90,7 +90,7 @@ def test_the_machine_has_docker_a_firewall_and_systemd_resolved(machine: Machine
     assert "nameserver 127.0.0.53" in machine.types("cat /etc/resolv.conf")
     assert machine.types(fetch("world.example")) == GREETING
     machine.types(f"busybox httpd -p 9090 -h /run/guest/www && {fetch('localhost:9090')}")
-    status, _ = machine.tries(f"timeout 10 {from_the_world(f'{ADDRESS}:9090')}")
+    status, _ = machine.tries(f"timeout 10 {fetch_from_outside(f'{ADDRESS}:9090')}")
     assert status != 0, "the firewall lets everybody in"
 
 
@@ -103,7 +103,7 @@ def test_a_build_reaches_an_external_server(machine: Machine) -> None:
 def test_a_published_port_is_reachable_locally_and_from_other_machines(machine: Machine) -> None:
     machine.types("ctl container run -d --name web --restart always -p 8088:8080 web:v1")
     assert machine.waits_for(fetch("127.0.0.1:8088")) == GREETING
-    assert machine.waits_for(from_the_world(PUBLISHED)) == GREETING
+    assert machine.waits_for(fetch_from_outside(PUBLISHED)) == GREETING
     assert machine.types(f"ctl container exec web {fetch('world.example')}") == GREETING
 
 
@@ -113,7 +113,7 @@ def test_a_service_is_reachable_locally_and_from_other_machines(machine: Machine
     machine.types("ctl rollout status deployment/web --timeout=900s")
     address = machine.types("ctl get service web -o jsonpath='{.spec.clusterIP}'")
     assert machine.waits_for(fetch(f"{address}:8080")) == GREETING
-    assert machine.waits_for(from_the_world(SERVICE)) == GREETING
+    assert machine.waits_for(fetch_from_outside(SERVICE)) == GREETING
 
 
 def test_pods_reach_services_and_external_hosts_by_name(machine: Machine) -> None:
@@ -124,15 +124,15 @@ def test_pods_reach_services_and_external_hosts_by_name(machine: Machine) -> Non
 @pytest.mark.parametrize("reload", ["ufw reload", "systemctl restart docker"])
 def test_connectivity_survives_a_firewall_reload(machine: Machine, reload: str) -> None:
     machine.types(reload)
-    assert machine.waits_for(from_the_world(SERVICE)) == GREETING
-    assert machine.waits_for(from_the_world(PUBLISHED)) == GREETING
+    assert machine.waits_for(fetch_from_outside(SERVICE)) == GREETING
+    assert machine.waits_for(fetch_from_outside(PUBLISHED)) == GREETING
     assert machine.waits_for(f"ctl exec deployment/web -- {fetch('web:8080')}") == GREETING
 
 
 def test_the_cluster_is_back_after_a_reboot(machine: Machine) -> None:
     machine.guest.reboot()
-    assert machine.waits_for(from_the_world(SERVICE), 1800) == GREETING
-    assert machine.waits_for(from_the_world(PUBLISHED)) == GREETING
+    assert machine.waits_for(fetch_from_outside(SERVICE), 1800) == GREETING
+    assert machine.waits_for(fetch_from_outside(PUBLISHED)) == GREETING
 
 
 def test_nothing_is_left_of_a_purged_cluster(machine: Machine) -> None:

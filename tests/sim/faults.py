@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any
 
-from sim.network import Weather
+from sim.network import Conditions
 
 from raftstore.raft.core import ReadOption
 
@@ -17,7 +17,7 @@ class Plan:
     clients: int
     settings: dict[str, Any]
     """The settings for the core's configuration."""
-    weather: Weather
+    conditions: Conditions
     crash: float
     down_ticks: float
     partition: float
@@ -63,7 +63,9 @@ def _storm(rng: random.Random, plan: Plan) -> Plan:
         members=rng.choice([3, 3, 5]),
         clients=4,
         settings=settings,
-        weather=Weather(loss=rng.choice([0.1, 0.3]), duplication=0.1, delay=rng.choice([0.5, 2.0]), straggling=0.02),
+        conditions=Conditions(
+            loss=rng.choice([0.1, 0.3]), duplication=0.1, delay=rng.choice([0.5, 2.0]), straggling=0.02
+        ),
         crash=rng.choice([0.05, 0.15]),
         down_ticks=10,
         partition=rng.choice([0.02, 0.1]),
@@ -99,7 +101,7 @@ def _draw_any(rng: random.Random) -> Plan:
             "apply_bytes_max": rng.choice([0, 1, 200]),
             "lazy_commit": rng.random() < 0.7,
         },
-        weather=Weather(
+        conditions=Conditions(
             loss=rate(0.2),
             duplication=rate(0.2),
             delay=rng.choice([0.05, 0.5, 2.0]),
@@ -136,8 +138,8 @@ def _leases(rng: random.Random, plan: Plan) -> Plan:
         "message_bytes_max": 1 << 20,
         "inflight_messages_max": 256,
     }
-    quiet = Weather(loss=0.02, duplication=0.1, delay=0.5, straggling=0.02)
-    return replace(plan, settings=settings, weather=quiet, crash=0.01, partition=0.05, partition_ticks=40, skew=0.1)
+    quiet = Conditions(loss=0.02, duplication=0.1, delay=0.5, straggling=0.02)
+    return replace(plan, settings=settings, conditions=quiet, crash=0.01, partition=0.05, partition_ticks=40, skew=0.1)
 
 
 def _members(rng: random.Random, plan: Plan) -> Plan:
@@ -157,11 +159,11 @@ def _stalls(rng: random.Random, plan: Plan) -> Plan:
     """Leaders are paused until another is elected, then resumed. Their stale timers must cause no harm."""
     plan = _storm(rng, plan)
     settings = plan.settings | {"message_bytes_max": 1 << 20, "inflight_messages_max": 256}
-    quiet = Weather(loss=0.02, duplication=0.1, delay=0.5, straggling=0.02)
+    quiet = Conditions(loss=0.02, duplication=0.1, delay=0.5, straggling=0.02)
     return replace(
         plan,
         settings=settings | {"check_quorum": True, "read_option": ReadOption.SAFE, "uncommitted_bytes_max": 1 << 20},
-        weather=quiet,
+        conditions=quiet,
         crash=0.005,
         partition=0.01,
         stall=0.03,
@@ -173,7 +175,7 @@ def _stalls(rng: random.Random, plan: Plan) -> Plan:
 def _calm(rng: random.Random, plan: Plan) -> Plan:
     """No faults occur."""
     none: dict[str, float] = dict.fromkeys(["crash", "partition", "stall", "skew", "transfer", "membership"], 0.0)
-    return replace(plan, members=3, weather=Weather(), checkpoint=0.0, disk_failure=0.0, disk_delay=0.1, **none)  # type: ignore[arg-type]
+    return replace(plan, members=3, conditions=Conditions(), checkpoint=0.0, disk_failure=0.0, disk_delay=0.1, **none)  # type: ignore[arg-type]
 
 
 KINDS = {"calm": _calm, "storm": _storm, "leases": _leases, "members": _members, "stalls": _stalls}

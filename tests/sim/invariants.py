@@ -11,7 +11,7 @@ from raftstore.raft.node import Node, Role
 from raftstore.raft.types import Entry
 
 
-class Facts:
+class Observations:
     """Everything that has been observed in one run."""
 
     def __init__(self) -> None:

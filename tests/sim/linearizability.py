@@ -38,7 +38,7 @@ class Operation:
         return True, self.written if value == self.expected else value
 
     @property
-    def only_looked(self) -> bool:
+    def is_read_only(self) -> bool:
         """Whether it certainly changed nothing, whenever it took effect."""
         return self.returned != NEVER and (self.kind == "get" or (self.kind == "cas" and self.result != self.expected))
 
@@ -74,7 +74,7 @@ def _successors(operations: list[Operation], done: int, value: Any) -> list[tupl
             continue
         horizon = min(horizon, op.returned)
         fits, after = op.apply(value)
-        if fits and op.only_looked:
+        if fits and op.is_read_only:
             return [(done | 1 << at, value)]  # if any order exists, one starts with this operation
         if fits:
             successors.append((op.returned, at, after))

@@ -10,7 +10,7 @@ from raftstore.raft.message import Message, MsgProp
 
 
 @dataclass
-class Weather:
+class Conditions:
     """Network conditions. Delays are in ticks."""
 
     loss: float = 0.0
@@ -24,7 +24,7 @@ class Network:
     """Directed links between all members."""
 
     def __init__(self, dice: random.Random, later: Callable[..., None], counts: "Counter[str]") -> None:
-        self.weather = Weather()
+        self.conditions = Conditions()
         self._dice = dice
         self._later = later
         self._counts = counts
@@ -41,22 +41,22 @@ class Network:
 
     def send(self, sender: int, message: Message, deliver: Callable[[Message], Any]) -> bool:
         """Send ``message``, and return whether it will arrive. The receiver may be down by then."""
-        rng, weather = self._dice, self.weather
+        rng, conditions = self._dice, self.conditions
         if (sender, message.to) in self._cut:
             self._counts["message cut off"] += 1
             return False
-        if rng.random() < weather.loss:
+        if rng.random() < conditions.loss:
             self._counts["message lost"] += 1
             return False
         self._later(self._delay(), deliver, message)
-        if rng.random() < weather.duplication and type(message) is not MsgProp:
+        if rng.random() < conditions.duplication and type(message) is not MsgProp:
             self._counts["message duplicated"] += 1
             self._later(self._delay(), deliver, message)
         return True
 
     def _delay(self) -> float:
-        rng, weather = self._dice, self.weather
-        if rng.random() < weather.straggling:
+        rng, conditions = self._dice, self.conditions
+        if rng.random() < conditions.straggling:
             self._counts["message delayed for long"] += 1
             return rng.random() * 40
-        return rng.random() * weather.delay
+        return rng.random() * conditions.delay

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from typing import Any
 
 from sim.faults import Plan, draw
-from sim.invariants import Facts
+from sim.invariants import Observations
 from sim.leases import Holders
 from sim.linearizability import Operation, is_linearizable
 from sim.member import Member, StateMachine
-from sim.network import Network, Weather
+from sim.network import Conditions, Network
 from sim.trace import Trace
 
 from raftstore.errors import BadLeaderTransferee, InvariantBroken, NoLeader, check
@@ -46,7 +46,7 @@ class World:
         self.now = 0.0
         self.counts: Counter[str] = Counter()
         self.trace = Trace(trace_length)
-        self.facts = Facts()
+        self.facts = Observations()
         self.history: list[Operation] = []
         self.reads = 0
         self.members: dict[int, Member] = {}
@@ -106,7 +106,7 @@ class World:
             member.disk.begin(*bootstrap(initial))
             member.disk.confirm()
             member.start()
-        self._network.weather = self.plan.weather
+        self._network.conditions = self.plan.conditions
         for client in range(self.plan.clients):
             self.later(self.dice.random() * 10, self._act, client)
         if self.plan.lease_ticks:
@@ -343,7 +343,7 @@ class World:
         self._chaos = False
         self.trace.note(self.now, 0, "everything is healed")
         self._network.heal()
-        self._network.weather = Weather(delay=0.1)
+        self._network.conditions = Conditions(delay=0.1)
         self.plan.disk_delay = 0.05
         for id in sorted(self.members):
             member = self.members[id]

@@ -12,7 +12,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parent.parent))  # tests/ is not a package: import this directory as ``soak``
 
 from soak import faults, growth, load
-from soak.load import NAMESPACE, REPLICAS, Promises
+from soak.load import NAMESPACE, REPLICAS, Ledger
 
 from control.client import Client
 from ctl.lab.cluster import Cluster
@@ -25,50 +25,50 @@ SETTLES_S = 240.0
 
 async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> list[str]:
     """Perform one run, print its figures, and return the violations."""
-    promises, samples, end = Promises(), growth.new_samples(), asyncio.Event()
+    ledger, samples, end = Ledger(), growth.new_samples(), asyncio.Event()
     async with cluster.client() as client, asyncio.TaskGroup() as clients:
         address = await load.deploy(client)
         work = {
-            load.write(client, promises): 0.05,
-            load.run_jobs(client, promises): 15.0,
-            load.roll(client, promises): 20.0,
-            load.ask(address, promises): 0.1,
+            load.write(client, ledger): 0.05,
+            load.run_jobs(client, ledger): 15.0,
+            load.roll(client, ledger): 20.0,
+            load.ask(address, ledger): 0.1,
         }
         for once, every_s in work.items():
             clients.create_task(load.repeat(once, every_s, end))
         clients.create_task(growth.watch(cluster.layout, samples, end))
         start = time.monotonic()
         try:
-            injected = await faults.trouble(cluster, client, promises, random.Random(seed), start + seconds, kinds)
+            injected = await faults.trouble(cluster, client, ledger, random.Random(seed), start + seconds, kinds)
         finally:
             end.set()
-    _print(injected, promises, samples, time.monotonic() - start)
-    return [*promises.wrong, *await check(cluster, promises), *growth.grown(samples)]
+    _print(injected, ledger, samples, time.monotonic() - start)
+    return [*ledger.wrong, *await check(cluster, ledger), *growth.grown(samples)]
 
 
-def _print(happened: list[faults.Fault], promises: Promises, samples: growth.Samples, took_s: float) -> None:
+def _print(happened: list[faults.Fault], ledger: Ledger, samples: growth.Samples, took_s: float) -> None:
     print(f"\n{took_s:.0f} s, times in seconds:\n")
-    print(render(faults.HEADER, [*faults.rows(happened, promises)]))
+    print(render(faults.HEADER, [*faults.rows(happened, ledger)]))
     fault_free = [
-        good for at, good in promises.requests if not any(fault.began <= at <= fault.whole for fault in happened)
+        good for at, good in ledger.requests if not any(fault.began <= at <= fault.recovered for fault in happened)
     ]
     print(f"requests without a fault: {fault_free.count(False)} of {len(fault_free)} failed")
-    writes = [good for _, good in promises.writes]
-    print(f"writes: {writes.count(True)} acknowledged, {writes.count(False)} refused or without an answer")
-    print(f"{promises.rollouts} rollouts, {promises.jobs} jobs\n")
+    writes = [good for _, good in ledger.writes]
+    print(f"writes: {writes.count(True)} acknowledged, {writes.count(False)} refused or without a response")
+    print(f"{ledger.rollouts} rollouts, {ledger.jobs} jobs\n")
     header = ("ON MACHINE A", "MIB AFTER A THIRD", "AT THE END", "DESCRIPTORS", "AT THE END")
     rows = growth.rows(samples)
     print(render(header, [(name, f"{m >> 10}", f"{now >> 10}", str(f), str(g)) for name, m, now, f, g in rows]))
 
 
-async def check(cluster: Cluster, promises: Promises) -> list[str]:
+async def check(cluster: Cluster, ledger: Ledger) -> list[str]:
     """Return the violated guarantees, including duplicate objects and addresses."""
     violations = []
     for machine in "abc":
         stored = cluster.ctl("get", "configmaps", "-l", "soak", "-o", "name", machine=machine).split()
         names = {name.partition("/")[2] for name in stored}
-        violations += [f"{name} is lost on {machine}" for name in promises.there if name not in names]
-        violations += [f"{name} is back on {machine}" for name in promises.gone & names]
+        violations += [f"{name} is lost on {machine}" for name in ledger.there if name not in names]
+        violations += [f"{name} is back on {machine}" for name in ledger.gone & names]
         violations += [f"{machine} lists an object twice"] if len(names) < len(stored) else []
     async with cluster.client() as client:
         violations += await _settled(client)
@@ -117,7 +117,9 @@ def main() -> None:
     for violation in violations[:20]:
         print("WRONG:", violation)
     print(
-        "nothing lost, nothing doubled, nothing grew" if not violations else f"{len(violations)} promises were broken"
+        "no lost writes, no duplicates, no resource growth"
+        if not violations
+        else f"{len(violations)} guarantees were violated"
     )
     sys.exit(bool(violations))
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
-from soak.load import Promises, Times
+from soak.load import Ledger, Times
 
 from control.api.meta import condition_is
 from control.client import Client, errors
@@ -49,26 +49,28 @@ class Fault:
     """Whether the machine had the leader of the store."""
     began: float
     ended: float
-    whole: float
+    recovered: float
 
 
 HEADER = ("FAULT", "TIMES", "NO WRITE FOR", "REQUESTS FAILED", "NO ANSWER FOR", "WHOLE AGAIN AFTER")
 
 
-def rows(happened: Iterable[Fault], promises: Promises) -> Iterator[tuple[str, ...]]:
+def rows(happened: Iterable[Fault], ledger: Ledger) -> Iterator[tuple[str, ...]]:
     """Yield the worst impact on clients for each kind of fault."""
     kinds = defaultdict[str, list[Fault]](list)
     for fault in happened:
         kinds[fault.what + (", the leader" if fault.led else "")].append(fault)
     for kind, faults in sorted(kinds.items()):
-        outcomes = [good for at, good in promises.requests if any(fault.began <= at <= fault.whole for fault in faults)]
+        outcomes = [
+            good for at, good in ledger.requests if any(fault.began <= at <= fault.recovered for fault in faults)
+        ]
         yield (
             kind,
             str(len(faults)),
-            f"{max(longest_gap(promises.writes, fault.began, fault.whole) for fault in faults):.1f}",
+            f"{max(longest_gap(ledger.writes, fault.began, fault.recovered) for fault in faults):.1f}",
             f"{outcomes.count(False)} of {len(outcomes)}",
-            f"{max(longest_gap(promises.requests, fault.began, fault.whole) for fault in faults):.1f}",
-            f"{max(fault.whole - fault.ended for fault in faults):.0f}",
+            f"{max(longest_gap(ledger.requests, fault.began, fault.recovered) for fault in faults):.1f}",
+            f"{max(fault.recovered - fault.ended for fault in faults):.0f}",
         )
 
 
@@ -100,7 +102,7 @@ def longest_gap(times: Times | Iterable[tuple[float, bool]], begin: float, end: 
 
 
 async def trouble(
-    cluster: Cluster, client: Client, promises: Promises, chance: random.Random, until: float, kinds: Sequence[str]
+    cluster: Cluster, client: Client, ledger: Ledger, chance: random.Random, until: float, kinds: Sequence[str]
 ) -> list[Fault]:
     """Inject one fault after another, until the run ends or the cluster fails to recover."""
     injected: list[Fault] = []
@@ -117,13 +119,14 @@ async def trouble(
         ended = time.monotonic()
         await asyncio.to_thread(_end, cluster, what, machine)
         try:
-            await whole(client)
+            await wait_for_nodes(client)
         except TimeoutError:
-            promises.wrong.append(f"the cluster is not whole {RECOVERY_S:.0f} s after: {what} {machine}")
+            ledger.wrong.append(f"the cluster has not recovered {RECOVERY_S:.0f} s after: {what} {machine}")
             return injected
         injected.append(Fault(what, machine, led, began, ended, time.monotonic()))
         print(
-            f"{what} {machine}: {ended - began:.0f} s, whole again after {injected[-1].whole - ended:.0f} s", flush=True
+            f"{what} {machine}: {ended - began:.0f} s, recovered after {injected[-1].recovered - ended:.0f} s",
+            flush=True,
         )
         await asyncio.sleep(PEACE_S)
     return injected
@@ -167,7 +170,7 @@ def _end(cluster: Cluster, what: str, machine: str) -> None:
         {"kill": cluster.start, "pause": cluster.resume}[what](machine)
 
 
-async def whole(client: Client) -> None:
+async def wait_for_nodes(client: Client) -> None:
     """Wait until all nodes are Ready."""
     async with asyncio.timeout(RECOVERY_S):
         while True:

@@ -21,7 +21,7 @@ Samples = dict[tuple[str, int], list[tuple[int, int]]]
 """By component and pid: a time series of anonymous memory in KiB and the number of descriptors."""
 
 
-def look(layout: Layout, samples: Samples) -> None:
+def sample(layout: Layout, samples: Samples) -> None:
     """Add a sample of each component."""
     # Ignore argv[0]: this process may have been started through another path to the same Python.
     names = {tuple(component.argv[1:]): component.name for component in components(LocalCluster.load(layout))}
@@ -36,7 +36,7 @@ def look(layout: Layout, samples: Samples) -> None:
 async def watch(layout: Layout, samples: Samples, end: asyncio.Event) -> None:
     """Take samples until ``end`` is set."""
     while not end.is_set():
-        await asyncio.to_thread(look, layout, samples)
+        await asyncio.to_thread(sample, layout, samples)
         with suppress(TimeoutError):
             await asyncio.wait_for(end.wait(), EVERY_S)
 

@@ -30,7 +30,7 @@ Times = deque[tuple[float, bool]]
 
 
 @dataclass
-class Promises:
+class Ledger:
     """The writes that the API server has acknowledged, and the outcome of each call."""
 
     there: dict[str, None] = field(default_factory=dict)
@@ -52,7 +52,7 @@ async def repeat(work: Callable[[], Awaitable[None]], every_s: float, end: async
         await asyncio.sleep(every_s)
 
 
-def write(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
+def write(client: Client, ledger: Ledger) -> Callable[[], Awaitable[None]]:
     """Create a config map, and delete the oldest one."""
     number = 0
 
@@ -62,21 +62,21 @@ def write(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
         name = f"soak-{number}"
         try:
             await client.create(core.ConfigMap(metadata=_meta(name, "writer"), data={"number": str(number)}))
-            promises.there[name] = None
-            if len(promises.there) > KEPT:
-                oldest = next(iter(promises.there))
-                del promises.there[oldest]  # before the call: if it fails, the object may or may not exist
+            ledger.there[name] = None
+            if len(ledger.there) > KEPT:
+                oldest = next(iter(ledger.there))
+                del ledger.there[oldest]  # before the call: if it fails, the object may or may not exist
                 await client.delete(core.ConfigMap, oldest, NAMESPACE)
-                promises.gone.add(oldest)
+                ledger.gone.add(oldest)
         except BaseException:
-            promises.writes.append((time.monotonic(), False))
+            ledger.writes.append((time.monotonic(), False))
             raise
-        promises.writes.append((time.monotonic(), True))
+        ledger.writes.append((time.monotonic(), True))
 
     return once
 
 
-def run_jobs(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
+def run_jobs(client: Client, ledger: Ledger) -> Callable[[], Awaitable[None]]:
     """Create a job, and delete those that are complete."""
     number = 0
 
@@ -85,7 +85,7 @@ def run_jobs(client: Client, promises: Promises) -> Callable[[], Awaitable[None]
         for job in (await client.list(batch.Job, NAMESPACE, label_selector="soak=job")).items:
             if any(condition.type == "Complete" and condition.status == "True" for condition in job.status.conditions):
                 await client.delete(batch.Job, job.metadata.name, NAMESPACE, propagation="Background")
-                promises.jobs += 1
+                ledger.jobs += 1
         number += 1
         job = batch.Job(metadata=_meta(f"job-{number}", "job"))
         job.spec.completions = job.spec.parallelism = COMPLETIONS
@@ -97,7 +97,7 @@ def run_jobs(client: Client, promises: Promises) -> Callable[[], Awaitable[None]
     return once
 
 
-def roll(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
+def roll(client: Client, ledger: Ledger) -> Callable[[], Awaitable[None]]:
     """Begin a rollout when the last one is complete."""
 
     async def once() -> None:
@@ -108,12 +108,12 @@ def roll(client: Client, promises: Promises) -> Callable[[], Awaitable[None]]:
             stamp = {"soak/at": str(time.time())}
             patch = {"spec": {"template": {"metadata": {"annotations": stamp}}}}
             await client.patch(apps.Deployment, "web", patch, NAMESPACE)
-            promises.rollouts += 1
+            ledger.rollouts += 1
 
     return once
 
 
-def ask(host: str, promises: Promises) -> Callable[[], Awaitable[None]]:
+def ask(host: str, ledger: Ledger) -> Callable[[], Awaitable[None]]:
     """Send a request to the service, as a client on the machines' network."""
 
     async def once() -> None:
@@ -128,7 +128,7 @@ def ask(host: str, promises: Promises) -> Callable[[], Awaitable[None]]:
                     writer.close()
         except (OSError, TimeoutError):
             pass
-        promises.requests.append((start, succeeded))
+        ledger.requests.append((start, succeeded))
 
     return once
 

@@ -34,7 +34,7 @@ async def run(cluster: Cluster, cycles: int) -> growth.Samples:
         for first in range(0, cycles, AT_ONCE):
             await asyncio.gather(*(cycle(client, number) for number in range(first, first + AT_ONCE)))
             if (first + AT_ONCE) % SAMPLE_EVERY == 0:
-                growth.look(cluster.layout, samples)
+                growth.sample(cluster.layout, samples)
                 sizes = ", ".join(f"{name} {series[-1][0] / 1024:.1f}" for (name, _), series in sorted(samples.items()))
                 print(f"{first + AT_ONCE} pods, {time.monotonic() - start:.0f} s, MiB: {sizes}", flush=True)
     return samples

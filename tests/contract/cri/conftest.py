@@ -1,6 +1,6 @@
 """Fixtures: a real daemon on a socket, a raw CRI client, and a leak check.
 
-Tests run on cri_runtime and again on Debian's containerd, which shows that they test CRI behavior. ``only_ours.py``
+Tests run on cri_runtime and again on Debian's containerd, which shows that they test CRI behavior. ``knarr_only.py``
 lists the exceptions.
 """
 
@@ -59,7 +59,7 @@ DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, 
 
 
 @functools.cache
-def _beside(name: str) -> Any:
+def _import_sibling(name: str) -> Any:
     """Import a module from this directory, which is not a package."""
     spec = importlib.util.spec_from_file_location(name, Path(__file__).with_name(f"{name}.py"))
     assert spec is not None and spec.loader is not None
@@ -68,7 +68,7 @@ def _beside(name: str) -> Any:
     return module
 
 
-containerd_fixture, only_ours = map(_beside, ("containerd_fixture", "only_ours"))
+containerd_fixture, knarr_only = map(_import_sibling, ("containerd_fixture", "knarr_only"))
 
 
 def cgroup2() -> Path:
@@ -176,7 +176,7 @@ class Runtime:
             **fields,
         )
 
-    def refuses(self, code: grpc.StatusCode, call: Callable[[], Any]) -> str:
+    def assert_fails(self, code: grpc.StatusCode, call: Callable[[], Any]) -> str:
         """Assert that ``call`` fails, on cri_runtime with exactly this code. Return the error message."""
         with pytest.raises(grpc.RpcError) as caught:
             call()
@@ -377,17 +377,17 @@ def _names(directory: Path) -> list[str]:
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """Run each test that uses ``runtime`` on both runtimes, except those in ONLY_OURS."""
+    """Run each test that uses ``runtime`` on both runtimes, except those in KNARR_ONLY."""
     if "runtime_name" not in metafunc.fixturenames:
         return
     names: list[Any] = ["knarr"]
-    if not _only_ours(metafunc.module.__name__, metafunc.function.__name__):
+    if not _is_knarr_only(metafunc.module.__name__, metafunc.function.__name__):
         names.append(pytest.param("containerd", marks=[pytest.mark.long, pytest.mark.xdist_group("cri-containerd")]))
     metafunc.parametrize("runtime_name", names, scope="session")
 
 
-def _only_ours(module: str, test: str) -> bool:
-    named = {name for names in only_ours.ONLY_OURS.values() for name in names}
+def _is_knarr_only(module: str, test: str) -> bool:
+    named = {name for names in knarr_only.KNARR_ONLY.values() for name in names}
     return test in named or module.rpartition(".")[2] in named
 
 
@@ -446,18 +446,18 @@ def with_nri(knarr: Runtime) -> Iterator[Runtime]:
 
 
 @pytest.fixture
-def mortal(knarr: Runtime) -> Iterator[Runtime]:
+def own_runtime(knarr: Runtime) -> Iterator[Runtime]:
     """A private cri_runtime daemon that the test may kill."""
-    yield from _own(knarr)
+    yield from _private_runtime(knarr)
 
 
 @pytest.fixture
 def small(knarr: Runtime) -> Iterator[Runtime]:
     """A private cri_runtime daemon whose disk has little free space."""
-    yield from _own(knarr, free_bytes=16 << 20)
+    yield from _private_runtime(knarr, free_bytes=16 << 20)
 
 
-def _own(knarr: Runtime, free_bytes: int = 0) -> Iterator[Runtime]:
+def _private_runtime(knarr: Runtime, free_bytes: int = 0) -> Iterator[Runtime]:
     runtime = Runtime(Path(tempfile.mkdtemp(prefix="kc-", dir="/tmp")))
     images, root = knarr.base / "root" / "images", runtime.base / "root"
     root.mkdir(mode=0o700)
@@ -493,14 +493,14 @@ def programs_layer() -> Callable[[tuple[str, ...]], bytes]:
 @pytest.fixture(scope="session")
 def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of a knarr registry."""
-    with _beside("registry_fixture").registry(tmp_path_factory.mktemp("registry")) as address:
+    with _import_sibling("registry_fixture").registry(tmp_path_factory.mktemp("registry")) as address:
         yield address
 
 
 @pytest.fixture
 def push(registry: str) -> Callable[..., str]:
     """``push(name, layer_or_text, config, tag)`` pushes to the registry and returns the manifest's digest."""
-    fixture = _beside("registry_fixture")
+    fixture = _import_sibling("registry_fixture")
 
     def call(name: str, layer: bytes | str, config: dict[str, Any] | None = None, tag: str = "v1") -> str:
         data = layer if isinstance(layer, bytes) else fixture.layer_with(layer)

@@ -262,7 +262,7 @@ def test_devices_are_created_only_under_dev(runtime: Any, sandbox: Any) -> None:
         return container_config
 
     for path in ("/dev/../../beside-the-root", "/dev/./", "/device"):
-        runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda path=path: runtime.create(sandbox, config(path)))
+        runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda path=path: runtime.create(sandbox, config(path)))
     runtime.start_container(runtime.create(sandbox, config("/dev/pts/null")))  # below what is mounted there
 
 
@@ -316,7 +316,7 @@ def test_processes_of_another_pod_are_out_of_reach(runtime: Any, sandbox: Any) -
     assert result == {**dict.fromkeys(("signal", "group", "pidfd", "ptrace", "read"), "ESRCH"), "mem": "ENOENT"}
 
 
-def test_a_user_of_a_shared_process_namespace_reaches_nobody_elses(runtime: Any) -> None:
+def test_a_shared_pid_namespace_gives_no_access_to_other_pods(runtime: Any) -> None:
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
     sandbox = runtime.run_sandbox(config)
@@ -351,7 +351,7 @@ def test_the_pods_first_process_is_closed_to_the_roots_of_its_containers(runtime
     assert all(outcome in ("EPERM", "EACCES") for outcome in result), result
 
 
-def test_the_pods_first_process_has_no_rights_that_a_tracer_could_use(runtime: Any) -> None:
+def test_the_pods_first_process_has_no_privileges_that_a_tracer_could_use(runtime: Any) -> None:
     """The process belongs to the node, and a container with CAP_SYS_PTRACE can do anything that it can."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
@@ -378,7 +378,7 @@ while True:
 
 
 @pytest.mark.parametrize("way", ["exec", "pod", "target"])
-def test_a_tracing_container_never_meets_a_process_with_more_rights(runtime: Any, way: str) -> None:
+def test_a_tracing_container_never_sees_a_more_privileged_process(runtime: Any, way: str) -> None:
     """A container with CAP_SYS_PTRACE could use all privileges of a runtime process that enters it."""
     config = runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD if way == "pod" else cri.CONTAINER
@@ -428,21 +428,21 @@ def test_semaphores_and_shared_memory_stay_in_the_pod(runtime: Any, sandbox: Any
     assert attack(runtime, other, probe) == ["ENOENT", False]
 
 
-def test_keys_stay_in_the_process_that_made_them(mortal: Any) -> None:
+def test_keys_stay_in_the_process_that_made_them(own_runtime: Any) -> None:
     """Keyrings are not namespaced: a session keyring inherited from the daemon would be shared by all pods."""
-    mortal.stop()
+    own_runtime.stop()
     libc = ctypes.CDLL(None, use_errno=True)
     assert libc.syscall(NUMBERS["keyctl"], 1, None) > 0  # KEYCTL_JOIN_SESSION_KEYRING: now the daemon has one
-    mortal.start()
-    attacker, other = start(mortal, mortal.run_sandbox()), mortal.run(mortal.run_sandbox())
-    name = f"secret-{mortal.tag}".encode()
+    own_runtime.start()
+    attacker, other = start(own_runtime, own_runtime.run_sandbox()), own_runtime.run(own_runtime.run_sandbox())
+    name = f"secret-{own_runtime.tag}".encode()
     put = (
         f"name = {name!r}\n"
         "key = call(N['add_key'], b'user', name, b'hunter2', 7, -3)\n"  # KEY_SPEC_SESSION_KEYRING
         "found = call(N['keyctl'], 10, -3, b'user', name, 0)"  # KEYCTL_SEARCH
     )
-    assert isinstance(attack(mortal, attacker, put), int)
-    assert attack(mortal, other, f"found = call(N['keyctl'], 10, -3, b'user', {name!r}, 0)") == "ENOKEY"
+    assert isinstance(attack(own_runtime, attacker, put), int)
+    assert attack(own_runtime, other, f"found = call(N['keyctl'], 10, -3, b'user', {name!r}, 0)") == "ENOKEY"
     assert libc.syscall(NUMBERS["keyctl"], 10, -3, b"user", name, 0) == -1
 
 

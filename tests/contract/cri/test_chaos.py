@@ -184,31 +184,31 @@ def residue(runtime: Any) -> dict[str, object]:
 
 
 @pytest.mark.timeout(60 + SECONDS_PER_KILL * KILLS)
-def test_kill_at_random_times(mortal: Any) -> None:
+def test_kill_at_random_times(own_runtime: Any) -> None:
     seed = int(os.environ.get("KNARR_CHAOS_SEED", str(random.randrange(10**6))))
     print(f"KNARR_CHAOS_SEED={seed}")
     dice = random.Random(seed)
     killed: collections.Counter[str] = collections.Counter()
-    mortal.run(mortal.run_sandbox())
-    mortal.remove_all()  # the first pod's shared files stay
-    mortal.assert_clean()
-    at_first = residue(mortal)
+    own_runtime.run(own_runtime.run_sandbox())
+    own_runtime.remove_all()  # the first pod's shared files stay
+    own_runtime.assert_clean()
+    at_first = residue(own_runtime)
     while killed.total() < KILLS:
-        _round(mortal, dice, killed, min(KILLS_PER_ROUND, KILLS - killed.total()))
-        assert residue(mortal) == at_first
+        _round(own_runtime, dice, killed, min(KILLS_PER_ROUND, KILLS - killed.total()))
+        assert residue(own_runtime) == at_first
     print(dict(killed))
     assert KILLS < 100 or set(killed) == set(VICTIMS)  # a run in which one kind never died proves nothing about it
 
 
-def _round(mortal: Any, dice: random.Random, killed: "collections.Counter[str]", kills: int) -> None:
-    survivor = Survivor(mortal)
-    loads = [Load(mortal, dice.randrange(10**9)) for _ in range(3)]
+def _round(own_runtime: Any, dice: random.Random, killed: "collections.Counter[str]", kills: int) -> None:
+    survivor = Survivor(own_runtime)
+    loads = [Load(own_runtime, dice.randrange(10**9)) for _ in range(3)]
     for load in loads:
         load.start()
     while kills:
         time.sleep(dice.uniform(0.0, 0.4))  # the random timing is the point of the test
         victim = dice.choice(VICTIMS)
-        if maybe_kill(mortal, victim, survivor.processes, dice, survivor.end_one):
+        if maybe_kill(own_runtime, victim, survivor.processes, dice, survivor.end_one):
             killed[victim] += 1
             kills -= 1
     survivor.end_one()
@@ -217,7 +217,7 @@ def _round(mortal: Any, dice: random.Random, killed: "collections.Counter[str]",
     for load in loads:
         load.join()
         assert load.surprises == []
-    until(lambda: not stale_running_containers(mortal), "the truth about containers")
+    until(lambda: not stale_running_containers(own_runtime), "the truth about containers")
     survivor.check()
-    mortal.remove_all()
-    mortal.assert_clean()
+    own_runtime.remove_all()
+    own_runtime.assert_clean()

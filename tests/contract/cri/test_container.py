@@ -28,14 +28,14 @@ def test_a_container_is_created_started_and_exits(runtime: Any, sandbox: Any, tm
     status = runtime.exited(container)
     assert (status.exit_code, status.reason) == (3, "Error")
     assert 0 < status.created_at < status.started_at <= status.finished_at
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.start_container(container))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.start_container(container))
     lines = runtime.log_of(container).splitlines()
     assert all(LINE.match(line) for line in lines)
     assert {line.split(" ", 1)[1] for line in lines} == {"stdout F out", "stderr F err"}
     (item,) = runtime.cri.ListContainers(cri.ListContainersRequest(filter={"label_selector": {"l": "1"}})).containers
     assert item.id == container and item.state == cri.CONTAINER_EXITED and item.pod_sandbox_id == sandbox[0]
     runtime.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.status(container))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.status(container))
     assert Path(status.log_path).exists()
 
 
@@ -95,18 +95,18 @@ def test_a_missing_executable(runtime: Any, sandbox: Any) -> None:
 def test_a_missing_image_a_missing_sandbox_a_taken_name(runtime: Any, sandbox: Any) -> None:
     config = runtime.container_config("true")
     config.image.image = "no-such-image:1"
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.create(sandbox, config))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.create(sandbox, config))
     fine = runtime.container_config("true")
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.create(("0" * 64, sandbox[1]), fine))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.create(("0" * 64, sandbox[1]), fine))
     runtime.create(sandbox, fine)
-    runtime.refuses(grpc.StatusCode.ALREADY_EXISTS, lambda: runtime.create(sandbox, fine))
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.start_container("0" * 64))
+    runtime.assert_fails(grpc.StatusCode.ALREADY_EXISTS, lambda: runtime.create(sandbox, fine))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.start_container("0" * 64))
 
 
 def assert_rejected_without_leaks(runtime: Any, sandbox: Any, bad: cri.ContainerConfig) -> str:
     """Assert that ``bad`` is rejected as invalid, leaks nothing and does not reserve its name. Return the message."""
     before = runtime.traces()
-    message = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(sandbox, bad))
+    message = runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(sandbox, bad))
     runtime.assert_nothing_new(before)
     assert not runtime.cri.ListContainers(cri.ListContainersRequest()).containers
     runtime.create(sandbox, runtime.container_config("true"))
@@ -160,7 +160,7 @@ def test_log_reopen(runtime: Any, sandbox: Any) -> None:
     runtime.cri.StopContainer(cri.StopContainerRequest(container_id=container, timeout=0))
     path.unlink()
     request = cri.ReopenContainerLogRequest(container_id=container)
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.ReopenContainerLog(request))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.ReopenContainerLog(request))
     assert not path.exists()
 
 
@@ -189,14 +189,14 @@ def test_an_environment_may_hold_any_bytes(runtime: Any, sandbox: Any) -> None:
 def test_exec_sync_times_out_and_kills(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     call = lambda: runtime.exec(container, "sleep", "12345", timeout=1)  # noqa: E731
-    runtime.refuses(grpc.StatusCode.DEADLINE_EXCEEDED, call)
+    runtime.assert_fails(grpc.StatusCode.DEADLINE_EXCEEDED, call)
     until(lambda: "12345" not in processes(runtime, container), "end of the command")
 
 
 def test_exec_sync_that_times_out_kills_children_too(runtime: Any, sandbox: Any) -> None:
     container = runtime.run(sandbox)
     call = lambda: runtime.exec(container, "sh", "-c", "sleep 12345; true", timeout=1)  # noqa: E731
-    runtime.refuses(grpc.StatusCode.DEADLINE_EXCEEDED, call)
+    runtime.assert_fails(grpc.StatusCode.DEADLINE_EXCEEDED, call)
     until(lambda: "12345" not in processes(runtime, container), "the child to exit")
 
 
@@ -208,11 +208,11 @@ def processes(runtime: Any, container: str) -> str:
 
 def test_exec_sync_needs_a_running_container(runtime: Any, sandbox: Any) -> None:
     container = runtime.create(sandbox, runtime.container_config("true"))
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.exec(container, "true"))
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.exec("0" * 64, "true"))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.exec(container, "true"))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.exec("0" * 64, "true"))
     running = runtime.run(sandbox, name="running")
-    runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.exec(running))
-    runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.exec(running, "no-such"))
+    runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.exec(running))
+    runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: runtime.exec(running, "no-such"))
 
 
 def test_exec_sync_output_is_capped_and_background_children_do_not_block_it(runtime: Any, sandbox: Any) -> None:
@@ -232,7 +232,7 @@ def test_streaming_urls(runtime: Any, sandbox: Any) -> None:
         cri.ExecRequest(container_id=container, cmd=["true"], stdout=True, stderr=True, tty=True),
     )
     for request in bad:
-        runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda r=request: runtime.cri.Exec(r))
+        runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda r=request: runtime.cri.Exec(r))
     assert runtime.cri.Attach(cri.AttachRequest(container_id=container, stdout=True)).url
     assert runtime.cri.PortForward(cri.PortForwardRequest(pod_sandbox_id=sandbox[0])).url
 
@@ -336,7 +336,7 @@ def test_stats(runtime: Any, sandbox: Any) -> None:
     assert pod.linux.network.default_interface.name == "eth0"
     assert len(runtime.cri.ListPodSandboxStats(cri.ListPodSandboxStatsRequest()).stats) == 1
     request = cri.ContainerStatsRequest(container_id="0" * 64)
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.ContainerStats(request))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.ContainerStats(request))
 
 
 def test_a_pods_cpu_time_never_decreases(runtime: Any, sandbox: Any) -> None:
@@ -405,4 +405,4 @@ def test_invalid_mounts_are_rejected(runtime: Any, sandbox: Any, tmp_path: Path)
     )
     for mount in bad:
         config = runtime.container_config("true", mounts=[mount])
-        runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda c=config: runtime.create(sandbox, c))
+        runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda c=config: runtime.create(sandbox, c))

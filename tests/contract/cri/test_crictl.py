@@ -35,7 +35,7 @@ SERVER = (
     "import socket; s=socket.create_server(('127.0.0.1',7777)); print('up',flush=True); c=s.accept()[0]; "
     "c.sendall(b'heard %d' % len(b''.join(iter(lambda: c.recv(9), b''))))"
 )
-"""It answers once the client has ended its half."""
+"""It responds once the client has half-closed the connection."""
 
 IPV6 = Path("/proc/sys/net/ipv6/conf/lo")
 STARTED = "CONTAINER_STARTED_EVENT"
@@ -43,7 +43,7 @@ STREAMS = ("exec", "attach", "logs")
 """Commands that write to the process's own descriptors: they get a process each."""
 
 
-class Talk:
+class Transcript:
     """One client's commands and their output, normalized across runs."""
 
     def __init__(self, command: list[str], config: Path, names: dict[str, str]) -> None:
@@ -64,7 +64,7 @@ class Talk:
             assert result.returncode == 0, result.stderr
             self.names[result.stdout.strip()] = names
         if keep:
-            self.tell(words, result.stdout, result.returncode)
+            self.record(words, result.stdout, result.returncode)
         return result.stdout.strip()
 
     def _in_process(self, words: tuple[str, ...]) -> subprocess.CompletedProcess[str]:
@@ -84,7 +84,7 @@ class Talk:
         self.running.append(process)
         return process
 
-    def tell(self, words: tuple[str, ...], output: str, code: int) -> None:
+    def record(self, words: tuple[str, ...], output: str, code: int) -> None:
         """Add a command to the transcript. Any failure counts as 1: ``ctl cri exec`` passes on the command's code."""
         self.lines += [self._same(f"$ {' '.join(words)}"), *self._document(output), f"exit {min(code, 1)}", ""]
 
@@ -133,7 +133,7 @@ MOMENTS = (
 
 
 @pytest.fixture(params=list(CLIENTS))
-def talk(request: pytest.FixtureRequest, knarr: Any, tmp_path: Path, registry: str) -> Iterator[Talk]:
+def transcript(request: pytest.FixtureRequest, knarr: Any, tmp_path: Path, registry: str) -> Iterator[Transcript]:
     """A client with crictl's configs: settings and a pod as YAML and JSON, and containers in both."""
     (tmp_path / "crictl.yaml").write_text(f"runtime-endpoint: {knarr.listen}\nimage-endpoint: {knarr.listen}\n")
     (tmp_path / "logs").mkdir()
@@ -145,9 +145,9 @@ def talk(request: pytest.FixtureRequest, knarr: Any, tmp_path: Path, registry: s
     echo["command"] = ["sh", "-c", "read line; echo got $line"]
     (tmp_path / "echo.json").write_text(json.dumps(echo))
     names = {str(tmp_path): "DIR", registry: "REGISTRY", knarr.tag: "PARENT", str(knarr.base): "BASE"}
-    talk = Talk(CLIENTS[request.param], tmp_path / "crictl.yaml", names)
-    yield talk
-    for process in talk.running:
+    transcript = Transcript(CLIENTS[request.param], tmp_path / "crictl.yaml", names)
+    yield transcript
+    for process in transcript.running:
         process.kill()
         process.communicate()
     knarr.remove_all()
@@ -168,38 +168,40 @@ def _container(name: str, command: tuple[str, ...]) -> str:
     )
 
 
-def test_every_command(talk: Talk, knarr: Any, push: Callable[..., str], registry: str, tmp_path: Path) -> None:
-    container = create_pod_and_container(talk, knarr, tmp_path)
-    run_inspection_commands(talk, container)
-    streams(talk, container, tmp_path)
-    run_image_commands(talk, push, registry)
-    run_removal_commands(talk, container, tmp_path)
-    text = "\n".join(talk.lines)
-    if os.environ.get("KNARR_RECORD") and talk.command[0] == CRICTL:
+def test_every_command(
+    transcript: Transcript, knarr: Any, push: Callable[..., str], registry: str, tmp_path: Path
+) -> None:
+    container = create_pod_and_container(transcript, knarr, tmp_path)
+    run_inspection_commands(transcript, container)
+    streams(transcript, container, tmp_path)
+    run_image_commands(transcript, push, registry)
+    run_removal_commands(transcript, container, tmp_path)
+    text = "\n".join(transcript.lines)
+    if os.environ.get("KNARR_RECORD") and transcript.command[0] == CRICTL:
         TRANSCRIPT.write_text(text)
     assert text.split("\n\n") == TRANSCRIPT.read_text().split("\n\n")
 
 
-def create_pod_and_container(talk: Talk, knarr: Any, files: Path) -> str:
+def create_pod_and_container(transcript: Transcript, knarr: Any, files: Path) -> str:
     """runp, create, start. Return the ID of a container that has written output."""
-    pod = talk("runp", f"{files}/web.json", names="POD")
-    container = talk("create", pod, f"{files}/main.yaml", f"{files}/web.json", names="CONTAINER")
-    talk("start", container)
+    pod = transcript("runp", f"{files}/web.json", names="POD")
+    container = transcript("create", pod, f"{files}/main.yaml", f"{files}/web.json", names="CONTAINER")
+    transcript("start", container)
     until(lambda: "oops" in (files / "logs/main.log").read_text(), "its words")
     return container
 
 
-def run_inspection_commands(talk: Talk, container: str) -> None:
+def run_inspection_commands(transcript: Transcript, container: str) -> None:
     """version, info, pods, ps, inspect, inspectp, stats, statsp, metricsp, logs, exec, update, runtime-config."""
-    pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
-    talk("version")
-    talk("info", "-q")
-    talk("info", "-o", "go-template", "--template", "{{.features.supplemental_groups_policy}}")
-    talk("runtime-config")
+    pod = next(real_id for real_id, name in transcript.names.items() if name == "POD")
+    transcript("version")
+    transcript("info", "-q")
+    transcript("info", "-o", "go-template", "--template", "{{.features.supplemental_groups_policy}}")
+    transcript("runtime-config")
     for args in (("pods",), ("pods", "-q"), ("pods", "-v"), ("pods", "-o", "json"), ("pods", "--name", "nobody")):
-        talk(*args)
+        transcript(*args)
     for args in (("ps",), ("ps", "-q"), ("ps", "-v"), ("ps", "-o", "json"), ("ps", "-s", "exited")):
-        talk(*args)
+        transcript(*args)
     for args in (
         ("inspect", container),
         ("inspectp", pod),
@@ -207,36 +209,36 @@ def run_inspection_commands(talk: Talk, container: str) -> None:
         ("inspectp", "-q", "-o", "table", pod),
         ("inspect", "-o", "go-template", "--template", "{{.status.id}}", container),
     ):
-        talk(*args)
-    talk("inspect", "no-such-id")
-    talk("logs", container)
-    talk("logs", "--tail", "1", container)
-    talk("logs", "-s", "stdout", container)
-    talk("exec", container, "sh", "-c", "echo out $WHO; exit 5")
-    talk("exec", "-s", container, "sh", "-c", "echo sync")
-    talk("exec", "-i", container, "head", "-n1", input="line\nmore\n")
-    talk("exec", "--transport", "spdy", "--name", "main", "--state", "Running", "echo", "found")
-    talk("exec", container, "no-such-program")
-    talk("stats")
-    talk("stats", "-o", "json", container)
-    talk("statsp")
-    talk("statsp", "-o", "json", pod)
-    talk("metricsp")
-    talk("metricdescs")
-    talk("update", "--memory", "200000000", container)
-    talk("update", "--memory", "200000000", "no-such-id")
+        transcript(*args)
+    transcript("inspect", "no-such-id")
+    transcript("logs", container)
+    transcript("logs", "--tail", "1", container)
+    transcript("logs", "-s", "stdout", container)
+    transcript("exec", container, "sh", "-c", "echo out $WHO; exit 5")
+    transcript("exec", "-s", container, "sh", "-c", "echo sync")
+    transcript("exec", "-i", container, "head", "-n1", input="line\nmore\n")
+    transcript("exec", "--transport", "spdy", "--name", "main", "--state", "Running", "echo", "found")
+    transcript("exec", container, "no-such-program")
+    transcript("stats")
+    transcript("stats", "-o", "json", container)
+    transcript("statsp")
+    transcript("statsp", "-o", "json", pod)
+    transcript("metricsp")
+    transcript("metricdescs")
+    transcript("update", "--memory", "200000000", container)
+    transcript("update", "--memory", "200000000", "no-such-id")
 
 
-def streams(talk: Talk, container: str, files: Path) -> None:
+def streams(transcript: Transcript, container: str, files: Path) -> None:
     """attach, port-forward, events."""
-    pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
-    echo = talk("create", pod, f"{files}/echo.json", f"{files}/web.json", names="ECHO")
-    talk("start", echo)
-    talk("attach", "-i", echo, input="hello\n")
-    talk("rm", "-f", echo)
-    serving = talk.start("exec", container, "python3", "-c", SERVER)
+    pod = next(real_id for real_id, name in transcript.names.items() if name == "POD")
+    echo = transcript("create", pod, f"{files}/echo.json", f"{files}/web.json", names="ECHO")
+    transcript("start", echo)
+    transcript("attach", "-i", echo, input="hello\n")
+    transcript("rm", "-f", echo)
+    serving = transcript.start("exec", container, "python3", "-c", SERVER)
     assert serving.stdout is not None and serving.stdout.readline() == "up\n"
-    forwarding = talk.start("port-forward", pod, ":7777")
+    forwarding = transcript.start("port-forward", pod, ":7777")
     assert forwarding.stdout is not None
     line = forwarding.stdout.readline()
     port = int(re.fullmatch(r".*?:(\d+) -> 7777\n", line)[1])  # type: ignore[index]
@@ -248,26 +250,26 @@ def streams(talk: Talk, container: str, files: Path) -> None:
         assert connection.recv(10) == b"heard 5"
     forwarding.send_signal(signal.SIGINT)
     forwarding.communicate(timeout=60 * TIMEOUT_FACTOR)
-    talk.tell(("port-forward", pod, ":7777"), line, 0)
-    talk("port-forward", "no-such-pod", ":7777")
+    transcript.record(("port-forward", pod, ":7777"), line, 0)
+    transcript("port-forward", "no-such-pod", ":7777")
     serving.communicate(timeout=60 * TIMEOUT_FACTOR)
-    talk.tell(("events",), _first_event(talk, files), 0)
+    transcript.record(("events",), _first_event(transcript, files), 0)
 
 
-def _first_event(talk: Talk, files: Path) -> str:
+def _first_event(transcript: Transcript, files: Path) -> str:
     """Return the events output for a pod's start. Events are not replayed, so create pods until the stream is open."""
-    process = talk.start("events")
+    process = transcript.start("events")
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)
     text = ""
     while not (document := next((d for d in _documents(text) if d["containerEventType"] == STARTED), None)):
-        started = talk("runp", f"{files}/seen.json", keep=False)
-        talk("rmp", "-f", started, keep=False)
+        started = transcript("runp", f"{files}/seen.json", keep=False)
+        transcript("rmp", "-f", started, keep=False)
         with contextlib.suppress(BlockingIOError):
             text += os.read(process.stdout.fileno(), 1 << 20).decode()
     process.send_signal(signal.SIGINT)
     process.communicate(timeout=60 * TIMEOUT_FACTOR)
-    talk.names[document["containerId"]] = "SEEN"
+    transcript.names[document["containerId"]] = "SEEN"
     return json.dumps(document)
 
 
@@ -283,35 +285,35 @@ def _documents(text: str) -> Iterator[Any]:
         text = text[end:]
 
 
-def run_image_commands(talk: Talk, push: Callable[..., str], registry: str) -> None:
+def run_image_commands(transcript: Transcript, push: Callable[..., str], registry: str) -> None:
     """pull, images, inspecti, imagefsinfo, rmi."""
     push("crictl/one", "one", {"User": "1000"})
     name = f"{registry}/crictl/one:v1"
-    talk("pull", "--pull-timeout", "1m30s", name)
+    transcript("pull", "--pull-timeout", "1m30s", name)
     for args in (("images", name), ("images", "-q", name), ("images", "-o", "json", name), ("inspecti", name)):
-        talk(*args)
-    talk("images", "--digests", "--no-trunc", "--pinned", name)
-    talk("inspecti", "-q", "-o", "table", name)
-    talk("imagefsinfo")
-    talk("imagefsinfo", "-o", "table")
-    talk("rmi", name)
-    talk("images", name)
-    talk("rmi", name)
-    talk("inspecti", name)
+        transcript(*args)
+    transcript("images", "--digests", "--no-trunc", "--pinned", name)
+    transcript("inspecti", "-q", "-o", "table", name)
+    transcript("imagefsinfo")
+    transcript("imagefsinfo", "-o", "table")
+    transcript("rmi", name)
+    transcript("images", name)
+    transcript("rmi", name)
+    transcript("inspecti", name)
 
 
-def run_removal_commands(talk: Talk, container: str, files: Path) -> None:
+def run_removal_commands(transcript: Transcript, container: str, files: Path) -> None:
     """run, stop, rm, stopp, rmp."""
-    pod = next(real_id for real_id, name in talk.names.items() if name == "POD")
-    other = talk("run", "--no-pull", f"{files}/main.yaml", f"{files}/other.json", names="OTHER")
-    talk("rm", other)
-    talk("stop", other)
-    talk("ps", "-a", "--id", other)
-    talk("rm", other)
-    talk("rmp", pod)
-    talk("stopp", pod)
-    talk("pods", "--id", pod)
-    talk("rmp", pod)
-    talk("rmp", "-a", "-f", keep=False)
-    talk("pods")
-    talk("rmp", "no-such-pod")
+    pod = next(real_id for real_id, name in transcript.names.items() if name == "POD")
+    other = transcript("run", "--no-pull", f"{files}/main.yaml", f"{files}/other.json", names="OTHER")
+    transcript("rm", other)
+    transcript("stop", other)
+    transcript("ps", "-a", "--id", other)
+    transcript("rm", other)
+    transcript("rmp", pod)
+    transcript("stopp", pod)
+    transcript("pods", "--id", pod)
+    transcript("rmp", pod)
+    transcript("rmp", "-a", "-f", keep=False)
+    transcript("pods")
+    transcript("rmp", "no-such-pod")

@@ -42,20 +42,20 @@ def install(program: Path, text: str) -> None:
 
 
 @pytest.fixture
-def with_cni(mortal: Any) -> Any:
+def with_cni(own_runtime: Any) -> Any:
     """A daemon whose pod network uses the test's own CNI plugin, ``late``, which is not installed yet."""
-    mortal.stop()
-    mortal.flags = ("--cni-conf-dir", str(mortal.base), "--cni-bin-dir", str(mortal.base))
+    own_runtime.stop()
+    own_runtime.flags = ("--cni-conf-dir", str(own_runtime.base), "--cni-bin-dir", str(own_runtime.base))
     config = {"cniVersion": "1.0.0", "name": "test", "plugins": [{"type": "late"}]}
-    (mortal.base / "test.conflist").write_text(json.dumps(config))
-    mortal.start()
-    return mortal
+    (own_runtime.base / "test.conflist").write_text(json.dumps(config))
+    own_runtime.start()
+    return own_runtime
 
 
 def test_a_pod_whose_network_setup_fails_can_be_retried(with_cni: Any) -> None:
     config = with_cni.sandbox_config()
     for _ in range(2):
-        error = with_cni.refuses(grpc.StatusCode.UNKNOWN, lambda: with_cni.run_sandbox(config))
+        error = with_cni.assert_fails(grpc.StatusCode.UNKNOWN, lambda: with_cni.run_sandbox(config))
         assert "ADD" in error
     install(with_cni.base / "late", PLUGIN)
     with_cni.run_sandbox(config)
@@ -69,7 +69,9 @@ def test_a_failed_network_teardown_of_a_dead_pod_does_not_crash_the_daemon(with_
     os.kill(with_cni.supervisor_of(sandbox[0]), signal.SIGKILL)
     until(lambda: "the agent is away" in with_cni.log.read_text(), "the plugin's refusal")
     stop = cri.StopPodSandboxRequest(pod_sandbox_id=sandbox[0])
-    assert "the agent is away" in with_cni.refuses(grpc.StatusCode.UNKNOWN, lambda: with_cni.cri.StopPodSandbox(stop))
+    assert "the agent is away" in with_cni.assert_fails(
+        grpc.StatusCode.UNKNOWN, lambda: with_cni.cri.StopPodSandbox(stop)
+    )
     with_cni.kill()
     with_cni.start()
     assert with_cni.sh(neighbour, "echo fine") == "fine"
@@ -84,7 +86,7 @@ def test_on_a_full_disk_pods_can_be_stopped_and_names_are_not_reserved(small: An
     until(lambda: "full" in small.log_of(filler), "a full disk")
     config = small.container_config("true")
     for _ in range(2):
-        assert "No space" in small.refuses(grpc.StatusCode.INTERNAL, lambda: small.create(other, config))
+        assert "No space" in small.assert_fails(grpc.StatusCode.INTERNAL, lambda: small.create(other, config))
     os.kill(small.supervisor_of(other[0]), signal.SIGKILL)
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=other[0])
     until(lambda: small.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY, "its pod's end")
@@ -95,30 +97,32 @@ def test_on_a_full_disk_pods_can_be_stopped_and_names_are_not_reserved(small: An
     assert small.sh(small.run(small.run_sandbox()), "echo fine") == "fine"
 
 
-def test_a_cancelled_start_continues_in_the_background(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    container = mortal.create(sandbox, mortal.container_config("sh", "-c", "echo begun; sleep 1000"))
+def test_a_cancelled_start_continues_in_the_background(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.create(sandbox, own_runtime.container_config("sh", "-c", "echo begun; sleep 1000"))
     request = cri.StartContainerRequest(container_id=container)
     with ThreadPoolExecutor(1) as other:
-        with stopped(mortal.supervisor_of(sandbox[0])):
+        with stopped(own_runtime.supervisor_of(sandbox[0])):
             with pytest.raises(grpc.RpcError):
-                mortal.cri.StartContainer(request, timeout=2)  # long enough for a busy daemon to begin
+                own_runtime.cri.StartContainer(request, timeout=2)  # long enough for a busy daemon to begin
             again = other.submit(
-                mortal.refuses, grpc.StatusCode.FAILED_PRECONDITION, lambda: mortal.cri.StartContainer(request)
+                own_runtime.assert_fails,
+                grpc.StatusCode.FAILED_PRECONDITION,
+                lambda: own_runtime.cri.StartContainer(request),
             )
             time.sleep(0.1)  # it would ask the supervisor too, if it did not wait
         assert "RUNNING" in again.result()
-    until(lambda: mortal.log_of(container), "its output")
-    assert mortal.log_of(container).count("begun") == 1
+    until(lambda: own_runtime.log_of(container), "its output")
+    assert own_runtime.log_of(container).count("begun") == 1
 
 
-def test_containers_that_cannot_start_get_a_stopped_event(mortal: Any) -> None:
-    stream = mortal.cri.GetContainerEvents(cri.GetEventsRequest())
-    sandbox = mortal.run_sandbox()
+def test_containers_that_cannot_start_get_a_stopped_event(own_runtime: Any) -> None:
+    stream = own_runtime.cri.GetContainerEvents(cri.GetEventsRequest())
+    sandbox = own_runtime.run_sandbox()
     ended = set()
     for number in range(12):  # the caller or the daemon may learn of it first
-        container = mortal.create(sandbox, mortal.container_config("/not/there", name=f"c{number}"))
-        mortal.refuses(grpc.StatusCode.UNKNOWN, functools.partial(mortal.start_container, container))
+        container = own_runtime.create(sandbox, own_runtime.container_config("/not/there", name=f"c{number}"))
+        own_runtime.assert_fails(grpc.StatusCode.UNKNOWN, functools.partial(own_runtime.start_container, container))
         ended.add(container)
     for event in stream:
         if event.container_event_type == cri.CONTAINER_STOPPED_EVENT:
@@ -128,24 +132,24 @@ def test_containers_that_cannot_start_get_a_stopped_event(mortal: Any) -> None:
     stream.cancel()
 
 
-def test_a_cancelled_removal_continues_in_the_background(mortal: Any) -> None:
+def test_a_cancelled_removal_continues_in_the_background(own_runtime: Any) -> None:
     for number in range(24):
-        request = cri.RemovePodSandboxRequest(pod_sandbox_id=mortal.run_sandbox()[0])
-        first = mortal.cri.RemovePodSandbox.future(request)
+        request = cri.RemovePodSandboxRequest(pod_sandbox_id=own_runtime.run_sandbox()[0])
+        first = own_runtime.cri.RemovePodSandbox.future(request)
         time.sleep(0.001 * (number % 12))  # cancel at a different point each time
         first.cancel()
-        mortal.cri.RemovePodSandbox(request)
+        own_runtime.cri.RemovePodSandbox(request)
 
 
-def test_an_invalid_pod_cidr_is_rejected_with_a_clear_message(mortal: Any) -> None:
-    mortal.stop()
-    own, mortal.pod_cidr = mortal.pod_cidr, ""
-    mortal.start()
+def test_an_invalid_pod_cidr_is_rejected_with_a_clear_message(own_runtime: Any) -> None:
+    own_runtime.stop()
+    own, own_runtime.pod_cidr = own_runtime.pod_cidr, ""
+    own_runtime.start()
 
     def assign(pod_cidr: str) -> None:
         config = cri.RuntimeConfig(network_config=cri.NetworkConfig(pod_cidr=pod_cidr))
-        mortal.cri.UpdateRuntimeConfig(cri.UpdateRuntimeConfigRequest(runtime_config=config))
+        own_runtime.cri.UpdateRuntimeConfig(cri.UpdateRuntimeConfigRequest(runtime_config=config))
 
-    refusal = mortal.refuses(grpc.StatusCode.UNKNOWN, lambda: assign("ten"))
+    refusal = own_runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: assign("ten"))
     assign(own)
     assert refusal.startswith("the pod CIDR 'ten' is not an IPv4 network")

@@ -108,7 +108,7 @@ def test_a_missing_image_has_no_status_and_cannot_be_pulled(
 ) -> None:
     images.remove(f"{registry}/test/nowhere:v1")
     assert images.status(f"{registry}/test/nowhere:v1") is None
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: images.pull(f"{registry}/test/nowhere:v1"))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: images.pull(f"{registry}/test/nowhere:v1"))
 
 
 def test_the_file_system_is_reported(images: Images) -> None:

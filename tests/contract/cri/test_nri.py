@@ -25,7 +25,7 @@ ALL = (1 << 11) - 1
 CONTAINER_EVENTS = ["CreateContainer", "PostCreateContainer", "StartContainer", "PostStartContainer", "StopContainer"]
 DEFAULT_DEVICES = ("console", "full", "null", "ptmx", "random", "tty", "urandom", "zero")
 """Devices that every container has."""
-Answer = Callable[[Any], Any]
+Handler = Callable[[Any], Any]
 
 
 class Refused(Exception):
@@ -37,10 +37,15 @@ class Refused(Exception):
 
 
 class Plugin:
-    """A plugin. ``answers`` maps methods to handlers that return a message or raise Refused. Other methods succeed."""
+    """A plugin. ``handlers`` maps methods to handlers that return a message or raise Refused. Other methods succeed."""
 
-    def __init__(self, path: Path, name: str = "one", index: str = "10", events: int = ALL, **answers: Answer) -> None:
-        self.events, self.answers = events, {"Configure": self._configure, "Synchronize": self._synchronize, **answers}
+    def __init__(
+        self, path: Path, name: str = "one", index: str = "10", events: int = ALL, **handlers: Handler
+    ) -> None:
+        self.events, self.handlers = (
+            events,
+            {"Configure": self._configure, "Synchronize": self._synchronize, **handlers},
+        )
         self.heard: list[tuple[str, Any]] = []
         self.pods: list[str] = []
         self.containers: list[str] = []
@@ -71,9 +76,9 @@ class Plugin:
         """Disconnect."""
         self.socket.close()
 
-    def methods(self, **wanted: str) -> list[str]:
+    def methods(self, **expected: str) -> list[str]:
         """Return the calls that the plugin received about a pod or container."""
-        kind, name = next(iter(wanted.items()))
+        kind, name = next(iter(expected.items()))
         return [method for method, request in self.heard if getattr(request, kind).id == name]
 
     def _configure(self, request: Any) -> nri.ConfigureResponse:
@@ -111,9 +116,11 @@ class Plugin:
                 self._responses[stream] = ttrpc.Response.FromString(payload)
                 self._changed.notify_all()
         else:
-            threading.Thread(target=self._answer, args=(stream, ttrpc.Request.FromString(payload)), daemon=True).start()
+            threading.Thread(
+                target=self._respond, args=(stream, ttrpc.Request.FromString(payload)), daemon=True
+            ).start()
 
-    def _answer(self, stream: int, request: ttrpc.Request) -> None:
+    def _respond(self, stream: int, request: ttrpc.Request) -> None:
         kinds = {
             "Configure": nri.ConfigureRequest,
             "Synchronize": nri.SynchronizeRequest,
@@ -127,7 +134,7 @@ class Plugin:
             self.heard.append((request.method, body))
         response = ttrpc.Response()
         try:
-            answer = self.answers.get(request.method, lambda _: nri.Empty())(body)
+            answer = self.handlers.get(request.method, lambda _: nri.Empty())(body)
             response.payload = answer.SerializeToString()
         except Refused as err:
             response.status.code, response.status.message = err.code, str(err)
@@ -160,8 +167,8 @@ def plug(runtime: Any) -> Iterator[Callable[..., Plugin]]:
     """``plug(name, index, events, Method=handler...)`` returns a ready plugin."""
     plugins: list[Plugin] = []
 
-    def call(*args: Any, wait: bool = True, **answers: Any) -> Plugin:
-        plugin = Plugin(runtime.base / "nri.sock", *args, **answers)
+    def call(*args: Any, wait: bool = True, **handlers: Any) -> Plugin:
+        plugin = Plugin(runtime.base / "nri.sock", *args, **handlers)
         plugins.append(plugin)
         if wait:
             settle(runtime, plugin)
@@ -185,11 +192,11 @@ def settle(runtime: Any, plugin: Plugin) -> None:
     plugin.heard.clear()
 
 
-def adjusting(adjust: nri.ContainerAdjustment) -> Answer:
+def adjusting(adjust: nri.ContainerAdjustment) -> Handler:
     return lambda _: nri.CreateContainerResponse(adjust=adjust)
 
 
-def refusing(text: str, code: int = 2) -> Answer:
+def refusing(text: str, code: int = 2) -> Handler:
     def answer(_: Any) -> Any:
         raise Refused(text, code)
 
@@ -289,36 +296,36 @@ def test_an_unsupported_adjustment_is_refused(runtime: Any, plug: Any, adjust: A
     sandbox = runtime.run_sandbox()
     before = runtime.traces()
     config = runtime.container_config("true")
-    text = runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, config))
+    text = runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, config))
     assert says in text and "one" in text
     runtime.assert_nothing_new(before)
-    del plugin.answers["CreateContainer"]
+    del plugin.handlers["CreateContainer"]
     runtime.create(sandbox, runtime.container_config("true"))
 
 
 def test_a_plugin_error_leaks_nothing_and_other_plugins_are_notified(runtime: Any, plug: Any) -> None:
     agreeing = plug("agreeing", "00")
     plugin = plug("refusing", "90")
-    plugin.answers["RunPodSandbox"] = refusing("no pods today")
+    plugin.handlers["RunPodSandbox"] = refusing("no pods today")
     agreeing.heard.clear()
     config = runtime.sandbox_config()
-    assert "no pods today" in runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.run_sandbox(config))
+    assert "no pods today" in runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: runtime.run_sandbox(config))
     runtime.assert_clean()
     assert [method for method, _ in agreeing.heard] == ["RunPodSandbox", "StopPodSandbox", "RemovePodSandbox"]
-    del plugin.answers["RunPodSandbox"]
+    del plugin.handlers["RunPodSandbox"]
     sandbox = runtime.run_sandbox(config)
-    plugin.answers["CreateContainer"] = refusing("no containers")
+    plugin.handlers["CreateContainer"] = refusing("no containers")
     container_config = runtime.container_config("sleep", "1000")
-    assert "no containers" in runtime.refuses(
+    assert "no containers" in runtime.assert_fails(
         grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, container_config)
     )
     assert not runtime.cri.ListContainers(cri.ListContainersRequest()).containers
     assert agreeing.heard[-1][0] == "RemoveContainer"
-    del plugin.answers["CreateContainer"]
+    del plugin.handlers["CreateContainer"]
     container = runtime.create(sandbox, container_config)
-    plugin.answers["StartContainer"] = refusing("not yet")
-    assert "not yet" in runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.start_container(container))
-    del plugin.answers["StartContainer"]
+    plugin.handlers["StartContainer"] = refusing("not yet")
+    assert "not yet" in runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: runtime.start_container(container))
+    del plugin.handlers["StartContainer"]
     runtime.start_container(container)
     assert runtime.status(container).state == cri.CONTAINER_RUNNING
 
@@ -332,13 +339,13 @@ def test_nothing_is_listed_before_plugins_have_approved_it(runtime: Any, plug: A
         return nri.Empty()
 
     plugin = plug()
-    plugin.answers["RunPodSandbox"] = slow
+    plugin.handlers["RunPodSandbox"] = slow
     call = runtime.cri.RunPodSandbox.future(cri.RunPodSandboxRequest(config=runtime.sandbox_config()))
     assert reached.wait(60)
     assert not runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items
     (hidden,) = [request.pod.id for method, request in plugin.heard]
     status = cri.PodSandboxStatusRequest(pod_sandbox_id=hidden)
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.PodSandboxStatus(status))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.PodSandboxStatus(status))
     go.set()
     assert call.result(60).pod_sandbox_id == hidden
 
@@ -347,7 +354,7 @@ def test_conflicting_adjustments_from_two_plugins_are_rejected(runtime: Any, plu
     for name, index in (("late", "20"), ("early", "10")):
         plug(name, index, CreateContainer=adjusting(nri.ContainerAdjustment(env=[nri.KeyValue(key="X", value=name)])))
     sandbox, config = runtime.run_sandbox(), runtime.container_config("true")
-    text = runtime.refuses(grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, config))
+    text = runtime.assert_fails(grpc.StatusCode.UNKNOWN, lambda: runtime.create(sandbox, config))
     assert "early and late both change env X" in text
 
 
@@ -416,7 +423,7 @@ def test_a_plugin_that_dies_blocks_nothing(runtime: Any, plug: Any) -> None:
         plugin.socket.shutdown(socket.SHUT_RDWR)
         return nri.Empty()
 
-    plugin.answers["CreateContainer"] = dying
+    plugin.handlers["CreateContainer"] = dying
     container = runtime.run(runtime.run_sandbox())
     assert runtime.sh(container, "echo fine") == "fine"
 

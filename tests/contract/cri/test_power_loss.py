@@ -59,33 +59,33 @@ class Recording:
 
 
 @pytest.fixture
-def recording(mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Recording:
+def recording(own_runtime: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Recording:
     """Run one pod's lifecycle with three containers: one exits by itself, one is only created, and one is stopped."""
-    mortal.stop()
+    own_runtime.stop()
     shutil.copy(Path(__file__).with_name("recorder.py"), tmp_path / "sitecustomize.py")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    monkeypatch.setenv("KNARR_RECORD", ":".join(str(mortal.base / top) for top in ("root", "state")))
-    instance = Recording(mortal.base, tmp_path / "images")
+    monkeypatch.setenv("KNARR_RECORD", ":".join(str(own_runtime.base / top) for top in ("root", "state")))
+    instance = Recording(own_runtime.base, tmp_path / "images")
     monkeypatch.setenv("KNARR_RECORD_TO", str(instance.file))
-    mortal.start()
-    sandbox = mortal.run_sandbox()
+    own_runtime.start()
+    sandbox = own_runtime.run_sandbox()
     instance.mark("sandbox told")
     instance.sandbox = sandbox[0]
-    instance.ending = mortal.run(sandbox, "sh", "-c", "exit 7", name="ending")
-    mortal.exited(instance.ending)
+    instance.ending = own_runtime.run(sandbox, "sh", "-c", "exit 7", name="ending")
+    own_runtime.exited(instance.ending)
     instance.mark("exit told")
-    instance.created = mortal.create(sandbox, mortal.container_config("sleep", "1000", name="created"))
+    instance.created = own_runtime.create(sandbox, own_runtime.container_config("sleep", "1000", name="created"))
     instance.mark("creation told")
-    stopped = mortal.run(sandbox, name="stopped")
+    stopped = own_runtime.run(sandbox, name="stopped")
     request = cri.UpdateContainerResourcesRequest(container_id=stopped, linux={"cpu_shares": 512})
-    mortal.cri.UpdateContainerResources(request)
-    mortal.cri.StopContainer(cri.StopContainerRequest(container_id=stopped, timeout=0))
+    own_runtime.cri.UpdateContainerResources(request)
+    own_runtime.cri.StopContainer(cri.StopContainerRequest(container_id=stopped, timeout=0))
     instance.mark("removals asked")
-    mortal.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=instance.created))
-    mortal.cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=sandbox[0]))
-    mortal.cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=sandbox[0]))
+    own_runtime.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=instance.created))
+    own_runtime.cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=sandbox[0]))
+    own_runtime.cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=sandbox[0]))
     instance.mark("removals told")
-    mortal.remove(mortal.run_sandbox()[0])  # so that there are images after that
+    own_runtime.remove(own_runtime.run_sandbox()[0])  # so that there are images after that
     return instance
 
 
@@ -208,8 +208,10 @@ def memory() -> Iterator[Path]:
 
 
 @pytest.mark.timeout(300)  # hundreds of recoveries
-async def test_recovery_from_every_point_in_a_pods_lifecycle(mortal: Any, recording: Recording, memory: Path) -> None:
-    tag, pod_cidr = mortal.tag[:-1] + "p", f"10.249.{mortal.number.value}.0/24"
+async def test_recovery_from_every_point_in_a_pods_lifecycle(
+    own_runtime: Any, recording: Recording, memory: Path
+) -> None:
+    tag, pod_cidr = own_runtime.tag[:-1] + "p", f"10.249.{own_runtime.number.value}.0/24"
     network = BridgeNetwork(bridge=tag, pod_cidr=pod_cidr, state_dir=memory / "last")
     try:
         tried = await try_all(recording, tag, pod_cidr, memory)
@@ -219,21 +221,21 @@ async def test_recovery_from_every_point_in_a_pods_lifecycle(mortal: Any, record
         await network.aclose()
     print(tried, "images")
     assert tried > 100
-    _check_daemon_starts(mortal, recording)
+    _check_daemon_starts(own_runtime, recording)
 
 
-def _check_daemon_starts(mortal: Any, recording: Recording) -> None:
+def _check_daemon_starts(own_runtime: Any, recording: Recording) -> None:
     """Start a real daemon on a torn image from the middle of the pod's lifecycle."""
     middle = [image for at, image in recording.images() if recording.between(at, "creation told", "removals asked")]
-    mortal.stop()
-    write_image(dict(variants(middle[-1], {}))["all torn"], recording.base, mortal.base)
-    mortal.start()
-    (pod,) = mortal.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items
+    own_runtime.stop()
+    write_image(dict(variants(middle[-1], {}))["all torn"], recording.base, own_runtime.base)
+    own_runtime.start()
+    (pod,) = own_runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items
     assert (pod.id, pod.state) == (recording.sandbox, cri.SANDBOX_NOTREADY)
-    assert mortal.status(recording.ending).exit_code == 7
+    assert own_runtime.status(recording.ending).exit_code == 7
     request = cri.ContainerStatusRequest(container_id=recording.ending, verbose=True)
-    assert mortal.cri.ContainerStatus(request).info["info"]
-    mortal.remove(pod.id)
-    config = mortal.sandbox_config()
+    assert own_runtime.cri.ContainerStatus(request).info["info"]
+    own_runtime.remove(pod.id)
+    config = own_runtime.sandbox_config()
     config.metadata.CopyFrom(pod.metadata)  # the name is free
-    mortal.run(mortal.run_sandbox(config))
+    own_runtime.run(own_runtime.run_sandbox(config))

@@ -19,154 +19,163 @@ from protos.cri import runtime_pb2 as cri
 pytestmark = pytest.mark.root
 
 
-def test_pods_outlive_the_daemon_and_exits_during_its_downtime_are_reported(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    ticking = mortal.run(sandbox, "sh", "-c", "i=0; while :; do i=$((i+1)); echo $i; sleep 0.02; done", name="ticking")
-    ending = mortal.run(sandbox, "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.02; done; exit 9", name="ending")
-    waiting = mortal.create(sandbox, mortal.container_config("sleep", "1000", name="waiting"))
+def test_pods_outlive_the_daemon_and_exits_during_its_downtime_are_reported(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    ticking = own_runtime.run(
+        sandbox, "sh", "-c", "i=0; while :; do i=$((i+1)); echo $i; sleep 0.02; done", name="ticking"
+    )
+    ending = own_runtime.run(
+        sandbox, "sh", "-c", "while [ ! -e /dev/shm/end ]; do sleep 0.02; done; exit 9", name="ending"
+    )
+    waiting = own_runtime.create(sandbox, own_runtime.container_config("sleep", "1000", name="waiting"))
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox[0])
-    address = mortal.cri.PodSandboxStatus(request).status.network.ip
-    before = mortal.status(ticking)
+    address = own_runtime.cri.PodSandboxStatus(request).status.network.ip
+    before = own_runtime.status(ticking)
     log = Path(before.log_path)
-    mortal.kill()
+    own_runtime.kill()
     size = log.stat().st_size
-    (mortal.base / "state" / "pods" / sandbox[0] / "shared" / "shm" / "end").touch()
-    home = mortal.base / "root" / "containers" / ending
+    (own_runtime.base / "state" / "pods" / sandbox[0] / "shared" / "shm" / "end").touch()
+    home = own_runtime.base / "root" / "containers" / ending
     until(lambda: '"exited"' in (home / "status.json").read_text(), "exit record")
     until(lambda: log.stat().st_size > size, "log growth without the daemon")
-    mortal.start()
-    assert mortal.status(ticking) == before
-    assert mortal.exited(ending).exit_code == 9
-    assert mortal.status(waiting).state == cri.CONTAINER_CREATED
-    assert mortal.cri.PodSandboxStatus(request).status.network.ip == address
-    assert mortal.sh(ticking, "echo still here") == "still here"
-    mortal.start_container(waiting)
-    assert mortal.status(waiting).state == cri.CONTAINER_RUNNING
+    own_runtime.start()
+    assert own_runtime.status(ticking) == before
+    assert own_runtime.exited(ending).exit_code == 9
+    assert own_runtime.status(waiting).state == cri.CONTAINER_CREATED
+    assert own_runtime.cri.PodSandboxStatus(request).status.network.ip == address
+    assert own_runtime.sh(ticking, "echo still here") == "still here"
+    own_runtime.start_container(waiting)
+    assert own_runtime.status(waiting).state == cri.CONTAINER_RUNNING
     numbers = [int(line.split()[3]) for line in log.read_text().splitlines()]
     assert numbers == list(range(1, len(numbers) + 1))
-    other = mortal.run_sandbox()
+    other = own_runtime.run_sandbox()
     assert (
-        mortal.cri.PodSandboxStatus(cri.PodSandboxStatusRequest(pod_sandbox_id=other[0])).status.network.ip != address
+        own_runtime.cri.PodSandboxStatus(cri.PodSandboxStatusRequest(pod_sandbox_id=other[0])).status.network.ip
+        != address
     )
 
 
-def test_a_pod_is_terminated_when_its_supervisor_dies(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    container = mortal.run(sandbox)
-    os.kill(mortal.supervisor_of(sandbox[0]), signal.SIGKILL)
-    status = mortal.exited(container)
+def test_a_pod_is_terminated_when_its_supervisor_dies(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.run(sandbox)
+    os.kill(own_runtime.supervisor_of(sandbox[0]), signal.SIGKILL)
+    status = own_runtime.exited(container)
     assert (status.exit_code, status.reason) == (255, "Unknown")
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox[0])
-    assert mortal.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY
-    healthy = mortal.run(mortal.run_sandbox())
-    assert mortal.sh(healthy, "echo fine") == "fine"
+    assert own_runtime.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY
+    healthy = own_runtime.run(own_runtime.run_sandbox())
+    assert own_runtime.sh(healthy, "echo fine") == "fine"
 
 
-def test_a_supervisor_that_dies_while_the_daemon_is_down(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    container = mortal.run(sandbox)
-    created = mortal.create(sandbox, mortal.container_config("true", name="created"))
-    pid = mortal.supervisor_of(sandbox[0])
-    mortal.kill()
+def test_a_supervisor_that_dies_while_the_daemon_is_down(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.run(sandbox)
+    created = own_runtime.create(sandbox, own_runtime.container_config("true", name="created"))
+    pid = own_runtime.supervisor_of(sandbox[0])
+    own_runtime.kill()
     os.kill(pid, signal.SIGKILL)
-    mortal.start()
-    assert mortal.exited(container).reason == "Unknown"
-    assert mortal.status(created).state == cri.CONTAINER_CREATED
+    own_runtime.start()
+    assert own_runtime.exited(container).reason == "Unknown"
+    assert own_runtime.status(created).state == cri.CONTAINER_CREATED
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox[0])
-    assert mortal.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY
+    assert own_runtime.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY
 
 
-def test_a_killed_init_is_an_exit(mortal: Any) -> None:
-    container = mortal.run(mortal.run_sandbox())
-    info = mortal.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True)).info["info"]
+def test_a_killed_init_is_an_exit(own_runtime: Any) -> None:
+    container = own_runtime.run(own_runtime.run_sandbox())
+    info = own_runtime.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=container, verbose=True)).info[
+        "info"
+    ]
     os.kill(json.loads(info)["pid"], signal.SIGKILL)
-    status = mortal.exited(container)
+    status = own_runtime.exited(container)
     assert (status.exit_code, status.reason) == (137, "Error")
 
 
-def test_a_dead_zygote_is_replaced(mortal: Any) -> None:
-    mortal.run_sandbox()
-    children = Path(f"/proc/{mortal.process.pid}/task/{mortal.process.pid}/children").read_text().split()
+def test_a_dead_zygote_is_replaced(own_runtime: Any) -> None:
+    own_runtime.run_sandbox()
+    children = Path(f"/proc/{own_runtime.process.pid}/task/{own_runtime.process.pid}/children").read_text().split()
     for child in children:
         os.kill(int(child), signal.SIGKILL)
     last = None
     for _ in range(2):  # the first attempt may still reach the dying zygote
         try:
-            last = mortal.run_sandbox()
+            last = own_runtime.run_sandbox()
         except Exception:
             continue
     assert last is not None
 
 
-def test_an_idle_supervisor_may_die_and_exits_with_its_daemon(mortal: Any) -> None:
-    mortal.run(mortal.run_sandbox())
-    os.kill(until(mortal.spares, "a spare supervisor")[0], signal.SIGKILL)
-    until(lambda: not mortal.spares(), "its end")
-    mortal.run(mortal.run_sandbox())
-    until(mortal.spares, "another one")
-    mortal.kill()
-    until(lambda: not mortal.spares(), "its end with the daemon's")
-    mortal.start()
+def test_an_idle_supervisor_may_die_and_exits_with_its_daemon(own_runtime: Any) -> None:
+    own_runtime.run(own_runtime.run_sandbox())
+    os.kill(until(own_runtime.spares, "a spare supervisor")[0], signal.SIGKILL)
+    until(lambda: not own_runtime.spares(), "its end")
+    own_runtime.run(own_runtime.run_sandbox())
+    until(own_runtime.spares, "another one")
+    own_runtime.kill()
+    until(lambda: not own_runtime.spares(), "its end with the daemon's")
+    own_runtime.start()
 
 
-def test_the_state_directory_may_be_behind_a_symlink(mortal: Any) -> None:
-    mortal.stop()
-    (mortal.base / "state").rename(mortal.base / "elsewhere")
-    (mortal.base / "state").symlink_to("elsewhere")
-    mortal.start()
-    sandbox = mortal.run_sandbox()
-    assert mortal.sh(mortal.run(sandbox), "cat /etc/hostname") == sandbox[0][:12]
+def test_the_state_directory_may_be_behind_a_symlink(own_runtime: Any) -> None:
+    own_runtime.stop()
+    (own_runtime.base / "state").rename(own_runtime.base / "elsewhere")
+    (own_runtime.base / "state").symlink_to("elsewhere")
+    own_runtime.start()
+    sandbox = own_runtime.run_sandbox()
+    assert own_runtime.sh(own_runtime.run(sandbox), "cat /etc/hostname") == sandbox[0][:12]
 
 
-def test_partially_created_objects_are_discarded(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    container = mortal.create(sandbox, mortal.container_config("true"))
-    unannounced = mortal.run_sandbox()
-    mortal.kill()
-    (mortal.base / "root" / "containers" / container / "spec.json").unlink()  # killed between record and spec
-    (mortal.base / "root" / "containers" / ("f" * 64) / "upper").mkdir(parents=True)  # killed before the record
-    (mortal.base / "root" / "records" / "sandboxes" / f"{unannounced[0]}.json").unlink()  # killed before the record
-    (mortal.base / "root" / "records" / "containers" / "torn.json").write_text('{"id": "to')
-    mortal.start()
-    assert [item.id for item in mortal.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items] == [sandbox[0]]
-    assert not mortal.cri.ListContainers(cri.ListContainersRequest()).containers
-    mortal.create(sandbox, mortal.container_config("true"))  # neither name is reserved
-    mortal.run_sandbox(unannounced[1])
+def test_partially_created_objects_are_discarded(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.create(sandbox, own_runtime.container_config("true"))
+    unannounced = own_runtime.run_sandbox()
+    own_runtime.kill()
+    (own_runtime.base / "root" / "containers" / container / "spec.json").unlink()  # killed between record and spec
+    (own_runtime.base / "root" / "containers" / ("f" * 64) / "upper").mkdir(parents=True)  # killed before the record
+    (
+        own_runtime.base / "root" / "records" / "sandboxes" / f"{unannounced[0]}.json"
+    ).unlink()  # killed before the record
+    (own_runtime.base / "root" / "records" / "containers" / "torn.json").write_text('{"id": "to')
+    own_runtime.start()
+    assert [item.id for item in own_runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items] == [sandbox[0]]
+    assert not own_runtime.cri.ListContainers(cri.ListContainersRequest()).containers
+    own_runtime.create(sandbox, own_runtime.container_config("true"))  # neither name is reserved
+    own_runtime.run_sandbox(unannounced[1])
 
 
-def test_sigterm_exits_0_and_leaves_pods_running(mortal: Any) -> None:
-    container = mortal.run(mortal.run_sandbox())
-    assert mortal.stop() == 0
-    mortal.start()
-    assert mortal.status(container).state == cri.CONTAINER_RUNNING
+def test_sigterm_exits_0_and_leaves_pods_running(own_runtime: Any) -> None:
+    container = own_runtime.run(own_runtime.run_sandbox())
+    assert own_runtime.stop() == 0
+    own_runtime.start()
+    assert own_runtime.status(container).state == cri.CONTAINER_RUNNING
 
 
-def test_a_second_daemon_on_the_same_root_is_refused(mortal: Any) -> None:
+def test_a_second_daemon_on_the_same_root_is_refused(own_runtime: Any) -> None:
     command = [
-        *(sys.executable, "-m", "cri_runtime", "--root", str(mortal.base / "root")),
-        *("--state", str(mortal.base / "state2"), "--listen", f"unix://{mortal.base}/run/second.sock"),
+        *(sys.executable, "-m", "cri_runtime", "--root", str(own_runtime.base / "root")),
+        *("--state", str(own_runtime.base / "state2"), "--listen", f"unix://{own_runtime.base}/run/second.sock"),
     ]
     result = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
     assert result.returncode == 1
     assert result.stderr.startswith("error: another cri_runtime is using") and "Traceback" not in result.stderr
 
 
-def test_the_socket_is_private(mortal: Any) -> None:
-    assert (mortal.base / "run" / "cri.sock").stat().st_mode & 0o777 == 0o600
+def test_the_socket_is_private(own_runtime: Any) -> None:
+    assert (own_runtime.base / "run" / "cri.sock").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_dead_pause_process_stops_its_pod(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    container = mortal.run(sandbox)
-    supervisor = mortal.supervisor_of(sandbox[0])
+def test_a_dead_pause_process_stops_its_pod(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.run(sandbox)
+    supervisor = own_runtime.supervisor_of(sandbox[0])
     children = Path(f"/proc/{supervisor}/task/{supervisor}/children").read_text().split()
     (pause,) = [int(pid) for pid in children if Path(f"/proc/{pid}/cmdline").read_text().startswith("pause")]
     os.kill(pause, signal.SIGKILL)
-    assert mortal.exited(container).exit_code == 137
+    assert own_runtime.exited(container).exit_code == 137
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox[0])
 
     def over() -> bool:
-        return bool(mortal.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY)
+        return bool(own_runtime.cri.PodSandboxStatus(request).status.state == cri.SANDBOX_NOTREADY)
 
     until(over, "end of the pod")
 
@@ -191,11 +200,11 @@ def created_process_pid(runtime: Any, sandbox_id: str) -> int:
     return int(pid)
 
 
-def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel(mortal: Any) -> None:
+def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel(own_runtime: Any) -> None:
     """Otherwise it would miss the death of a supervisor that died before the parent-death signal was set."""
-    sandbox = mortal.run_sandbox()
-    mortal.create(sandbox, mortal.container_config("true"))
-    pid = created_process_pid(mortal, sandbox[0])
+    sandbox = own_runtime.run_sandbox()
+    own_runtime.create(sandbox, own_runtime.container_config("true"))
+    pid = created_process_pid(own_runtime, sandbox[0])
 
     def pairs() -> list[str]:
         links = set()
@@ -210,44 +219,44 @@ def test_a_created_container_does_not_inherit_the_supervisors_end_of_the_channel
     until(lambda: not pairs(), "the end of its copy")
 
 
-def test_a_container_starts_although_its_waiting_process_was_killed(mortal: Any) -> None:
-    sandbox = mortal.run_sandbox()
-    container = mortal.create(sandbox, mortal.container_config("sleep", "1000"))
-    pid = created_process_pid(mortal, sandbox[0])
+def test_a_container_starts_although_its_waiting_process_was_killed(own_runtime: Any) -> None:
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.create(sandbox, own_runtime.container_config("sleep", "1000"))
+    pid = created_process_pid(own_runtime, sandbox[0])
     os.kill(pid, signal.SIGKILL)
     until(lambda: not Path(f"/proc/{pid}").exists(), "its end")
-    mortal.start_container(container)
-    assert mortal.exec(container, "true").exit_code == 0
-    mortal.remove(sandbox[0])
-    mortal.assert_clean()
+    own_runtime.start_container(container)
+    assert own_runtime.exec(container, "true").exit_code == 0
+    own_runtime.remove(sandbox[0])
+    own_runtime.assert_clean()
 
 
-def test_pod_files_are_readable_regardless_of_who_started_the_daemon(mortal: Any) -> None:
-    mortal.stop()
+def test_pod_files_are_readable_regardless_of_who_started_the_daemon(own_runtime: Any) -> None:
+    own_runtime.stop()
     before = os.umask(0o077)
     try:
-        mortal.start()
+        own_runtime.start()
     finally:
         os.umask(before)
-    config = mortal.sandbox_config(hostname="pod", dns_config=cri.DNSConfig(servers=["192.0.2.1"]))
+    config = own_runtime.sandbox_config(hostname="pod", dns_config=cri.DNSConfig(servers=["192.0.2.1"]))
     user = cri.LinuxContainerConfig(security_context={"run_as_user": {"value": 1000}})
-    container = mortal.run(mortal.run_sandbox(config), linux=user)
-    assert "192.0.2.1" in mortal.sh(container, "cat /etc/hosts /etc/hostname /etc/resolv.conf")
+    container = own_runtime.run(own_runtime.run_sandbox(config), linux=user)
+    assert "192.0.2.1" in own_runtime.sh(container, "cat /etc/hosts /etc/hostname /etc/resolv.conf")
 
 
-def test_containers_do_not_inherit_ignored_signals_from_the_daemon(mortal: Any) -> None:
+def test_containers_do_not_inherit_ignored_signals_from_the_daemon(own_runtime: Any) -> None:
     """Shells make background jobs ignore SIGQUIT; some leave signal 32, which the C library reserves, ignored."""
-    mortal.stop()
+    own_runtime.stop()
     before = signal.signal(signal.SIGQUIT, signal.SIG_IGN)
     syscall("rt_sigaction", 32, (1).to_bytes(32, "little"), None, 8)  # SIG_IGN
     try:
-        mortal.start()
+        own_runtime.start()
     finally:
         signal.signal(signal.SIGQUIT, before)
         syscall("rt_sigaction", 32, bytes(32), None, 8)
-    container = mortal.run(mortal.run_sandbox(), "grep", "SigIgn", "/proc/self/status")
-    mortal.exited(container)
-    assert mortal.log_of(container).split()[-1] == "0" * 16
+    container = own_runtime.run(own_runtime.run_sandbox(), "grep", "SigIgn", "/proc/self/status")
+    own_runtime.exited(container)
+    assert own_runtime.log_of(container).split()[-1] == "0" * 16
 
 
 def test_a_full_disk_affects_only_the_container_that_filled_it(small: Any) -> None:

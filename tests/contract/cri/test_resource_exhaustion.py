@@ -21,7 +21,7 @@ pytestmark = pytest.mark.root
 
 MIB = 1 << 20
 GROWTH_MAX = 24 * MIB
-"""The memory that the daemon may keep after a flood; an ExecSync's answer alone is up to 16 MiB, and allocators keep
+"""The memory that the daemon may keep after a flood; an ExecSync response alone is up to 16 MiB, and allocators keep
 some."""
 FILES = ("/etc/hosts", "/etc/hostname", "/etc/resolv.conf")
 LOG_LINE = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z std(out|err) [FP] x*")
@@ -53,7 +53,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 # --- pids, memory, disk
 
 
-def test_forking_without_end_meets_the_limit_and_can_be_stopped(runtime: Any, sandbox: Any, neighbour: str) -> None:
+def test_endless_forking_reaches_the_limit_and_can_be_stopped(runtime: Any, sandbox: Any, neighbour: str) -> None:
     def change(config: cri.ContainerConfig) -> None:
         config.linux.resources.unified["pids.max"] = "40"
 
@@ -127,7 +127,7 @@ def test_trees_of_any_depth_are_removed(runtime: Any, sandbox: Any) -> None:
 # --- the daemon: output of commands, clients that do not read, logs, watches
 
 
-def test_the_output_of_a_process_that_writes_for_ever_is_bounded(runtime: Any, sandbox: Any, neighbour: str) -> None:
+def test_the_output_of_a_process_that_writes_forever_is_bounded(runtime: Any, sandbox: Any, neighbour: str) -> None:
     container = runtime.run(sandbox)
     before = rss(runtime.process.pid)
     result = runtime.exec(container, "sh", "-c", "for n in 1 2 3 4; do cat /dev/zero & done; sleep 0.2")
@@ -174,7 +174,9 @@ def _write_until(fd: int, over: threading.Event) -> None:
             pass
 
 
-def test_an_attached_client_that_does_not_read_holds_nobody_up(runtime: Any, sandbox: Any, neighbour: str) -> None:
+def test_an_attached_client_that_does_not_read_blocks_no_other_client(
+    runtime: Any, sandbox: Any, neighbour: str
+) -> None:
     container = runtime.run(
         sandbox,
         "sh",

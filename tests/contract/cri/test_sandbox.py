@@ -36,7 +36,7 @@ def test_cgroup_driver_is_cgroupfs(runtime: Any) -> None:
 
 def test_unimplemented_rpcs_return_unimplemented(runtime: Any) -> None:
     call = lambda: runtime.cri.CheckpointContainer(cri.CheckpointContainerRequest())  # noqa: E731
-    runtime.refuses(grpc.StatusCode.UNIMPLEMENTED, call)
+    runtime.assert_fails(grpc.StatusCode.UNIMPLEMENTED, call)
 
 
 def test_a_sandbox_runs_stops_and_is_removed(runtime: Any) -> None:
@@ -53,7 +53,7 @@ def test_a_sandbox_runs_stops_and_is_removed(runtime: Any) -> None:
     request = cri.PodSandboxStatusRequest(pod_sandbox_id=sandbox_id)
     assert runtime.cri.PodSandboxStatus(request).status.network.ip == ""
     runtime.cri.RemovePodSandbox(cri.RemovePodSandboxRequest(pod_sandbox_id=sandbox_id))
-    runtime.refuses(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.PodSandboxStatus(request))
+    runtime.assert_fails(grpc.StatusCode.NOT_FOUND, lambda: runtime.cri.PodSandboxStatus(request))
     assert not runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest()).items
 
 
@@ -69,7 +69,7 @@ def test_stopping_a_missing_pod_succeeds(runtime: Any) -> None:
 
 
 def test_the_same_metadata_twice_is_refused(runtime: Any, sandbox: Any) -> None:
-    runtime.refuses(grpc.StatusCode.ALREADY_EXISTS, lambda: runtime.run_sandbox(sandbox[1]))
+    runtime.assert_fails(grpc.StatusCode.ALREADY_EXISTS, lambda: runtime.run_sandbox(sandbox[1]))
     again = cri.PodSandboxConfig()
     again.CopyFrom(sandbox[1])
     again.metadata.attempt = 1
@@ -81,8 +81,8 @@ def test_filters_combine(runtime: Any) -> None:
     two, _ = runtime.run_sandbox(runtime.sandbox_config(labels={"app": "two", "tier": "x"}))
     runtime.cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=two))
 
-    def ids(**wanted: Any) -> set[str]:
-        request = cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(**wanted))
+    def ids(**filters: Any) -> set[str]:
+        request = cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(**filters))
         return {item.id for item in runtime.cri.ListPodSandbox(request).items}
 
     assert ids(label_selector={"tier": "x"}) == {one, two}
@@ -94,7 +94,7 @@ def test_filters_combine(runtime: Any) -> None:
 
 def test_an_unknown_runtime_handler_is_refused(runtime: Any) -> None:
     request = cri.RunPodSandboxRequest(config=runtime.sandbox_config(), runtime_handler="kata")
-    runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.cri.RunPodSandbox(request))
+    runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.cri.RunPodSandbox(request))
 
 
 def test_a_failed_sandbox_leaks_nothing(runtime: Any) -> None:
@@ -118,7 +118,7 @@ def test_sysctls_of_the_pod_are_set_and_those_of_the_node_refused(runtime: Any) 
     assert runtime.sh(container, "cat /proc/sys/kernel/shm_rmid_forced") == "1"
     config = runtime.sandbox_config()
     config.linux.sysctls["vm.swappiness"] = "1"
-    runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.run_sandbox(config))
+    runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.run_sandbox(config))
 
 
 def test_users_may_open_low_ports_and_ping(runtime: Any, sandbox: Any) -> None:
@@ -140,7 +140,7 @@ def test_a_sysctl_that_the_kernel_refuses_is_named(runtime: Any, name: str, valu
     config = runtime.sandbox_config()
     config.linux.sysctls[name] = value
     for _ in range(2):
-        error = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.run_sandbox(config))
+        error = runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.run_sandbox(config))
         assert name.rpartition(".")[2] in error
         runtime.run(runtime.run_sandbox())
 
@@ -227,9 +227,11 @@ def test_target_pid_namespace(runtime: Any) -> None:
     debugger_config = runtime.container_config("sleep", "1002", name="debugger")
     debugger_config.linux.security_context.namespace_options.pid = cri.TARGET
     debugger_config.linux.security_context.namespace_options.target_id = target[:13]
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.create(sandbox, debugger_config))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.create(sandbox, debugger_config))
     runtime.start_container(target)
-    runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(runtime.run_sandbox(), debugger_config))
+    runtime.assert_fails(
+        grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(runtime.run_sandbox(), debugger_config)
+    )
     debugger = runtime.create(sandbox, debugger_config)
     runtime.start_container(debugger)
     assert "sleep 1001" in runtime.sh(debugger, "ps ax -o args")
@@ -249,7 +251,7 @@ def test_stop_kills_the_containers(runtime: Any, sandbox: Any) -> None:
     status = runtime.status(container)
     assert status.state == cri.CONTAINER_EXITED and status.exit_code == 137
     late = runtime.container_config("true", name="late")
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.create(sandbox, late))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.create(sandbox, late))
 
 
 def test_events_report_the_pod_lifecycle(runtime: Any) -> None:

@@ -12,22 +12,22 @@ from protos.cri import runtime_pb2 as cri
 AT_ONCE = 3
 
 
-def test_a_pooled_sandbox_that_dies_leaks_nothing(mortal: Any) -> None:
-    mortal.run(mortal.run_sandbox())
-    [spare] = until(mortal.spares, "a spare supervisor")
-    mortal.remove_all()
+def test_a_pooled_sandbox_that_dies_leaks_nothing(own_runtime: Any) -> None:
+    own_runtime.run(own_runtime.run_sandbox())
+    [spare] = until(own_runtime.spares, "a spare supervisor")
+    own_runtime.remove_all()
     os.kill(spare, signal.SIGKILL)
-    mortal.assert_clean()
+    own_runtime.assert_clean()
 
 
-def test_pods_of_another_kind_reclaim_the_addresses_of_pooled_sandboxes(mortal: Any) -> None:
-    mortal.stop()
-    mortal.pod_cidr = mortal.pod_cidr.replace("/24", "/29")  # with five addresses for pods
-    mortal.start()
+def test_pods_of_another_kind_reclaim_the_addresses_of_pooled_sandboxes(own_runtime: Any) -> None:
+    own_runtime.stop()
+    own_runtime.pod_cidr = own_runtime.pod_cidr.replace("/24", "/29")  # with five addresses for pods
+    own_runtime.start()
     with ThreadPoolExecutor(AT_ONCE) as clients:
-        pods = list(clients.map(lambda _: mortal.run_sandbox(), range(AT_ONCE)))
-    mortal.run(pods[0])
-    until(lambda: len(mortal.spares()) == 5 - AT_ONCE, "sandboxes that have the other addresses")
-    other = mortal.sandbox_config()
+        pods = list(clients.map(lambda _: own_runtime.run_sandbox(), range(AT_ONCE)))
+    own_runtime.run(pods[0])
+    until(lambda: len(own_runtime.spares()) == 5 - AT_ONCE, "sandboxes that have the other addresses")
+    other = own_runtime.sandbox_config()
     other.linux.security_context.namespace_options.pid = cri.CONTAINER
-    mortal.run(mortal.run_sandbox(other))
+    own_runtime.run(own_runtime.run_sandbox(other))

@@ -47,7 +47,7 @@ def test_users_and_groups(runtime: Any, sandbox: Any) -> None:
     assert runtime.sh(root, "id -u") == "0"
     for name, bad in (("e", {"run_as_username": "nobody-of-that-name"}), ("f", {"run_as_group": {"value": 99}})):
         call = lambda n=name, b=bad: start(runtime, sandbox, name=n, **b)  # noqa: E731
-        runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
+        runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
 def test_the_user_is_reported_and_its_groups_are_strict(runtime: Any, sandbox: Any) -> None:
@@ -99,7 +99,7 @@ def test_ambient_unknown_and_full_names_of_capabilities(runtime: Any, sandbox: A
     )
     bad = {"add_capabilities": ["NO_SUCH"]}
     call = lambda: start(runtime, sandbox, name="f", capabilities=bad)  # noqa: E731
-    runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
+    runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
 def test_no_new_privileges(runtime: Any, sandbox: Any) -> None:
@@ -126,7 +126,7 @@ def test_localhost_filters(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
     assert runtime.exec(container, "python3", "-c", probe).stdout == b"5\n"
     missing = {"profile_type": 2, "localhost_ref": str(tmp_path / "none.json")}
     call = lambda: start(runtime, sandbox, name="x", seccomp=missing)  # noqa: E731
-    runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, call)
+    runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, call)
 
 
 def test_a_filter_need_not_allow_the_runtimes_own_syscalls(runtime: Any, sandbox: Any, tmp_path: Path) -> None:
@@ -293,21 +293,23 @@ while not os.path.exists('/volume/over'):
 """
 
 
-def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_pod(mortal: Any, tmp_path: Path) -> None:
-    config = mortal.sandbox_config()
+def test_a_container_that_stops_the_first_processes_of_others_blocks_no_other_pod(
+    own_runtime: Any, tmp_path: Path
+) -> None:
+    config = own_runtime.sandbox_config()
     config.linux.security_context.namespace_options.pid = cri.POD
-    sandbox = mortal.run_sandbox(config)
+    sandbox = own_runtime.run_sandbox(config)
     volume = cri.Mount(container_path="/volume", host_path=str(tmp_path))
-    hostile = mortal.run(sandbox, "python3", "-c", STOP_NEW_PROCESSES, name="hostile", mounts=[volume])
-    until(lambda: "set" in mortal.log_of(hostile), "the hostile container")
+    hostile = own_runtime.run(sandbox, "python3", "-c", STOP_NEW_PROCESSES, name="hostile", mounts=[volume])
+    until(lambda: "set" in own_runtime.log_of(hostile), "the hostile container")
     for number in range(20):
-        container = mortal.create(sandbox, mortal.container_config("sleep", "1000", name=f"c{number}"))
+        container = own_runtime.create(sandbox, own_runtime.container_config("sleep", "1000", name=f"c{number}"))
         with contextlib.suppress(grpc.RpcError):  # or its program is stopped, which concerns only the two containers
-            mortal.start_container(container)
-        mortal.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
+            own_runtime.start_container(container)
+        own_runtime.cri.RemoveContainer(cri.RemoveContainerRequest(container_id=container))
     (tmp_path / "over").touch()
-    mortal.exited(hostile)
-    assert mortal.sh(mortal.run(sandbox), "echo well") == "well"
+    own_runtime.exited(hostile)
+    assert own_runtime.sh(own_runtime.run(sandbox), "echo well") == "well"
 
 
 def test_a_pod_does_not_see_another(runtime: Any, sandbox: Any) -> None:
@@ -367,7 +369,7 @@ def test_mounts_that_cannot_propagate_are_rejected(runtime: Any, privileged_sand
 
     config = runtime.container_config("true")
     change(config)
-    error = runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(privileged_sandbox, config))
+    error = runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda: runtime.create(privileged_sandbox, config))
     assert "shared mount" in error
 
 
@@ -388,4 +390,4 @@ def test_a_profile_that_would_not_be_enforced_is_refused(runtime: Any, sandbox: 
     ):
         config = runtime.container_config("true")
         config.linux.security_context.MergeFrom(cri.LinuxContainerSecurityContext(**fields))
-        runtime.refuses(grpc.StatusCode.INVALID_ARGUMENT, lambda c=config: runtime.create(sandbox, c))
+        runtime.assert_fails(grpc.StatusCode.INVALID_ARGUMENT, lambda c=config: runtime.create(sandbox, c))

@@ -73,20 +73,20 @@ def measure_growth(runtime: Any, work: Any, count: int) -> tuple[dict[str, int],
 
 @pytest.mark.skipif("KNARR_TEST_PATIENCE" in os.environ, reason="an emulated machine: nothing is measured there")
 @pytest.mark.timeout(120 + SECONDS_PER_CYCLE * CYCLES + SECONDS_PER_EXEC * EXECS)
-def test_the_daemon_does_not_grow(mortal: Any) -> None:
-    staying = mortal.run(mortal.run_sandbox())
+def test_the_daemon_does_not_grow(own_runtime: Any) -> None:
+    staying = own_runtime.run(own_runtime.run_sandbox())
     for _ in range(6):
-        cycle(mortal)
-    before = resource_counts(mortal)
+        cycle(own_runtime)
+    before = resource_counts(own_runtime)
     for what, work, count in (
-        ("cycles", lambda: cycle(mortal), CYCLES),
-        ("execs", lambda: mortal.exec(staying, "true"), EXECS),
+        ("cycles", lambda: cycle(own_runtime), CYCLES),
+        ("execs", lambda: own_runtime.exec(staying, "true"), EXECS),
     ):
-        grew, samples = measure_growth(mortal, work, count)
+        grew, samples = measure_growth(own_runtime, work, count)
         print(f"{count} {what}: grew by {grew} KiB; the daemon's memory, KiB: {samples}")
         assert max(grew.values()) < GROWTH_MAX_KIB, (what, samples)
-    until(lambda: _has_not_grown(resource_counts(mortal), before), f"as few as {before}")
-    assert mortal.status(staying).state == cri.CONTAINER_RUNNING
+    until(lambda: _has_not_grown(resource_counts(own_runtime), before), f"as few as {before}")
+    assert own_runtime.status(staying).state == cri.CONTAINER_RUNNING
 
 
 def _has_not_grown(now: dict[str, int], before: dict[str, int]) -> bool:

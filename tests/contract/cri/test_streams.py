@@ -91,19 +91,19 @@ def test_exec_with_streams_and_exit_code(runtime: Any, sandbox: Any) -> None:
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
-def test_an_exec_is_terminated_with_the_daemon_that_ran_it(mortal: Any, end: str) -> None:
-    container = mortal.run(mortal.run_sandbox())
+def test_an_exec_is_terminated_with_the_daemon_that_ran_it(own_runtime: Any, end: str) -> None:
+    container = own_runtime.run(own_runtime.run_sandbox())
 
     def runs() -> bool:
-        return "sleep 1234" in mortal.sh(container, "ps ax -o args")
+        return "sleep 1234" in own_runtime.sh(container, "ps ax -o args")
 
     async def script(_: Client) -> None:
-        await asyncio.to_thread(mortal.wait_for, runs, "the command")
-        await asyncio.to_thread(getattr(mortal, end))
+        await asyncio.to_thread(own_runtime.wait_for, runs, "the command")
+        await asyncio.to_thread(getattr(own_runtime, end))
 
-    talk(mortal.cri.Exec(cri.ExecRequest(container_id=container, cmd=["sleep", "1234"], stdout=True)).url, script)
-    mortal.start()
-    assert "Traceback" not in mortal.log.read_text()
+    talk(own_runtime.cri.Exec(cri.ExecRequest(container_id=container, cmd=["sleep", "1234"], stdout=True)).url, script)
+    own_runtime.start()
+    assert "Traceback" not in own_runtime.log.read_text()
     until(lambda: not runs(), "the end of the command")
 
 
@@ -248,7 +248,7 @@ def test_a_client_that_disconnects_before_the_start_frees_its_slot(runtime: Any,
         await client.read_until(1, b"hello\n")
 
     url = runtime.cri.Attach(request).url
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.Attach(request))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.Attach(request))
     talk(url, leave)
 
     def room() -> str:
@@ -263,7 +263,7 @@ def test_a_client_that_disconnects_before_the_start_frees_its_slot(runtime: Any,
 def test_a_created_container_takes_no_input(runtime: Any, sandbox: Any) -> None:
     container = runtime.create(sandbox, runtime.container_config("cat", stdin=True))
     request = cri.AttachRequest(container_id=container, stdin=True, stdout=True)
-    runtime.refuses(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.Attach(request))
+    runtime.assert_fails(grpc.StatusCode.FAILED_PRECONDITION, lambda: runtime.cri.Attach(request))
 
 
 def test_attach_to_a_terminal(runtime: Any, sandbox: Any) -> None:
@@ -320,7 +320,7 @@ http {
 """
 
 
-def test_nginx_as_an_ordinary_user_logs_to_its_streams(
+def test_nginx_as_an_unprivileged_user_logs_to_its_streams(
     runtime: Any, sandbox: Any, push: Any, registry: str, programs_layer: Any, tmp_path: Path
 ) -> None:
     if not shutil.which("nginx"):

@@ -38,35 +38,35 @@ def _host_state(runtime: Any, parent: str) -> dict[str, Any]:
 NOTHING = {"processes": [], "mounts": [], "cgroups": [], "bridge": False, "table": False}
 
 
-def test_teardown_after_a_kill_stops_pods_and_leaks_nothing(mortal: Any) -> None:
-    chosen = mortal.run_sandbox()
-    mortal.run(chosen, "sh", "-c", "sleep 1000 & sleep 1000")
-    default_parent = mortal.sandbox_config()
+def test_teardown_after_a_kill_stops_pods_and_leaks_nothing(own_runtime: Any) -> None:
+    chosen = own_runtime.run_sandbox()
+    own_runtime.run(chosen, "sh", "-c", "sleep 1000 & sleep 1000")
+    default_parent = own_runtime.sandbox_config()
     default_parent.linux.cgroup_parent = ""
-    other = mortal.cri.RunPodSandbox(_request(default_parent)).pod_sandbox_id
-    running = mortal.run((other, default_parent), "sleep", "1000")
-    mortal.create((other, default_parent), mortal.container_config("sleep", "1", name="never-started"))
+    other = own_runtime.cri.RunPodSandbox(_request(default_parent)).pod_sandbox_id
+    running = own_runtime.run((other, default_parent), "sleep", "1000")
+    own_runtime.create((other, default_parent), own_runtime.container_config("sleep", "1", name="never-started"))
     parent = next(
         line.rpartition(":")[2].split("/")[1]
-        for line in Path(f"/proc/{_pid(mortal, running)}/cgroup").read_text().splitlines()
+        for line in Path(f"/proc/{_pid(own_runtime, running)}/cgroup").read_text().splitlines()
         if ":memory:" in line or line.startswith("0::")
     )
     assert parent.startswith("knarr-")
-    mortal.kill()
-    assert _host_state(mortal, parent)["cgroups"]  # it would notice
+    own_runtime.kill()
+    assert _host_state(own_runtime, parent)["cgroups"]  # it would notice
 
-    _teardown(mortal)
+    _teardown(own_runtime)
 
-    until(lambda: _host_state(mortal, parent) == NOTHING, f"a clean node, not {_host_state(mortal, parent)}")
-    mortal.start()  # the fixture's own check of its daemon
+    until(lambda: _host_state(own_runtime, parent) == NOTHING, f"a clean node, not {_host_state(own_runtime, parent)}")
+    own_runtime.start()  # the fixture's own check of its daemon
 
 
-def test_teardown_is_idempotent_and_works_without_state(mortal: Any) -> None:
-    mortal.stop()
+def test_teardown_is_idempotent_and_works_without_state(own_runtime: Any) -> None:
+    own_runtime.stop()
     for _ in range(2):
-        _teardown(mortal)
-    assert _host_state(mortal, "no-such-parent") == NOTHING
-    mortal.start()
+        _teardown(own_runtime)
+    assert _host_state(own_runtime, "no-such-parent") == NOTHING
+    own_runtime.start()
 
 
 def test_the_daemons_parent_cgroup_is_removed_with_its_last_pod(runtime: Any) -> None:

@@ -17,7 +17,7 @@ USERS = {"mode": cri.POD, "uids": IDS, "gids": IDS}
 
 
 def test_the_pods_of_a_released_version_accept_execs_and_containers(
-    mortal: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    own_runtime: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive = ["git", "-C", str(ROOT), "archive", RELEASED, "cri_runtime", "knarr"]
     packed = subprocess.run(archive, capture_output=True, check=False)
@@ -25,27 +25,27 @@ def test_the_pods_of_a_released_version_accept_execs_and_containers(
         pytest.skip(f"this checkout lacks commit {RELEASED}")
     subprocess.run(["tar", "-x", "-C", tmp_path], input=packed.stdout, check=True)
     shutil.copytree(ROOT / "protos", tmp_path / "protos")
-    mortal.stop()
+    own_runtime.stop()
     with monkeypatch.context() as older:
         older.chdir(tmp_path)
-        mortal.start()
+        own_runtime.start()
     pods = []
     for options in ({"pid": cri.CONTAINER}, {"pid": cri.POD}, {"pid": cri.CONTAINER, "userns_options": USERS}):
-        config = mortal.sandbox_config()
+        config = own_runtime.sandbox_config()
         config.linux.security_context.namespace_options.CopyFrom(cri.NamespaceOption(**options))
-        sandbox = mortal.run_sandbox(config)
-        pods.append((sandbox, mortal.run(sandbox, "sleep", "1000", name="old")))
-    supervisor = (mortal.base / "state" / "pods" / pods[0][0][0] / "supervisor.pid").read_text()
+        sandbox = own_runtime.run_sandbox(config)
+        pods.append((sandbox, own_runtime.run(sandbox, "sleep", "1000", name="old")))
+    supervisor = (own_runtime.base / "state" / "pods" / pods[0][0][0] / "supervisor.pid").read_text()
     assert str(tmp_path) in Path(f"/proc/{supervisor}/cmdline").read_text()
-    mortal.stop()
-    mortal.start()
+    own_runtime.stop()
+    own_runtime.start()
 
     def with_init_and_terminal(config: cri.ContainerConfig) -> None:
         config.annotations["dev.knarr/init"], config.tty = "true", True
 
     for sandbox, old in pods:
-        assert mortal.sh(old, "id -u; echo shared > /dev/shm/file") == "0"
+        assert own_runtime.sh(old, "id -u; echo shared > /dev/shm/file") == "0"
         for name, change in (("plain", lambda config: None), ("kept", with_init_and_terminal)):
-            new = mortal.run(sandbox, "sh", "-c", "cat /dev/shm/file; exit 3", name=name, change=change)
-            assert mortal.exited(new).exit_code == 3
-            assert "shared" in mortal.log_of(new)
+            new = own_runtime.run(sandbox, "sh", "-c", "cat /dev/shm/file; exit 3", name=name, change=change)
+            assert own_runtime.exited(new).exit_code == 3
+            assert "shared" in own_runtime.log_of(new)

@@ -153,14 +153,14 @@ def test_root_in_the_pod_cannot_modify_the_node(runtime: Any, pod: Any) -> None:
         assert runtime.exec(container, "sh", "-c", attempt).exit_code != 0, attempt
 
 
-def test_shared_processes_and_a_restart(mortal: Any) -> None:
-    pod = mortal.run_sandbox(_config(mortal, pid=cri.POD))
-    container = mortal.run(pod, "sleep", "1000", change=lambda c: _pid_mode(c, cri.POD))
-    mortal.kill()
-    mortal.start()
-    assert mortal.sh(container, "cat /proc/1/comm; id -u").split()[-1] == "0"
-    other = mortal.run(pod, "sleep", "1000", name="other", change=lambda c: _pid_mode(c, cri.POD))
-    assert mortal.sh(other, "cat /proc/self/uid_map").split()[1] == str(FIRST)
+def test_shared_processes_and_a_restart(own_runtime: Any) -> None:
+    pod = own_runtime.run_sandbox(_config(own_runtime, pid=cri.POD))
+    container = own_runtime.run(pod, "sleep", "1000", change=lambda c: _pid_mode(c, cri.POD))
+    own_runtime.kill()
+    own_runtime.start()
+    assert own_runtime.sh(container, "cat /proc/1/comm; id -u").split()[-1] == "0"
+    other = own_runtime.run(pod, "sleep", "1000", name="other", change=lambda c: _pid_mode(c, cri.POD))
+    assert own_runtime.sh(other, "cat /proc/self/uid_map").split()[1] == str(FIRST)
 
 
 def _pid_mode(config: cri.ContainerConfig, mode: int) -> None:

@@ -111,12 +111,12 @@ def test_resources_of_a_pod(runtime: Any, sandbox: Any) -> None:
     assert rejection_code(lambda: runtime.cri.UpdatePodSandboxResources(request)) is grpc.StatusCode.NOT_FOUND
 
 
-def test_an_image_that_is_a_volume_survives_its_removal(mortal: Any) -> None:
+def test_an_image_that_is_a_volume_survives_its_removal(own_runtime: Any) -> None:
     request = images_pb2.FromHostRequest(programs=["sh", "seq"], tag="volume:1")
-    assert list(mortal.images.FromHost(request))
-    sandbox = mortal.run_sandbox()
-    container = mortal.run(sandbox, change=_with(_volume(image=cri.ImageSpec(image="volume:1"))))
-    mortal.kill()
-    mortal.start()
-    mortal.images.Remove(images_pb2.RemoveRequest(image="volume:1", force=True))
-    assert mortal.sh(container, "/mnt/image/bin/seq 1") == "1"
+    assert list(own_runtime.images.FromHost(request))
+    sandbox = own_runtime.run_sandbox()
+    container = own_runtime.run(sandbox, change=_with(_volume(image=cri.ImageSpec(image="volume:1"))))
+    own_runtime.kill()
+    own_runtime.start()
+    own_runtime.images.Remove(images_pb2.RemoveRequest(image="volume:1", force=True))
+    assert own_runtime.sh(container, "/mnt/image/bin/seq 1") == "1"

@@ -47,7 +47,7 @@ def findings(computer: Computer, setup: str, prefix: str) -> dict[str, str]:
     return texts
 
 
-def test_an_ordinary_user_is_ready_and_every_check_runs(computer: Computer) -> None:
+def test_an_unprivileged_user_is_ready_and_every_check_runs(computer: Computer) -> None:
     texts = findings(computer, "", AS_USER)
     assert texts["ready"] == "True" and not [text for text in texts.values() if "not checked" in text or "sudo" in text]
     assert texts["place-ids"].startswith("ok") and "CPU is not limited" in texts["cgroup-version"]

@@ -118,7 +118,7 @@ def plain() -> Iterator[Network]:
 
 
 @pytest.fixture(scope="module", params=["", "pasta", "slirp4netns"])
-def each(request: pytest.FixtureRequest) -> Iterator[Network]:
+def any_network(request: pytest.FixtureRequest) -> Iterator[Network]:
     if request.param and not (shutil.which(request.param) and Path("/dev/net").exists()):
         pytest.skip(f"needs {request.param}")
     for network in network_with(*filter(None, [request.param])):
@@ -127,21 +127,23 @@ def each(request: pytest.FixtureRequest) -> Iterator[Network]:
 
 
 @BOTH
-def test_outbound_traffic_uses_the_hosts_address(each: Network, protocol: int) -> None:
-    server = each.listen(each.world, protocol, FAR, 443)
-    assert talk(each.connect(each.cluster, protocol, FAR, 443), server) == ADDRESS
+def test_outbound_traffic_uses_the_hosts_address(any_network: Network, protocol: int) -> None:
+    server = any_network.listen(any_network.world, protocol, FAR, 443)
+    assert talk(any_network.connect(any_network.cluster, protocol, FAR, 443), server) == ADDRESS
 
 
 @BOTH
-def test_another_host_reaches_a_node_port_with_its_source_address_preserved(each: Network, protocol: int) -> None:
-    server = each.listen(each.cluster, protocol, "0.0.0.0", 30080)
-    assert talk(each.connect(each.world, protocol, ADDRESS, 30080), server) == ROUTER
-    assert talk(each.connect(each.machine, protocol, "127.0.0.1", 30080), server) == "127.0.0.1"
+def test_another_host_reaches_a_node_port_with_its_source_address_preserved(
+    any_network: Network, protocol: int
+) -> None:
+    server = any_network.listen(any_network.cluster, protocol, "0.0.0.0", 30080)
+    assert talk(any_network.connect(any_network.world, protocol, ADDRESS, 30080), server) == ROUTER
+    assert talk(any_network.connect(any_network.machine, protocol, "127.0.0.1", 30080), server) == "127.0.0.1"
 
 
-def test_one_udp_socket_gets_each_response_from_the_server_it_queried(each: Network) -> None:
-    servers = [each.listen(each.world, UDP, address, 123) for address in (FAR, ROUTER)]
-    with each.cluster.open(UDP) as client:
+def test_one_udp_socket_gets_each_response_from_the_server_it_queried(any_network: Network) -> None:
+    servers = [any_network.listen(any_network.world, UDP, address, 123) for address in (FAR, ROUTER)]
+    with any_network.cluster.open(UDP) as client:
         client.settimeout(30)
         for server in servers * 2:
             client.sendto(b"time?", server.getsockname())

@@ -35,8 +35,8 @@ def lines(client: docker.DockerClient, dockerfile: str, **options: Any) -> list[
     return list(client.api.build(fileobj=io.BytesIO(dockerfile.encode()), decode=True, **options))
 
 
-def text(answer: list[dict[str, Any]]) -> str:
-    return "".join(line.get("stream", "") for line in answer)
+def text(events: list[dict[str, Any]]) -> str:
+    return "".join(line.get("stream", "") for line in events)
 
 
 def post(client: docker.DockerClient, body: bytes, **query: str) -> Iterator[dict[str, Any]]:
@@ -70,7 +70,7 @@ def test_a_failed_command_has_its_output_and_exit_code(client: docker.DockerClie
 
 
 @pytest.mark.parametrize(
-    ("dockerfile", "options", "said"),
+    ("dockerfile", "options", "message"),
     [
         ("FROM busybox\nCOPPY a b", {}, "Dockerfile:2: unknown instruction COPPY"),
         ("FROM busybox", {"platform": "foobar"}, "unknown operating system"),
@@ -80,9 +80,9 @@ def test_a_failed_command_has_its_output_and_exit_code(client: docker.DockerClie
     ],
 )
 def test_a_bad_request_is_rejected_with_an_error_status(
-    client: docker.DockerClient, dockerfile: str, options: dict[str, Any], said: str
+    client: docker.DockerClient, dockerfile: str, options: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(docker.errors.APIError, match=said) as refusal:
+    with pytest.raises(docker.errors.APIError, match=message) as refusal:
         lines(client, dockerfile, **options)
     assert refusal.value.status_code == 400
 

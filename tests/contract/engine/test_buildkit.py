@@ -30,22 +30,26 @@ Buildx = Callable[..., str]
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def context_dir(tmp_path: Path) -> Path:
     (tmp_path / "context").mkdir()
     return tmp_path / "context"
 
 
 @pytest.fixture
-def buildx(node: Any, client: docker.DockerClient, folder: Path) -> Buildx:
+def buildx(node: Any, client: docker.DockerClient, context_dir: Path) -> Buildx:
     """Write a Dockerfile to the directory, run buildx there, and return all its output."""
     assert client.api.post(f"{client.api.base_url}/grpc").status_code == 400  # without it, buildx would pull a builder
 
     def run(*words: str, dockerfile: str = "", code: int = 0, stdin: bytes = b"") -> str:
         if dockerfile:
-            (folder / "Dockerfile").write_text(dockerfile)
-        environment = {"DOCKER_HOST": node.host, "DOCKER_CONFIG": str(folder.parent / "docker"), "PATH": os.defpath}
+            (context_dir / "Dockerfile").write_text(dockerfile)
+        environment = {
+            "DOCKER_HOST": node.host,
+            "DOCKER_CONFIG": str(context_dir.parent / "docker"),
+            "PATH": os.defpath,
+        }
         result = subprocess.run(
-            [BUILDX, *words], cwd=folder, env=environment, input=stdin, capture_output=True, timeout=120
+            [BUILDX, *words], cwd=context_dir, env=environment, input=stdin, capture_output=True, timeout=120
         )
         output = (result.stdout + result.stderr).decode(errors="replace")
         assert result.returncode == code, output
@@ -60,31 +64,31 @@ def test_the_builder_is_listed_with_its_platform(buildx: Buildx) -> None:
 
 
 def test_buildx_and_the_classic_builder_build_the_same_image(
-    buildx: Buildx, client: docker.DockerClient, folder: Path
+    buildx: Buildx, client: docker.DockerClient, context_dir: Path
 ) -> None:
-    (folder / "sub/empty").mkdir(parents=True)
+    (context_dir / "sub/empty").mkdir(parents=True)
     for name, size in {"big": 5 << 20, "sub/small": 7, "sub/nothing": 0, "sub/ü" + "x" * 120: 513, "a.log": 1}.items():
-        (folder / name).write_bytes(os.urandom(size))
-    (folder / "sub/small").chmod(0o4751)
-    (folder / "link").symlink_to("sub/small")
-    (folder / "second").hardlink_to(folder / "big")
-    (folder / ".dockerignore").write_text("# logs\n/*.log\n" + "".join(f"nosuch/{n:040}\n" for n in range(400)))
+        (context_dir / name).write_bytes(os.urandom(size))
+    (context_dir / "sub/small").chmod(0o4751)
+    (context_dir / "link").symlink_to("sub/small")
+    (context_dir / "second").hardlink_to(context_dir / "big")
+    (context_dir / ".dockerignore").write_text("# logs\n/*.log\n" + "".join(f"nosuch/{n:040}\n" for n in range(400)))
     dockerfile = "# syntax=docker/dockerfile:1\nFROM busybox\nCOPY . /c\nENV A=1\nRUN echo in $(ls /c) | tee /list"
     output = buildx("build", "-t", "kit", "--build-arg=SOURCE_DATE_EPOCH=5", "--no-cache", ".", dockerfile=dockerfile)
     assert "[3/3] RUN echo in" in output
     assert " in Dockerfile big link second sub\n" in output
     assert "naming to docker.io/library/kit:latest" in output
     assert "no effect" not in output
-    classic, _ = client.images.build(path=str(folder), buildargs={"SOURCE_DATE_EPOCH": "5"}, nocache=True)
+    classic, _ = client.images.build(path=str(context_dir), buildargs={"SOURCE_DATE_EPOCH": "5"}, nocache=True)
     assert classic.id == client.images.get("kit").id
 
 
-def test_only_the_named_stages_are_rebuilt(buildx: Buildx, folder: Path) -> None:
+def test_only_the_named_stages_are_rebuilt(buildx: Buildx, context_dir: Path) -> None:
     dockerfile = "FROM busybox AS a\nRUN echo ran $((1+1))\nFROM a AS b\nRUN echo ran $((1+2))"
     buildx("build", ".", dockerfile=dockerfile)
     output = buildx("build", "--no-cache-filter=b", "--iidfile=id", ".")
     assert ("CACHED" in output, "ran 2" in output, "ran 3" in output) == (True, False, True)
-    assert f"writing image {(folder / 'id').read_text()}" in output
+    assert f"writing image {(context_dir / 'id').read_text()}" in output
 
 
 def test_the_gateway_is_the_hosts_address(buildx: Buildx) -> None:
@@ -100,18 +104,18 @@ def test_a_failure_shows_its_step_and_its_line(buildx: Buildx) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "message"),
     [
         (["-f", "nosuch"], "failed to read dockerfile: open nosuch"),
         (["--build-arg=BUILDKIT_SYNTAX=other/frontend"], 'cannot run the frontend "other/frontend"'),
     ],
 )
-def test_unsupported_builds_are_rejected_with_a_clear_message(buildx: Buildx, words: list[str], said: str) -> None:
-    assert said in buildx("build", *words, ".", dockerfile="FROM busybox", code=1)
+def test_unsupported_builds_are_rejected_with_a_clear_message(buildx: Buildx, words: list[str], message: str) -> None:
+    assert message in buildx("build", *words, ".", dockerfile="FROM busybox", code=1)
 
 
-def test_commands_get_the_secrets_that_the_client_has(buildx: Buildx, folder: Path) -> None:
-    (folder.parent / "key").write_text("hunter2")
+def test_commands_get_the_secrets_that_the_client_has(buildx: Buildx, context_dir: Path) -> None:
+    (context_dir.parent / "key").write_text("hunter2")
     mounts = "--mount=type=secret,id=$NAME,required --mount=type=secret,id=absent"
     dockerfile = f"FROM busybox\nARG NAME=key\nRUN {mounts} echo has $(cat /run/secrets/*)"
     assert 'the secret "key" is required' in buildx("build", "--no-cache", ".", dockerfile=dockerfile, code=1)
@@ -119,8 +123,8 @@ def test_commands_get_the_secrets_that_the_client_has(buildx: Buildx, folder: Pa
 
 
 @pytest.mark.skipif(not shutil.which("ssh-add"), reason="needs OpenSSH's client")
-def test_commands_reach_the_clients_ssh_agent(buildx: Buildx, folder: Path, node: Any) -> None:
-    key = folder.parent / "key"
+def test_commands_reach_the_clients_ssh_agent(buildx: Buildx, context_dir: Path, node: Any) -> None:
+    key = context_dir.parent / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     node.ctl("image", "from-host", "ssh-add", "--tag", "ssh")
     dockerfile = "FROM ssh\nRUN --mount=type=ssh,id=mine,required --mount=type=ssh ssh-add -L && ssh-add -l"
@@ -129,23 +133,23 @@ def test_commands_reach_the_clients_ssh_agent(buildx: Buildx, folder: Path, node
 
 
 def test_a_directory_an_archive_and_an_image_are_written(
-    buildx: Buildx, client: docker.DockerClient, folder: Path
+    buildx: Buildx, client: docker.DockerClient, context_dir: Path
 ) -> None:
     script = "mkdir -p /o/d; cd /o; seq 200000 >d/big; ln d/big hard; ln -s d/big soft; touch d.x; chmod 750 d.x"
     before = client.api.images(quiet=True)
     outputs = ("-o", "../out", "-o", "type=tar,dest=../out.tar", "-o", "type=oci,dest=../oci.tar")
     buildx("build", *outputs, ".", dockerfile=f"FROM busybox\nRUN {script}\nFROM scratch\nCOPY --from=0 /o /")
-    out = folder.parent / "out"
+    out = context_dir.parent / "out"
     assert (out / "soft").readlink() == Path("d/big")
     assert (out / "hard").read_text().split() == [str(n) for n in range(1, 200_001)]
     assert (out / "d.x").stat().st_mode & 0o777 == 0o750
-    with tarfile.open(folder.parent / "out.tar") as files, tarfile.open(folder.parent / "oci.tar") as image:
+    with tarfile.open(context_dir.parent / "out.tar") as files, tarfile.open(context_dir.parent / "oci.tar") as image:
         assert sorted(files.getnames()) == ["d", "d.x", "d/big", "hard", "soft"]
         assert "index.json" in image.getnames()
     assert client.api.images(quiet=True) == before
 
 
-def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, folder: Path) -> None:
+def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, context_dir: Path) -> None:
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as tar:
         for name, content in {"./Dockerfile": b"FROM busybox\nCOPY a /\nRUN cat /a", "./a": b"from stdin\n"}.items():
@@ -153,9 +157,9 @@ def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, fold
             entry.size = len(content)
             tar.addfile(entry, io.BytesIO(content))
     assert "from stdin" in buildx("build", "--no-cache", "-", stdin=packed.getvalue())
-    (folder / "context.tgz").write_bytes(packed.getvalue())
-    (folder / "other").write_text("FROM busybox\nRUN echo other $((1+1))")
-    handler = partial(http.server.SimpleHTTPRequestHandler, directory=folder)
+    (context_dir / "context.tgz").write_bytes(packed.getvalue())
+    (context_dir / "other").write_text("FROM busybox\nRUN echo other $((1+1))")
+    handler = partial(http.server.SimpleHTTPRequestHandler, directory=context_dir)
     with http.server.HTTPServer(("127.0.0.1", 0), handler) as server:
         threading.Thread(target=server.serve_forever).start()
         try:
@@ -174,19 +178,19 @@ def test_options_without_an_effect_are_shown_as_warnings(buildx: Buildx) -> None
     assert "regular" not in buildx("du", "--verbose", "--filter=type=exec.cachemount")
 
 
-def test_a_policy_is_not_ignored(buildx: Buildx, folder: Path) -> None:
+def test_a_policy_is_not_ignored(buildx: Buildx, context_dir: Path) -> None:
     if "--policy" not in buildx("build", "--help"):
         pytest.skip("this buildx has no policies")
-    (folder / "Dockerfile.rego").write_text('package docker\ndecision := {"allow": false}\n')
+    (context_dir / "Dockerfile.rego").write_text('package docker\ndecision := {"allow": false}\n')
     assert "cannot enforce source policies" in buildx("build", ".", dockerfile="FROM busybox", code=1)
 
 
 def test_bake_builds_targets_on_targets_and_directories(
-    buildx: Buildx, client: docker.DockerClient, folder: Path
+    buildx: Buildx, client: docker.DockerClient, context_dir: Path
 ) -> None:
-    (folder / "more").mkdir()
-    (folder / "more/a").write_text("a\n")
-    (folder / "b").write_text("b\n")
+    (context_dir / "more").mkdir()
+    (context_dir / "more/a").write_text("a\n")
+    (context_dir / "b").write_text("b\n")
     targets = {
         "base": {"dockerfile-inline": "FROM busybox\nCOPY b /\nENV C=c"},
         "top": {
@@ -196,27 +200,27 @@ def test_bake_builds_targets_on_targets_and_directories(
             "no-cache": True,
         },
     }
-    (folder / "docker-bake.json").write_text(json.dumps({"target": targets}))
+    (context_dir / "docker-bake.json").write_text(json.dumps({"target": targets}))
     assert " has a b c\n" in buildx("bake", "top")
     assert client.images.get("top")
     until(lambda: not client.api.images("build-context"))
 
 
 def test_pushes_and_pulls_use_the_clients_login(
-    buildx: Buildx, client: docker.DockerClient, folder: Path, registry: str
+    buildx: Buildx, client: docker.DockerClient, context_dir: Path, registry: str
 ) -> None:
     name = f"{registry}/kit:1"
     buildx("build", "--push", "-t", name, ".", dockerfile="FROM busybox\nRUN echo pushed >/a", code=1)
     login = {"auths": {registry: {"auth": base64.b64encode(b"me:pass:word").decode()}}}
-    (folder.parent / "docker/config.json").write_text(json.dumps(login))
+    (context_dir.parent / "docker/config.json").write_text(json.dumps(login))
     buildx("build", "--push", "-t", name, ".")
     client.api.remove_image(name, force=True)
     assert " pushed\n" in buildx("build", ".", dockerfile=f"FROM {name}\nRUN cat /a")
     buildx("build", "--pull", ".")
-    messages = client.api.build(str(folder), pull=True, decode=True)
+    messages = client.api.build(str(context_dir), pull=True, decode=True)
     assert "error" in list(messages)[-1]
     client.api.login("me", "pass:word", registry=registry)
-    client.images.build(path=str(folder), pull=True)
+    client.images.build(path=str(context_dir), pull=True)
 
 
 def test_the_cache_is_listed_and_pruned(buildx: Buildx) -> None:
@@ -227,18 +231,18 @@ def test_the_cache_is_listed_and_pruned(buildx: Buildx) -> None:
     assert ("exec.cachemount" in output, "regular" in output) == (False, True)
 
 
-def test_a_context_is_kept_until_it_is_pruned(buildx: Buildx, folder: Path) -> None:
+def test_a_context_is_kept_until_it_is_pruned(buildx: Buildx, context_dir: Path) -> None:
     def is_sent(*words: str) -> bool:
-        output = buildx("build", "--progress=plain", f"--output={folder.parent / 'out'}", *words, ".")
+        output = buildx("build", "--progress=plain", f"--output={context_dir.parent / 'out'}", *words, ".")
         return any("MB" in line for line in output.splitlines() if "transferring context" in line)
 
-    (folder / "Dockerfile").write_text("FROM scratch\nCOPY . /")
-    (folder / "big").write_bytes(os.urandom(2 << 20))
-    (folder / "small").write_text("old")
+    (context_dir / "Dockerfile").write_text("FROM scratch\nCOPY . /")
+    (context_dir / "big").write_bytes(os.urandom(2 << 20))
+    (context_dir / "small").write_text("old")
     assert is_sent()
-    (folder / "small").write_text("new")
+    (context_dir / "small").write_text("new")
     assert not is_sent()
-    assert (folder.parent / "out/small").read_text() == "new"
+    assert (context_dir.parent / "out/small").read_text() == "new"
     assert "source.local" in buildx("du", "--verbose")
     buildx("prune", "--force", "--filter=type=source.local")
     assert is_sent()

@@ -123,7 +123,7 @@ def leftover_resources(client) -> list[str]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(("program", "name"), CASES)
-def test_a_project_goes_up_works_and_goes_down(node, client, tmp_path, program, name):
+def test_a_project_starts_works_and_stops(node, client, tmp_path, program, name):
     shell = set_up_project(node, client, tmp_path, program, name)
     shell.follow_steps()
     shell.expect("compose down --volumes --remove-orphans --rmi local")

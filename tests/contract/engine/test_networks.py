@@ -336,24 +336,24 @@ def test_a_running_container_keeps_a_route_and_its_ports_when_it_changes_network
     port = web.host_port()
     web.run("echo '192.0.2.9 mine' >> /etc/hosts")
 
-    def is_whole(network: str) -> bool:
+    def is_connected(network: str) -> bool:
         routes = web.sh("ip route show default").split()
         assert (routes[2], world.get(MACHINE, port)) == (web.ip(network, "Gateway"), "web")
         return web.seen_by(world, WORLD) == MACHINE
 
     front.connect(web.it, aliases=["www"])
-    assert is_whole("bridge") and web.run("wget -qO- http://other/hostname") == "other\n"
+    assert is_connected("bridge") and web.run("wget -qO- http://other/hostname") == "other\n"
     assert other.resolve("www") == [web.ip("front")]
     assert rejection(lambda: front.connect(web.it)) == (403, "endpoint with name web already exists in network front")
     bridge.disconnect(web.it)
-    assert is_whole("front") and "eth0" not in web.sh("ip link")
+    assert is_connected("front") and "eth0" not in web.sh("ip link")
     assert web.run("grep -v localhost /etc/hosts").split() == [web.ip("front"), "web", "192.0.2.9", "mine"]
     bridge.connect(web.it)
     front.disconnect(web.it)
-    assert is_whole("bridge")
+    assert is_connected("bridge")
     body = {"Container": "web", "EndpointConfig": {"GwPriority": 1}}
     assert client.api.post(f"{client.api.base_url}/networks/front/connect", json=body).text == ""
-    assert is_whole("front") and f"via {web.ip('bridge', 'Gateway')}" in web.sh("ip route get 10.96.0.1")
+    assert is_connected("front") and f"via {web.ip('bridge', 'Gateway')}" in web.sh("ip route get 10.96.0.1")
     bridge.disconnect(web.it)
     web.stop()
     assert machine.is_cut_off("127.0.0.1", port)

@@ -39,8 +39,8 @@ def wait_for_port(address: str, process: "Program | subprocess.Popen[bytes]") ->
             try:
                 return grpc.channel_ready_future(channel).result(timeout=1)
             except grpc.FutureTimeoutError:
-                assert process.poll() is None, f"the server ended with {process.returncode}"
-                assert time.monotonic() < deadline, "the server does not answer"
+                assert process.poll() is None, f"the server exited with {process.returncode}"
+                assert time.monotonic() < deadline, "the server does not respond"
 
 
 @pytest.fixture

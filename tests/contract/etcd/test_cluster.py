@@ -31,7 +31,7 @@ def test_every_member_accepts_and_serves_writes(cluster: Cluster, ctl: Callable[
     expected = [f"started, {name}, {member.peer_url}" for name, member in cluster.members.items()]
     until(
         lambda: all(expected_line in ctl(cluster.endpoints, "member", "list") for expected_line in expected),
-        "all have told their names",
+        "all members to publish their names",
     )
     status = json.loads(ctl(cluster.endpoints, "endpoint", "status", "-w", "json"))
     assert len({entry["Status"]["leader"] for entry in status}) == 1
@@ -150,7 +150,7 @@ def test_leadership_is_transferred_on_request(cluster: Cluster, ctl: Callable[..
 
 
 def member_id(member: Process) -> str:
-    status = until(member.status, f"{member.name} answers")
+    status = until(member.status, f"{member.name} to respond")
     return f"{status.header.member_id:x}"
 
 
@@ -260,7 +260,7 @@ async def test_programs_manage_members_over_their_peer_urls(
         await members.promote(id, DEADLINE_S)
         # A member publishes its name after it has joined, so it may be promoted before.
         await asyncio.to_thread(
-            until, lambda: "started, m2," in ctl(first.address, "member", "list"), "it has told its name"
+            until, lambda: "started, m2," in ctl(first.address, "member", "list"), "the member to publish its name"
         )
         reports = await members.reports()
         assert [(report.member.name, report.url, report.leads) for report in reports] == [

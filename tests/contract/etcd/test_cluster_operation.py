@@ -24,7 +24,7 @@ def fetch_metrics(url: str) -> dict[str, float]:
 
 
 def member_id(member: Process) -> str:
-    status = until(member.status, f"{member.name} answers")
+    status = until(member.status, f"{member.name} to respond")
     return f"{status.header.member_id:x}"
 
 

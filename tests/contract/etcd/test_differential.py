@@ -112,7 +112,7 @@ class Requests:
     def compare(self) -> pb.Compare:
         dice = self.random
         target = dice.choice(["version", "create_revision", "mod_revision", "value", "lease"])
-        wanted = {
+        requested = {
             "version": dice.randint(0, 3),
             "create_revision": dice.choice([0, self.past()]),
             "mod_revision": dice.choice([0, self.past()]),
@@ -125,7 +125,7 @@ class Requests:
             range_end=self.end() if dice.random() < 0.3 else b"",
             result=dice.randint(0, 3),
             target=numbers[target],
-            **{target: wanted},
+            **{target: requested},
         )
 
     def compact(self) -> pb.CompactionRequest:

@@ -16,7 +16,7 @@ from protos.etcd import rpc_pb2_grpc as rpc
 pytestmark = pytest.mark.timeout(300)
 
 FORMATS = [["-w", form] for form in ("simple", "json", "fields", "table", "protobuf")] + [["--hex", "-w", "fields"]]
-"""How etcdctl can print. What is made anew for each is called by its name, see ``{form}``."""
+"""How etcdctl can print. Objects that are created for each format are named after it, see ``{form}``."""
 
 KEYS = r"""
     put a 1

@@ -132,9 +132,9 @@ async def test_half_open_clients_block_no_other_client(start_knarr: Any) -> None
                 pass
 
 
-@pytest.mark.parametrize("answers", [True, False])
-async def test_a_client_that_ignores_pings_is_disconnected(answers: bool) -> None:
-    server = Server(1 << 20, keepalive_interval_s=0.05, keepalive_timeout_s=3 if answers else 0.05)
+@pytest.mark.parametrize("acknowledges", [True, False])
+async def test_a_client_that_ignores_pings_is_disconnected(acknowledges: bool) -> None:
+    server = Server(1 << 20, keepalive_interval_s=0.05, keepalive_timeout_s=3 if acknowledges else 0.05)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -149,8 +149,8 @@ async def test_a_client_that_ignores_pings_is_disconnected(answers: bool) -> Non
             payload = await reader.readexactly(int.from_bytes(head[:3], "big"))
             if head[3] == 6 and not head[4]:
                 pings += 1
-                writer.write(head[:4] + b"\x01" + head[5:] + payload if answers else b"")
-    assert pings == (2 if answers else 1)
+                writer.write(head[:4] + b"\x01" + head[5:] + payload if acknowledges else b"")
+    assert pings == (2 if acknowledges else 1)
     writer.close()
     await server.stop(0)
 
@@ -279,7 +279,7 @@ def fragile_disk(tmp_path: Path) -> Iterator[Callable[[], None]]:
     error_trigger = Path("/sys/fs/ext4", Path(source.strip()).name, "trigger_fs_error")
     broken = False
 
-    def break_or_mend() -> None:
+    def toggle_fault() -> None:
         nonlocal broken
         broken = not broken
         if broken:
@@ -290,7 +290,7 @@ def fragile_disk(tmp_path: Path) -> Iterator[Callable[[], None]]:
                 time.sleep(0.01)
             subprocess.run(mount, check=True)
 
-    yield break_or_mend
+    yield toggle_fault
     subprocess.run(["umount", "-l", str(disk)], check=True)
 
 

@@ -42,11 +42,11 @@ class Caller:
         return response.status, lines[0] if len(lines) == 1 else lines
 
 
-def _normalize(answer: Any) -> Any:
+def _normalize(response: Any) -> Any:
     """Blank the values that inherently differ between clusters."""
-    if isinstance(answer, dict):
-        return {key: _normalize(value) for key, value in answer.items() if key not in ("cluster_id", "member_id")}
-    return [_normalize(item) for item in answer] if isinstance(answer, list) else answer
+    if isinstance(response, dict):
+        return {key: _normalize(value) for key, value in response.items() if key not in ("cluster_id", "member_id")}
+    return [_normalize(item) for item in response] if isinstance(response, list) else response
 
 
 A, B, C = text(b"a"), text(b"b"), text(b"c\xff")

@@ -62,7 +62,7 @@ def test_an_unusable_data_directory_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "said"),
+    ("flags", "message"),
     [
         (["--listen-client-urls", "127.0.0.1:1"], "--listen-client-urls"),
         (["--listen-client-urls", "https://127.0.0.1:0"], "--cert-file"),
@@ -76,8 +76,8 @@ def test_an_unusable_data_directory_is_refused(tmp_path: Path) -> None:
         (["--election-timeout", "200"], "--election-timeout"),
     ],
 )
-def test_invalid_flags_are_named(flags: list[str], said: str, tmp_path: Path) -> None:
-    assert said in startup_error(tmp_path, *flags)
+def test_invalid_flags_are_named(flags: list[str], message: str, tmp_path: Path) -> None:
+    assert message in startup_error(tmp_path, *flags)
     assert not (tmp_path / "d").exists()
 
 

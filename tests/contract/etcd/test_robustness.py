@@ -61,7 +61,7 @@ async def a_watcher_misses_and_repeats_nothing_across_kill_9(start: Start) -> No
         seen = 0
         async for response in client.watch(b"\0", b"\0", start_revision=1, progress_notify=True):
             for event in response.events:
-                assert event.kv.mod_revision > seen, "an event at or before what was heard, or told to be complete"
+                assert event.kv.mod_revision > seen, "an event at or before a revision that was already delivered"
                 received.append((event.kv.key, event.kv.mod_revision))
             if not response.created:
                 seen = received[-1][1] if response.events else max(seen, response.header.revision)
@@ -113,7 +113,7 @@ async def progress_is_never_ahead_of_events(start: Start) -> None:
             while received < last or promised < last:
                 response = await call.read()
                 for event in response.events:
-                    assert event.kv.mod_revision > promised, "an event that was told to have been delivered"
+                    assert event.kv.mod_revision > promised, "an event before the last progress notification"
                     received = event.kv.mod_revision
                 if not response.events and not response.created:
                     promised = response.header.revision
@@ -284,7 +284,7 @@ async def test_planted_bug_is_caught_for_a_stalled_old_leader(new_cluster: Calla
 
 
 WRITES = 600
-"""More than a leader sends to one who does not answer, and more than is kept of a short log."""
+"""More than a leader sends to an unresponsive follower, and more than is kept of a short log."""
 
 
 async def fall_behind(cluster: Cluster, member: Process, key: bytes, writes: int = WRITES) -> None:

@@ -51,7 +51,7 @@ def stream(channel: grpc.Channel) -> Iterator[Stream]:
 def test_watchers_are_numbered_rejected_and_cancelled(channel: grpc.Channel) -> None:
     with stream(channel) as watch:
 
-        def answer() -> tuple[int, bool, bool, str]:
+        def next_response() -> tuple[int, bool, bool, str]:
             response = watch.hear()
             return response.watch_id, response.created, response.canceled, response.cancel_reason
 
@@ -63,10 +63,10 @@ def test_watchers_are_numbered_rejected_and_cancelled(channel: grpc.Channel) -> 
             ({"range_end": b"a"}, (-1, True, True, "mvcc: watcher range is empty")),
         ):
             watch.create(key=b"k", **create_request)
-            assert answer() == expected, create_request
+            assert next_response() == expected, create_request
         watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=99))  # an unknown watch ID gets no response
         watch.ask(cancel_request=pb.WatchCancelRequest(watch_id=1))
-        assert answer() == (1, False, True, "")
+        assert next_response() == (1, False, True, "")
 
 
 def test_progress_is_reported_on_request(channel: grpc.Channel) -> None:

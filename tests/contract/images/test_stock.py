@@ -41,7 +41,7 @@ async def test_push_to_and_pull_from_a_stock_registry(runtime: Any, stock: str, 
     assert (missing.code, "not found in registry" in missing.err) == (1, True)
 
 
-async def test_an_image_of_a_stock_registry_moves_to_ours_and_back(
+async def test_an_image_of_a_stock_registry_moves_to_the_builtin_registry_and_back(
     runtime: Any, stock: str, registry: str, build: Call, tool: Call
 ) -> None:
     image_id = await build("x", DOCKERFILE, FILES)

@@ -330,7 +330,7 @@ class Plane:
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def whole(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
+async def shared_plane(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
     """Store, API server, scheduler, controllers and a kubelet on ``runtime``."""
     workdir = runtime.socket.parent
     data = tempfile.TemporaryDirectory(prefix="kt-", dir="/tmp")  # a test may fill the node's disk
@@ -365,12 +365,12 @@ async def whole(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def plane(whole: Plane) -> AsyncIterator[Plane]:
+async def plane(shared_plane: Plane) -> AsyncIterator[Plane]:
     """The control plane for one test, which leaves no pod behind."""
-    yield whole
+    yield shared_plane
     for kind in (core.ReplicationController, core.Pod, core.Event):
-        await whole.client.delete_collection(kind, "default", grace_period_seconds=1)
-    await whole.until(whole.empty)
+        await shared_plane.client.delete_collection(kind, "default", grace_period_seconds=1)
+    await shared_plane.until(shared_plane.empty)
 
 
 async def _up(client: Client) -> bool:

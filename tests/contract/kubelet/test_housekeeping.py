@@ -26,7 +26,7 @@ from protos.knarr import images_pb2, images_pb2_grpc, stream_pb2
 
 pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest.mark.xdist_group("kubelet")]
 
-only_ours = pytest.mark.parametrize("runtime", ["cri_runtime"], indirect=True)
+knarr_only = pytest.mark.parametrize("runtime", ["cri_runtime"], indirect=True)
 SLEEP = ["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.1; done"]
 MIB = 1 << 20
 DISK_MIB = 256
@@ -121,7 +121,7 @@ async def _is_empty(*directories: Path) -> bool:
     return not any([*directory.iterdir()] for directory in directories)
 
 
-@only_ours
+@knarr_only
 async def test_images_are_collected_when_their_disk_is_full_except_local_ones(
     plane: Any, manifest: Manifest, image_tar: Path, work: Path
 ) -> None:
@@ -164,7 +164,7 @@ async def test_images_are_collected_when_their_disk_is_full_except_local_ones(
         await images.Remove(images_pb2.RemoveRequest(image="mine"))
 
 
-@only_ours
+@knarr_only
 async def test_a_full_disk_evicts_the_pod_that_fills_it(plane: Any, manifest: Manifest, work: Path) -> None:
     await plane.restart_kubelet(
         "--eviction-hard=nodefs.available<20%", "--eviction-pressure-transition-period=1s",
@@ -197,7 +197,7 @@ async def _phase(plane: Any, name: str, phase: str) -> bool:
     return bool((await plane.pod(name)).status.phase == phase)
 
 
-@only_ours
+@knarr_only
 async def test_only_the_pod_above_its_own_limit_is_evicted(plane: Any, manifest: Manifest) -> None:
     await plane.restart_kubelet("--eviction-hard=", "--image-gc-high-threshold=100")
     write = ["sh", "-c", "while :; do cat /bin/sh >> /scratch/f; sleep 0.1; done"]
@@ -214,7 +214,7 @@ async def test_only_the_pod_above_its_own_limit_is_evicted(plane: Any, manifest:
     assert (await _node(plane, "DiskPressure", "False")) is not None
 
 
-@only_ours
+@knarr_only
 async def test_under_memory_pressure_the_node_evicts_and_rejects_best_effort_pods(
     plane: Any, manifest: Manifest
 ) -> None:

@@ -116,26 +116,26 @@ async def test_a_static_pod_runs_as_long_as_its_manifest_exists(plane: Any, mani
     await plane.until(lambda: log_is(plane, name, "one\n"))
     container = pod.status.containerStatuses[0].containerID
 
-    async def says(word: str) -> bool:
+    async def has_logged(word: str) -> bool:
         try:
             return await log_of(plane, name) == f"{word}\n"
         except errors.ApiError:  # the kubelet or the container starts
             return False
 
-    async def shown_anew() -> bool:
+    async def is_mirrored_again() -> bool:
         current = await plane.running(name)
         return current is not None and current.metadata.uid != pod.metadata.uid
 
     await plane.client.delete(core.Pod, name, namespace="default")
-    await plane.until(shown_anew)
+    await plane.until(is_mirrored_again)
     await plane.restart_kubelet(*CALM, f"--pod-manifest-path={tmp_path}")
-    await plane.until(lambda: says("one"))
+    await plane.until(lambda: has_logged("one"))
     assert (await plane.pod(name)).status.containerStatuses[0].containerID == container
     file.write_text("kind: Po")  # partially written: the pod stays
     await asyncio.sleep(1.5)
-    assert await says("one")
+    assert await has_logged("one")
     file.write_text(STATIC.format(image=image, word="two"))
-    await plane.until(lambda: says("two"))
+    await plane.until(lambda: has_logged("two"))
     file.unlink()
     await plane.until(plane.empty)
 

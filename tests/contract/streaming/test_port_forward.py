@@ -57,11 +57,11 @@ async def test_channels_without_ports_in_the_rpc_are_refused(
 async def test_v5_half_closes_one_direction(http: aiohttp.ClientSession, server: StreamingServer) -> None:
     """The port responds once it has received everything; data sent after the half-close is dropped."""
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"heard %d" % len(await reader.read()))
         writer.close()
 
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as listening:
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as listening:
         port = listening.sockets[0].getsockname()[1]
 
         async def dial(port: int) -> socket.socket:

@@ -151,7 +151,7 @@ async def test_a_background_child_holding_stdout_does_not_block_the_exec(
     assert received[1] == b"started\n"
 
 
-async def test_pings_are_answered(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
+async def test_pings_are_acknowledged(http: aiohttp.ClientSession, exec_url: Callable[..., str]) -> None:
     async with http.ws_connect(exec_url("cat", stdin=True), protocols=[V5], autoping=False) as ws:
         await ws.receive()
         await ws.ping(b"there?")

@@ -92,7 +92,7 @@ def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list
         assert {*written} <= {*stored(machine)}
 
 
-def test_a_killed_leader_costs_no_acknowledged_write_and_its_pods_run_elsewhere(machines: list[Machine]) -> None:
+def test_a_killed_leader_loses_no_acknowledged_write_and_its_pods_run_elsewhere(machines: list[Machine]) -> None:
     a, b, c = machines
     a.ctl("image", "from-host", "busybox", "--tag", "web.invalid/busybox:host")
     (a.state_dir / "web.yaml").write_text(WEB)

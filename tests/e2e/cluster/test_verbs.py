@@ -298,10 +298,10 @@ def test_an_ingress_routes_to_services(cluster: Any, web: str) -> None:
         finally:
             connection.close()
 
-    assert until(lambda: status_of("/etc/hostname"), "the address answers") == 200
+    assert until(lambda: status_of("/etc/hostname"), "a response at the address") == 200
     assert (status_of("/proc"), status_of("/etc/hostname", "other.test")) == (404, 404)
     cluster.ctl("delete", "ingress,service", "shop")
-    until(lambda: status_of("/") is None, "nobody answers any more")
+    until(lambda: status_of("/") is None, "the address to stop responding")
 
 
 def test_a_route_divides_requests_by_weight(cluster: Any, web: str) -> None:

@@ -15,14 +15,14 @@ pytestmark = [
     pytest.mark.root,
     pytest.mark.skipif(not (shutil.which("iptables-legacy") and shutil.which("nft")), reason="needs iptables and nft"),
 ]
-VIP, NODE, NEIGHBOUR = "10.96.0.10", "192.168.77.1", "192.168.77.2"
+VIP, NODE, NEIGHBOR = "10.96.0.10", "192.168.77.1", "192.168.77.2"
 
 
 @pytest.fixture
-def neighbour(ns: Any) -> Iterator[Any]:
+def neighbor(ns: Any) -> Iterator[Any]:
     """A host that routes service traffic through the node."""
     other = type(ns)()
-    ns.connect_to(other, "uplink0", f"{NEIGHBOUR}/24")
+    ns.connect_to(other, "uplink0", f"{NEIGHBOR}/24")
     ns.run("ip", "address", "add", f"{NODE}/24", "dev", "uplink0")
     other.run("ip", "route", "add", "default", "via", NODE)
     yield other
@@ -42,7 +42,7 @@ async def try_request(client: Any, address: str, port: int) -> bytes:
 
 
 async def test_a_third_party_firewall_is_opened_only_for_services(
-    ns: Any, neighbour: Any, pods: Any, start_proxy: Any, service: Any, slices: Any
+    ns: Any, neighbor: Any, pods: Any, start_proxy: Any, service: Any, slices: Any
 ) -> None:
     await pods("10.244.0.2", respond)
     web = service(type="NodePort", ports=[{"port": 80, "targetPort": 8080, "nodePort": 30080}])
@@ -50,17 +50,17 @@ async def test_a_third_party_firewall_is_opened_only_for_services(
     private = ns.listen("0.0.0.0", 5432)
 
     async def responds() -> bool:
-        return [await try_request(neighbour, *target) for target in ((VIP, 80), (NODE, 30080))] == [b"pod"] * 2
+        return [await try_request(neighbor, *target) for target in ((VIP, 80), (NODE, 30080))] == [b"pod"] * 2
 
     for name in ("ufw", "firewalld", "nftables"):
         ns.run("nft", "flush", "ruleset")  # with the proxy's own table
         ns.call(load, name)
         await until_async(responds)
         for address in (NODE, VIP):
-            with pytest.raises(OSError), neighbour.call(socket.create_connection, (address, 5432), 0.1):
+            with pytest.raises(OSError), neighbor.call(socket.create_connection, (address, 5432), 0.1):
                 pass
     private.close()
     proxy.terminate()
     assert await proxy.wait() == 0, proxy.output()
-    neighbour.call(load, name)
-    assert ns.call(saved) == neighbour.call(saved)  # the proxy's rules are gone, and the firewall's are intact
+    neighbor.call(load, name)
+    assert ns.call(saved) == neighbor.call(saved)  # the proxy's rules are gone, and the firewall's are intact

@@ -105,7 +105,7 @@ async def test_a_pod_sees_the_address_of_the_pod_that_calls_it(
     writer.close()
 
 
-async def test_a_pod_that_refuses_costs_no_connection(
+async def test_a_connection_that_a_pod_refuses_goes_to_another(
     ns: Any, node: Any, serving: Start, start_proxy: Any, service: Any, slices: Any
 ) -> None:
     client, alive, _, outsider = (node(f"10.244.0.{number}") for number in (2, 3, 4, 9))

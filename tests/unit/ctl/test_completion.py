@@ -138,7 +138,7 @@ def _type(terminal: int, text: str, expected: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("kind", "words", "place", "answer"),
+    ("kind", "words", "place", "expected"),
     [
         ("bash_complete", "ctl ge", "1", "plain,get\n"),
         ("bash_complete", "ctl apply -f ", "3", "file,\n"),
@@ -147,10 +147,15 @@ def _type(terminal: int, text: str, expected: str) -> str:
     ],
 )
 def test_scripts_of_earlier_versions_still_work(
-    kind: str, words: str, place: str, answer: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    kind: str,
+    words: str,
+    place: str,
+    expected: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.setenv("_CTL_COMPLETE", kind)
     monkeypatch.setenv("COMP_WORDS", words)
     monkeypatch.setenv("COMP_CWORD", place)
     run([])
-    assert capsys.readouterr().out == answer
+    assert capsys.readouterr().out == expected

@@ -12,10 +12,10 @@ from ctl.verbs.containers.port_forward import Forward, _listen, find_port, parse
 
 
 class Server:
-    """An API server that responds to every request with the result of ``answer``."""
+    """An API server that responds to every request with the result of ``response``."""
 
-    def __init__(self, answer: Any) -> None:
-        self._answer = answer
+    def __init__(self, response: Any) -> None:
+        self._answer = response
 
     async def get(self, message: Any, name: str, namespace: str) -> Any:
         return await self._answer()

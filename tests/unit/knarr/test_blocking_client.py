@@ -156,7 +156,7 @@ def test_a_missing_socket_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "message"),
+    ("response", "message"),
     [
         (None, "DEADLINE_EXCEEDED: timed out waiting for a response"),
         (b"", "UNAVAILABLE: the connection was lost"),
@@ -166,7 +166,7 @@ def test_a_missing_socket_is_reported(tmp_path: Path) -> None:
     ],
     ids=["none", "end", "HTTP/1", "HTTP/2 without gRPC", "farewell"],
 )
-def test_a_server_that_does_not_speak_grpc_is_reported(answer: bytes | None, message: str) -> None:
+def test_a_server_that_does_not_speak_grpc_is_reported(response: bytes | None, message: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         images = images_at(f"127.0.0.1:{listener.getsockname()[1]}")
 
@@ -174,14 +174,14 @@ def test_a_server_that_does_not_speak_grpc_is_reported(answer: bytes | None, mes
             connection, _ = listener.accept()
             with connection:
                 connection.recv(1000)
-                if answer is None:
+                if response is None:
                     connection.recv(1000)  # until the client gives up
-                connection.sendall(answer or b"")
+                connection.sendall(response or b"")
 
         with ThreadPoolExecutor() as threads:
             served = threads.submit(serve)
             with pytest.raises(CallFailed, match=message):
-                run_blocking(inspect(images, timeout=0.1 if answer is None else 60))
+                run_blocking(inspect(images, timeout=0.1 if response is None else 60))
             served.result()
 
 

@@ -14,7 +14,7 @@ COMPONENTS = ("raftstore", "control", "cri_runtime", "cri_runtime.registry", "pr
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def project_dir(tmp_path: Path) -> Path:
     """A user's project with packages that have the same names as ours."""
     for name in ("protos", "control", "proxy"):
         (tmp_path / name).mkdir()
@@ -52,8 +52,8 @@ def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeyp
     assert "-m pip uninstall python-control'" in ours.explanation()
 
 
-def test_a_directory_of_the_same_name_does_not_affect_ctl(folder: Path) -> None:
-    result = run(CTL, "version", "--client", cwd=folder)
+def test_a_directory_of_the_same_name_does_not_affect_ctl(project_dir: Path) -> None:
+    result = run(CTL, "version", "--client", cwd=project_dir)
     assert result.returncode == 0, result.stderr
 
 
@@ -77,9 +77,9 @@ def test_ctl_reports_a_shadowing_package_in_one_line(tmp_path: Path, name: str) 
     )
 
 
-def test_the_test_cluster_works_beside_user_packages_of_the_same_names(folder: Path) -> None:
+def test_the_test_cluster_works_beside_user_packages_of_the_same_names(project_dir: Path) -> None:
     for name in ("protos", "control", "proxy"):
-        (folder / name / "__init__.py").write_text("MINE = True\n")
+        (project_dir / name / "__init__.py").write_text("MINE = True\n")
     script = (
         "import control, protos, proxy\n"
         "from ctl.lab.cluster import Cluster, CtlError\n"
@@ -89,7 +89,7 @@ def test_the_test_cluster_works_beside_user_packages_of_the_same_names(folder: P
         "else: raise AssertionError\n"
         "print(Cluster(state_dir=__import__('pathlib').Path('x')).ctl('version', '--client'))\n"
     )
-    result = run(sys.executable, "-c", script, cwd=folder)
+    result = run(sys.executable, "-c", script, cwd=project_dir)
     assert result.returncode == 0 and result.stdout.startswith("Client Version"), result.stderr
 
 

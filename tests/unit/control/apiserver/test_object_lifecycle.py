@@ -28,7 +28,7 @@ from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 from protos.k8s.rbac_v1_pb2 import ClusterRole, ClusterRoleBinding
 
 MERGE = "application/merge-patch+json"
-CASES_DIR = Path(__file__).with_name("lives")
+CASES_DIR = Path(__file__).with_name("lifecycles")
 
 
 def certificate_request(*groups: str) -> str:

@@ -58,18 +58,18 @@ class FakeCluster:
             up = rs.spec.replicas if works else 0
             rs.status.readyReplicas = rs.status.availableReplicas = up
 
-    def step(self, wanted: apps.Deployment, broken: str = "") -> Actions:
-        actions = reconcile(wanted, self.sets.values(), NOW)
+    def step(self, desired: apps.Deployment, broken: str = "") -> Actions:
+        actions = reconcile(desired, self.sets.values(), NOW)
         if actions.status is not None:
-            wanted.status.CopyFrom(actions.status)
-        self.apply(actions, bounds(wanted)[0])
+            desired.status.CopyFrom(actions.status)
+        self.apply(actions, bounds(desired)[0])
         return actions
 
-    def run(self, wanted: apps.Deployment, broken: str = "", steps: int = 60) -> list[tuple[int, int]]:
+    def run(self, desired: apps.Deployment, broken: str = "", steps: int = 60) -> list[tuple[int, int]]:
         """Step until stable. Return (desired pods, available pods) after each step."""
         counts = []
         for _ in range(steps):
-            actions = self.step(wanted)
+            actions = self.step(desired)
             # Surplus pods disappear immediately; new pods become available only after ``settle``.
             for rs in self.sets.values():
                 rs.status.availableReplicas = min(rs.status.availableReplicas, rs.spec.replicas)

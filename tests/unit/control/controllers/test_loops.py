@@ -18,7 +18,7 @@ from protos.k8s import core_v1_pb2 as core
 async def test_a_malformed_object_does_not_block_other_keys() -> None:
     reached = asyncio.Event()
 
-    class Picky(Controller):
+    class RejectingController(Controller):
         workers = 1
 
         async def sync(self, key: str) -> None:
@@ -29,7 +29,7 @@ async def test_a_malformed_object_does_not_block_other_keys() -> None:
             reached.set()
 
     async with Client("127.0.0.1:1") as unused_client:
-        picky = Picky(Environment(unused_client))
+        picky = RejectingController(Environment(unused_client))
         picky.queue.add("odd")
         picky.queue.add("ending")
         picky.queue.add("good")

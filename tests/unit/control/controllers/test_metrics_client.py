@@ -18,11 +18,11 @@ NAMED = {"name": "length", "selector": {"matchLabels": {"queue": "mails"}}}
 class Server:
     """A fake client that serves the given paths."""
 
-    def __init__(self, **answers: Any) -> None:
+    def __init__(self, **responses: Any) -> None:
         self._answers = {
             "/apis/custom.metrics.k8s.io": {"preferredVersion": {"groupVersion": "custom.metrics.k8s.io/v1beta2"}},
             "/apis/external.metrics.k8s.io": {"preferredVersion": {"groupVersion": "external.metrics.k8s.io/v1beta1"}},
-            **answers,
+            **responses,
         }
 
     async def read_elsewhere(self, path: str) -> Any:

@@ -29,7 +29,7 @@ from protos.knarr import stream_pb2 as stream
 
 
 @pytest.mark.parametrize(
-    ("path", "wanted"),
+    ("path", "expected"),
     [
         ("/containerLogs/default/web/c", ["proxy"]),
         ("/metrics", ["metrics"]),
@@ -42,8 +42,8 @@ from protos.knarr import stream_pb2 as stream
         ("/healthz", ["healthz", "proxy"]),
     ],
 )
-def test_each_path_requires_permission_on_a_node_subresource(path: str, wanted: list[str]) -> None:
-    assert subresources(path) == wanted
+def test_each_path_requires_permission_on_a_node_subresource(path: str, expected: list[str]) -> None:
+    assert subresources(path) == expected
 
 
 def test_a_certificate_names_user_and_groups() -> None:

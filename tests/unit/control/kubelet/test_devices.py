@@ -21,7 +21,7 @@ CLAIMS = {
 
 
 @pytest.mark.parametrize(
-    ("wanted", "ids"),
+    ("claims", "ids"),
     [
         ([{"name": "gpus"}], ["x=1", "x=2", "x=3", "x=all"]),
         ([{"name": "gpus", "request": "any"}], ["x=2", "x=3", "x=all"]),
@@ -29,8 +29,8 @@ CLAIMS = {
         ([], []),
     ],
 )
-def test_a_container_gets_the_devices_that_it_names(wanted: list[dict[str, str]], ids: list[str]) -> None:
-    assert cdi_ids(core.Container(resources={"claims": wanted}), CLAIMS) == ids
+def test_a_container_gets_the_devices_that_it_names(claims: list[dict[str, str]], ids: list[str]) -> None:
+    assert cdi_ids(core.Container(resources={"claims": claims}), CLAIMS) == ids
 
 
 def test_plugin_devices_are_reused_from_init_containers_but_not_from_sidecars(pod: Any) -> None:

@@ -86,7 +86,7 @@ def test_secrets_can_be_read_by_the_pods_group(tmp_path: Path, pod: Any) -> None
 
 @pytest.mark.root
 @pytest.mark.parametrize(
-    ("context", "other_user", "wanted"),
+    ("context", "other_user", "expected"),
     [
         ({}, None, (0, 0, 0o644)),
         ({"runAsUser": 1000}, None, (1000, 0, 0o600)),
@@ -96,14 +96,14 @@ def test_secrets_can_be_read_by_the_pods_group(tmp_path: Path, pod: Any) -> None
     ],
 )
 def test_a_token_is_private_if_all_containers_can_still_read_it(
-    tmp_path: Path, pod: Any, context: dict[str, int], other_user: int | None, wanted: tuple[int, int, int]
+    tmp_path: Path, pod: Any, context: dict[str, int], other_user: int | None, expected: tuple[int, int, int]
 ) -> None:
     volume = {"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "token"}}]}}
     web = pod("a", "b", volumes=[volume], securityContext=context)
     if other_user:
         web.spec.containers[1].securityContext.runAsUser = other_user
     token = Path(Volumes(tmp_path).mount(web, Sources(tokens={("", 0): "t"}))["v"], "token").stat()
-    assert (token.st_uid, token.st_gid, token.st_mode & 0o777) == wanted
+    assert (token.st_uid, token.st_gid, token.st_mode & 0o777) == expected
 
 
 @pytest.mark.parametrize(

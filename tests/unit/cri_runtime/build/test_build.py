@@ -488,14 +488,14 @@ async def test_a_command_runs_again_with_a_different_network_or_secret(
 ) -> None:
     networks: list[str] = []
 
-    class Imitation:
+    class FakeRunner:
         @asynccontextmanager
         async def run(self, action: Any, *_: Any) -> AsyncIterator[RunResult]:
             networks.append(action.network)
             (upper := tmp_path / f"upper{len(networks)}").mkdir()
             yield RunResult(0, upper)
 
-    builder.runner = Imitation()
+    builder.runner = FakeRunner()
     secrets = "--mount=type=secret,id={},env=A --mount=type=secret,id=b,env=B"
     for flags in (
         "",

@@ -21,7 +21,7 @@ class Site:
         self.served = 0
         self.base = ""
 
-    async def answer(self, request: web.Request) -> web.Response:
+    async def respond(self, request: web.Request) -> web.Response:
         """Respond with the content."""
         self.served += 1
         return web.Response(body=self.content, headers={"Last-Modified": "Sun, 06 Nov 1994 08:49:37 GMT"})
@@ -32,7 +32,7 @@ async def site(builder: Any) -> AsyncIterator[Site]:
     """A site, and a builder that can reach it."""
     site = Site()
     app = web.Application()
-    app.router.add_get("/f/{name:.*}", site.answer)
+    app.router.add_get("/f/{name:.*}", site.respond)
     runner = web.AppRunner(app)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()

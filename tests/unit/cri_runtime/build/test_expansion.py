@@ -53,7 +53,7 @@ def test_expansion(word: str, result: str) -> None:
 
 
 @pytest.mark.parametrize("word", ["${foo", "${", "${foo!x}", "'a", '"a', "${unset:?it is missing}", "${unset?}"])
-def test_broken_words_are_refused(word: str) -> None:
+def test_malformed_words_are_rejected(word: str) -> None:
     with pytest.raises(WordError):
         expand(word, VARS)
 

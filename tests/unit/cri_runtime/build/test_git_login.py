@@ -28,7 +28,7 @@ class Backend(BaseHTTPRequestHandler):
     """The server to which everything is redirected. ``strangers``: the credentials that it received."""
     strangers: list[str | None]
 
-    def _answer(self) -> None:
+    def _respond(self) -> None:
         if self.elsewhere and self.headers["Host"] != self.elsewhere:
             self.send_response(302)
             self.send_header("Location", f"http://{self.elsewhere}{self.path}")
@@ -69,7 +69,7 @@ class Backend(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
-    do_GET = do_POST = _answer
+    do_GET = do_POST = _respond
 
     def log_message(self, *_: object) -> None:
         pass

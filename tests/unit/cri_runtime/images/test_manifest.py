@@ -82,7 +82,7 @@ def index(*platforms: str | None) -> Index:
 
 
 @pytest.mark.parametrize(
-    ("offered", "wanted", "chosen"),
+    ("offered", "requested", "chosen"),
     [
         (("linux/arm64", "linux/amd64"), "linux/amd64", "linux/amd64"),
         (("linux/arm/v6", "linux/arm/v7"), "linux/arm/v7", "linux/arm/v7"),
@@ -96,8 +96,10 @@ def index(*platforms: str | None) -> Index:
         (("linux/arm/v7", "linux/arm"), "linux/arm/v6", "linux/arm"),
     ],
 )
-def test_the_best_matching_platform_is_chosen(offered: tuple[str | None, ...], wanted: str, chosen: str | None) -> None:
-    assert index(*offered).choose(Platform.parse(wanted)).digest == Digest.of(str(chosen).encode())
+def test_the_best_matching_platform_is_chosen(
+    offered: tuple[str | None, ...], requested: str, chosen: str | None
+) -> None:
+    assert index(*offered).choose(Platform.parse(requested)).digest == Digest.of(str(chosen).encode())
 
 
 @pytest.mark.parametrize(("level", "chosen"), [("v3", "linux/amd64/v3"), ("v4", "linux/amd64/v3"), ("v2", None)])

@@ -91,7 +91,7 @@ async def test_concurrent_pulls_share_each_download(add: Make, store: ImageStore
     assert sorted(fetched) == sorted(set(fetched))
 
 
-async def test_an_abandoned_pull_does_not_take_the_others_down(
+async def test_an_abandoned_pull_does_not_cancel_other_pulls(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
     started = asyncio.Event()

@@ -410,13 +410,13 @@ async def test_a_truncated_manifest_is_reported_and_the_next_registry_is_tried(
         request.transport.close()
         return response
 
-    async def whole(request: web.Request, handler: Handler) -> web.StreamResponse:
+    async def passthrough(request: web.Request, handler: Handler) -> web.StreamResponse:
         return await handler(request)
 
     image = await add("docker.io/library/kubia:latest")
     async with (
         faulty(tmp_path / "m", broken) as mirror,
-        faulty(tmp_path / "r", whole) as address,
+        faulty(tmp_path / "r", passthrough) as address,
         Session() as session,
     ):
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")

@@ -98,7 +98,7 @@ class TestReferencePlugins:
             socket.create_connection(("10.250.2.1", 8080), 5).close()
         await network.detach(pod.sandbox_id, pod.netns)
 
-    async def test_check_tells_what_was_broken(self, network: CNINetwork, make_pod: Callable[[], Any]) -> None:
+    async def test_check_reports_what_was_broken(self, network: CNINetwork, make_pod: Callable[[], Any]) -> None:
         pod = make_pod()
         await network.attach(pod.sandbox_id, pod.netns, POD)
         pod.run("ip", "address", "flush", "dev", "eth0")
@@ -193,13 +193,13 @@ async def test_a_misbehaving_plugin_is_named_in_the_error(
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("said", [{"disableCheck": True}, {"cniVersion": "0.3.1"}])
+@pytest.mark.parametrize("settings", [{"disableCheck": True}, {"cniVersion": "0.3.1"}])
 async def test_a_network_that_disables_checks_is_not_checked(
-    make_pod: Callable[[], Any], tmp_path: Path, said: Any
+    make_pod: Callable[[], Any], tmp_path: Path, settings: Any
 ) -> None:
     write_config(tmp_path / "conf", {"type": "a"})
     (config,) = (tmp_path / "conf").iterdir()
-    config.write_text(json.dumps({**json.loads(config.read_text()), **said}))
+    config.write_text(json.dumps({**json.loads(config.read_text()), **settings}))
     plugin(tmp_path / "bin", "a", "[ $CNI_COMMAND = CHECK ] && exit 9; [ $CNI_COMMAND = ADD ] && echo '{}' || :")
     network = CNINetwork(tmp_path / "conf", tmp_path / "bin", tmp_path / "network")
     await network.setup()

@@ -46,11 +46,11 @@ class Topology:
     two: Any
     world: Any
 
-    def answers(self, end: Any, host: str, port: int = 80, source: str = "", patience_s: float = 3.5) -> bool:
+    def can_connect(self, end: Any, host: str, port: int = 80, source: str = "", timeout_s: float = 3.5) -> bool:
         """Whether ``end`` (the node if None) can connect. A lost first packet is retransmitted after 1 s."""
         sock = end.socket() if end else socket.socket()
         with sock:
-            sock.settimeout(patience_s)
+            sock.settimeout(timeout_s)
             try:
                 sock.bind((source, 0))
                 sock.connect((host, port))
@@ -58,15 +58,15 @@ class Topology:
                 return False
             return True
 
-    def silent(self, patience_s: float = 3.5) -> list[str]:
+    def unreachable(self, timeout_s: float = 3.5) -> list[str]:
         """The paths that should connect but do not."""
         reachable = {
-            "pod to pod": self.answers(self.one, "10.250.1.3", patience_s=patience_s),
-            "pod to world": self.answers(self.one, WORLD, patience_s=patience_s),
-            "world to published port": self.answers(self.world, NODE, 8080, patience_s=patience_s),
-            "pod to published port": self.answers(self.one, NODE, 8080, patience_s=patience_s),
-            "node to pod": self.answers(None, "10.250.1.2", patience_s=patience_s),
-            "node to published port": self.answers(None, "127.0.0.1", 8080, patience_s=patience_s),
+            "pod to pod": self.can_connect(self.one, "10.250.1.3", timeout_s=timeout_s),
+            "pod to world": self.can_connect(self.one, WORLD, timeout_s=timeout_s),
+            "world to published port": self.can_connect(self.world, NODE, 8080, timeout_s=timeout_s),
+            "pod to published port": self.can_connect(self.one, NODE, 8080, timeout_s=timeout_s),
+            "node to pod": self.can_connect(None, "10.250.1.2", timeout_s=timeout_s),
+            "node to published port": self.can_connect(None, "127.0.0.1", 8080, timeout_s=timeout_s),
         }
         return [path for path, is_reachable in reachable.items() if not is_reachable]
 
@@ -109,7 +109,7 @@ async def attach(network: BridgeNetwork, place: Topology) -> None:
 
 
 @pytest.mark.parametrize("name", FIREWALLS)
-async def test_pods_reach_what_they_should(
+async def test_pods_stay_connected_through_a_firewall_reload(
     name: str, place: Topology, make_network: Callable[[], BridgeNetwork], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(kernel, "RECHECK_LEGACY_S", 0.1)
@@ -120,11 +120,11 @@ async def test_pods_reach_what_they_should(
     monitor = asyncio.create_task(network.keep())
     await attach(network, place)
     try:
-        assert await asyncio.to_thread(place.silent) == []
+        assert await asyncio.to_thread(place.unreachable) == []
         load(name)  # as a reload does
-        assert not place.answers(place.one, WORLD, patience_s=0.01)  # the network has not noticed the reload yet
+        assert not place.can_connect(place.one, WORLD, timeout_s=0.01)  # the network has not noticed the reload yet
         async with asyncio.timeout(TIMEOUT_S):
-            while await asyncio.to_thread(place.silent, 0.1):
+            while await asyncio.to_thread(place.unreachable, 0.1):
                 pass
         assert kernel.find_obstacles(pod_packets("ktest0", "10.250.1.2", "uplink0")) == []
     finally:
@@ -153,11 +153,11 @@ async def test_damage_to_the_network_by_other_software_is_repaired(
     await attach(network, place)
     for name, damage in DAMAGES.items():
         run("sh", "-ec", damage)
-        assert place.silent(0.02), f"{name}: no harm is done"
+        assert place.unreachable(0.02), f"{name}: no harm is done"
         monitor = asyncio.create_task(network.keep())
         try:
             async with asyncio.timeout(TIMEOUT_S):
-                while await asyncio.to_thread(place.silent, 0.1):
+                while await asyncio.to_thread(place.unreachable, 0.1):
                     pass
         finally:
             monitor.cancel()
@@ -173,8 +173,8 @@ async def test_an_explicitly_banned_address_stays_blocked(
     network = make_network()
     await network.setup()
     await attach(network, place)
-    assert place.answers(place.world, NODE, 8080)
-    assert not place.answers(place.world, NODE, 8080, source=BANNED, patience_s=0.2)
+    assert place.can_connect(place.world, NODE, 8080)
+    assert not place.can_connect(place.world, NODE, 8080, source=BANNED, timeout_s=0.2)
     await network.aclose()
 
 
@@ -186,7 +186,7 @@ async def test_only_published_ports_are_opened_to_the_world(
     await network.setup()
     await attach(network, place)
     place.world.run("ip", "route", "add", "10.250.1.0/24", "via", NODE)
-    assert not place.answers(place.world, "10.250.1.3", patience_s=0.2)
+    assert not place.can_connect(place.world, "10.250.1.3", timeout_s=0.2)
     await network.aclose()
 
 
@@ -219,6 +219,6 @@ async def test_third_party_rules_may_have_any_comment_and_mask(
     network = make_network()
     await network.setup()
     await attach(network, place)
-    assert place.answers(place.one, WORLD)
+    assert place.can_connect(place.one, WORLD)
     await network.teardown()
     await network.aclose()

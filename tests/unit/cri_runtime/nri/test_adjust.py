@@ -47,7 +47,7 @@ def test_limits_are_merged_with_the_existing_ones() -> None:
 
 
 @pytest.mark.parametrize(
-    "wanted",
+    "adjustment",
     [
         nri.ContainerAdjustment(CDI_devices=[b""]),
         nri.ContainerAdjustment(mounts=[nri.Mount(destination="/a", source="/b", options=["noexec"])]),
@@ -63,9 +63,9 @@ def test_limits_are_merged_with_the_existing_ones() -> None:
         ),
     ],
 )
-def test_an_unsupported_adjustment_is_refused(wanted: nri.ContainerAdjustment) -> None:
+def test_an_unsupported_adjustment_is_refused(adjustment: nri.ContainerAdjustment) -> None:
     with pytest.raises(PluginRefused, match="plugin p"):
-        apply_adjustment(wanted)
+        apply_adjustment(adjustment)
 
 
 def test_two_plugins_may_change_different_things() -> None:

@@ -87,7 +87,7 @@ GROUP = "root:x:0:\nweb:x:34:\nlogs:x:40:web,other\n1000:x:0:\n"
 
 
 @pytest.mark.parametrize(
-    ("wanted", "expected"),
+    ("requested", "expected"),
     [
         (UserRequest(), User(0, 0, (0,), "/root")),
         (UserRequest("web"), User(33, 34, (34, 40), "/srv")),
@@ -101,16 +101,16 @@ GROUP = "root:x:0:\nweb:x:34:\nlogs:x:40:web,other\n1000:x:0:\n"
         (UserRequest("web", groups=(7,), merge=False), User(33, 34, (34, 7), "/srv")),
     ],
 )
-def test_users(wanted: UserRequest, expected: User) -> None:
-    assert resolve(wanted, PASSWD, GROUP) == expected
+def test_users(requested: UserRequest, expected: User) -> None:
+    assert resolve(requested, PASSWD, GROUP) == expected
 
 
 @pytest.mark.parametrize(
-    "wanted", [UserRequest("nobody"), UserRequest("0", "nogroup"), UserRequest("-1"), UserRequest("99999999999")]
+    "requested", [UserRequest("nobody"), UserRequest("0", "nogroup"), UserRequest("-1"), UserRequest("99999999999")]
 )
-def test_unknown_users(wanted: UserRequest) -> None:
+def test_unknown_users(requested: UserRequest) -> None:
     with pytest.raises(InvalidConfig):
-        resolve(wanted, PASSWD, GROUP)
+        resolve(requested, PASSWD, GROUP)
 
 
 def test_layers_hide_one_another(tmp_path: Path) -> None:

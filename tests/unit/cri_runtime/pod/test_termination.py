@@ -59,8 +59,8 @@ class NoImages:
 class FaultyConnection:
     """A connection to a supervisor that reports success without doing anything, or never responds."""
 
-    def __init__(self, answers: bool) -> None:
-        self._answers = answers
+    def __init__(self, responds: bool) -> None:
+        self._answers = responds
 
     async def request(self, op: str, fds: Any = (), **fields: Any) -> Any:
         if not self._answers:
@@ -108,16 +108,16 @@ def running_pod(state: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, C
     return sandbox, container
 
 
-@pytest.mark.parametrize("answers", [True, False])
+@pytest.mark.parametrize("responds", [True, False])
 async def test_a_pod_stops_even_if_its_supervisor_does_not_stop_the_containers(
-    world: RuntimeState, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, answers: bool
+    world: RuntimeState, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, responds: bool
 ) -> None:
     monkeypatch.setattr(shim_client, "STOP_TIMEOUT_S", 0.01)
     monkeypatch.setattr(shim_client, "QUIT_TIMEOUT_S", 0.01)
-    sandbox, container = running_pod(world, Supervisor(FaultyConnection(answers), Path(POD), sleeper.pid))  # type: ignore[arg-type]
+    sandbox, container = running_pod(world, Supervisor(FaultyConnection(responds), Path(POD), sleeper.pid))  # type: ignore[arg-type]
     sandboxes = Sandboxes(world, Containers(world))
     command = sandbox.execs["e"] = asyncio.get_running_loop().create_future()
-    if answers:
+    if responds:
         os.kill(sleeper.pid, signal.SIGTERM)  # the supervisor does exit
     async with asyncio.timeout(30):
         await sandboxes.stop(sandbox.record.id)
@@ -125,7 +125,7 @@ async def test_a_pod_stops_even_if_its_supervisor_does_not_stop_the_containers(
         assert await command == 128 + signal.SIGKILL
         await sandboxes.remove(sandbox.record.id)
     assert not world.sandboxes and not world.containers
-    assert sleeper.wait(10) == -(signal.SIGTERM if answers else signal.SIGKILL)
+    assert sleeper.wait(10) == -(signal.SIGTERM if responds else signal.SIGKILL)
 
 
 async def test_a_process_that_reuses_a_dead_supervisors_pid_is_not_killed(sleeper: "subprocess.Popen[bytes]") -> None:

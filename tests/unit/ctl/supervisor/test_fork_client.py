@@ -28,30 +28,30 @@ signal.pause()
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def module_dir(tmp_path: Path) -> Path:
     (tmp_path / "shared.py").write_text("import os\nPID = os.getpid()\n")
     (tmp_path / "program.py").write_text(PROGRAM)
     return tmp_path
 
 
 @pytest.fixture
-def part(folder: Path) -> Callable[..., ComponentSpec]:
+def part(module_dir: Path) -> Callable[..., ComponentSpec]:
     def make(*args: str, **env: str) -> ComponentSpec:
         component = Component("a", [sys.executable, "-P", "-m", "program", *args], "127.0.0.1:1", Probe.HTTP)
-        layout = Layout(folder)
+        layout = Layout(module_dir)
         layout.logs.mkdir(exist_ok=True)
-        return ComponentSpec(part_of(component, layout, {"PYTHONPATH": str(folder), **env}))
+        return ComponentSpec(part_of(component, layout, {"PYTHONPATH": str(module_dir), **env}))
 
     return make
 
 
 @pytest.fixture
-def server(folder: Path) -> Iterator[ForkServer]:
+def server(module_dir: Path) -> Iterator[ForkServer]:
     argv = [sys.executable, "-P", "-m", "knarr.forks", "shared", "." * 1000]
-    path = os.pathsep.join((str(folder), str(Path(__file__).parents[4])))
+    path = os.pathsep.join((str(module_dir), str(Path(__file__).parents[4])))
     instance = ForkServer(argv, {"PYTHONPATH": path})
     assert instance.read_ready()
-    instance.env = {"PYTHONPATH": str(folder)}
+    instance.env = {"PYTHONPATH": str(module_dir)}
     yield instance
     instance.close()
 
@@ -72,16 +72,16 @@ def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Call
 
 
 def test_new_code_or_another_environment_needs_a_new_interpreter(
-    server: ForkServer, part: Callable[..., ComponentSpec], folder: Path
+    server: ForkServer, part: Callable[..., ComponentSpec], module_dir: Path
 ) -> None:
     assert not server.start(part(LANG="C"))
     assert server.is_ready
-    (folder / "shared.py").write_text("PID = 0\n")
+    (module_dir / "shared.py").write_text("PID = 0\n")
     assert not server.start(part())
     assert not server.is_ready and server.reap(1) is None
 
 
-def test_a_server_that_cannot_import_its_modules_exits(folder: Path) -> None:
+def test_a_server_that_cannot_import_its_modules_exits(module_dir: Path) -> None:
     server = ForkServer([sys.executable, "-P", "-m", "knarr.forks", "nosuch", "."], {})
     assert not server.read_ready()
     server.close()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from claims import free_port
-from smallcomponents import SETTINGS, kill, server
+from fake_components import SETTINGS, kill, server
 from waiting import until
 
 from ctl.admin import service

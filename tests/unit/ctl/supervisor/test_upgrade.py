@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from claims import free_port
-from smallcomponents import SETTINGS, kill, server
+from fake_components import SETTINGS, kill, server
 from waiting import until_async
 
 from ctl.local.host import processes, restart, supervisor_client

@@ -39,10 +39,10 @@ class Site:
         sock.connect(("127.0.0.1", self.port))
         return await asyncio.open_connection(sock=sock, limit=1 << 12)
 
-    async def talk(self, said: bytes) -> bytes:
+    async def talk(self, payload: bytes) -> bytes:
         """Send a raw request and return everything received until the connection closes."""
         reader, writer = await self.open()
-        writer.write(said)
+        writer.write(payload)
         response = await reader.read()
         writer.close()
         return response
@@ -119,16 +119,16 @@ async def test_a_response_has_one_framing_header() -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "payload",
     [
         b"GET / HTTP/1.1\r\nHost: a.test\r\nHost: b.test\r\n\r\n",
         GET + b"GET / HTTP/1.1\r\n\r\n" + GET,
         b"POST / HTTP/1.0\r\nHost: a.test\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
     ],
 )
-async def test_ambiguous_requests_are_refused(said: bytes) -> None:
+async def test_ambiguous_requests_are_refused(payload: bytes) -> None:
     async with site(replying(OK)) as proxy:
-        assert b"HTTP/1.1 400 " in await proxy.talk(said)
+        assert b"HTTP/1.1 400 " in await proxy.talk(payload)
 
 
 async def test_the_host_of_an_absolute_url_replaces_the_host_header() -> None:

@@ -154,9 +154,9 @@ async def web_server() -> AsyncIterator[int]:
     await runner.cleanup()
 
 
-async def curl(*arguments: str, said: bytes = b"") -> bytes:
+async def curl(*arguments: str, payload: bytes = b"") -> bytes:
     program = await asyncio.create_subprocess_exec("curl", "-sS", "-m", "20", *arguments, stdin=-1, stdout=-1)
-    return (await program.communicate(said))[0]
+    return (await program.communicate(payload))[0]
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
@@ -165,16 +165,18 @@ async def test_every_http_version_is_proxied_to_every_other() -> None:
         url, version = f"http://127.0.0.1:{at}/a%20b?c", ["-w", "%{http_version} %{http_code}"]
         for known, body in ((b"", b""), (b"--data-binary", bytes(3_000_000))):
             flags = [known.decode(), "@-"] if known else []
-            output = await curl(url, "--http2-prior-knowledge", *flags, *version, said=body)
+            output = await curl(url, "--http2-prior-knowledge", *flags, *version, payload=body)
             json_part, _, end = output.partition(b"}")
             assert (end, json.loads(json_part + b"}")["size"]) == (b"2 200", len(body))
-        unsized = await curl(url, "--http2-prior-knowledge", "-T", "-", *version, said=b"abc")
+        unsized = await curl(url, "--http2-prior-knowledge", "-T", "-", *version, payload=b"abc")
         assert json.loads(unsized.partition(b"}")[0] + b"}") == {
             "path": "/a%20b?c", "host": f"127.0.0.1:{at}", "cookie": "", "size": 3, "length": None,
         }  # fmt: skip
         # A backend that speaks HTTP/2 is another ingress.
         async with ingress(at, "h2c") as first:
-            output = await curl(f"http://127.0.0.1:{first}/x", "--http1.1", "--data-binary", "@-", *version, said=b"ab")
+            output = await curl(
+                f"http://127.0.0.1:{first}/x", "--http1.1", "--data-binary", "@-", *version, payload=b"ab"
+            )
             assert output.endswith(b"}1.1 200") and json.loads(output.partition(b"}")[0] + b"}")["size"] == 2
             assert (await curl(f"http://127.0.0.1:{first}/x", "--http1.1", "-I")).startswith(b"HTTP/1.1 200")
             assert (await curl(f"http://127.0.0.1:{first}/x", "--http2-prior-knowledge", "-I")).startswith(

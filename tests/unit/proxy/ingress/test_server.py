@@ -314,7 +314,7 @@ async def test_pipelined_requests_get_responses_in_order(server: tuple[int, Send
 
 
 @pytest.mark.parametrize(
-    ("request_line", "answer", "expected"),
+    ("request_line", "reply", "expected"),
     [
         (b"HEAD / HTTP/1.1", b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\n", b": 99\r\nconnection: close\r\n\r\n"),
         (b"GET / HTTP/1.1", b"HTTP/1.1 204 No Content\r\n\r\n", b"204 No Content\r\nconnection: close\r\n\r\n"),
@@ -326,10 +326,10 @@ async def test_pipelined_requests_get_responses_in_order(server: tuple[int, Send
     ],
 )
 async def test_every_kind_of_response_ends_where_it_should(
-    server: tuple[int, SendPlan], request_line: bytes, answer: bytes, expected: bytes
+    server: tuple[int, SendPlan], request_line: bytes, reply: bytes, expected: bytes
 ) -> None:
     port, send_plan = server
-    async with raw_backend(answer) as (at, _):
+    async with raw_backend(reply) as (at, _):
         await send_plan(at)
         assert expected in await exchange(port, request_line + b"\r\nHOSTConnection: close\r\n\r\n")
 
@@ -353,7 +353,7 @@ async def test_a_request_is_retried_if_the_backend_closed_the_idle_connection(se
 
 
 @pytest.mark.parametrize(
-    ("said", "status"),
+    ("payload", "status"),
     [
         (b"nonsense\r\n\r\n", 400),
         (b"GET / HTTP/1.1\r\n\r\n", 400),
@@ -363,12 +363,12 @@ async def test_a_request_is_retried_if_the_backend_closed_the_idle_connection(se
     ],
 )
 async def test_requests_that_backends_could_misread_are_refused(
-    server: tuple[int, SendPlan], said: bytes, status: int
+    server: tuple[int, SendPlan], payload: bytes, status: int
 ) -> None:
     port, send_plan = server
     async with raw_backend() as (at, requests):
         await send_plan(at)
-        assert (await exchange(port, said)).startswith(b"HTTP/1.1 %d " % status)
+        assert (await exchange(port, payload)).startswith(b"HTTP/1.1 %d " % status)
         assert requests == []
 
 

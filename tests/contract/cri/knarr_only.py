@@ -3,8 +3,8 @@
 Each name is that of a test or of a whole module.
 """
 
-ONLY_OURS: dict[str, tuple[str, ...]] = {
-    "of knarr itself: its processes, records and cgroups": (
+KNARR_ONLY: dict[str, tuple[str, ...]] = {
+    "tests of knarr itself: its processes, records and cgroups": (
         "test_spawn",
         "test_breakout",
         "test_resource_exhaustion",
@@ -17,31 +17,31 @@ ONLY_OURS: dict[str, tuple[str, ...]] = {
         "test_kernel_paths_are_masked_by_default",
         "test_invalid_mounts_are_rejected",
     ),
-    "of cgroup v2 and AppArmor, in a guest: slow enough with one runtime": ("test_cgroup2", "test_apparmor"),
-    "rpcs that came after containerd 1.6": (
+    "tests of cgroup v2 and AppArmor, in a guest: slow enough with one runtime": ("test_cgroup2", "test_apparmor"),
+    "RPCs that containerd 1.6 lacks": (
         "test_cgroup_driver_is_cgroupfs",
         "test_events_report_the_pod_lifecycle",
         "test_every_metric_has_the_labels_of_its_descriptor",
         "test_the_streaming_rpcs_return_the_same_as_the_lists",
         "test_resources_of_a_pod",
     ),
-    "fields that came after it: handlers, stop signal, user, strict groups, bytes in the environment": (
+    "fields that it lacks: handlers, stop signal, user, strict groups, bytes in the environment": (
         "test_the_default_handler_is_reported",
         "test_the_containers_stop_signal_is_used",
         "test_the_user_is_reported_and_its_groups_are_strict",
         "test_an_environment_may_hold_any_bytes",
         "test_the_oom_score_of_a_running_container_is_changed",
     ),
-    "user namespaces, image volumes and recursive read-only mounts came after it": (
+    "user namespaces, image volumes and recursive read-only mounts, which it lacks": (
         "test_user_namespaces",
         "test_an_image_is_a_read_only_volume",
         "test_an_image_volume_with_a_sub_path",
         "test_image_volumes_that_are_refused",
         "test_recursive_read_only",
     ),
-    "devices by name (CDI) came after it": ("test_device_hooks",),
+    "devices by name (CDI), which it lacks": ("test_device_hooks",),
     "containerd lets users do that since 2.0": ("test_users_may_open_low_ports_and_ping",),
-    "its WebSocket has no half-close, and it lets nobody hear what was said before they were attached": (
+    "its WebSocket has no half-close, and it does not replay output from before an attach": (
         "test_stdin_eof_reaches_the_container",
         "test_the_stdin_once_client_gets_the_earlier_output",
         "test_a_client_that_attaches_before_the_start_gets_every_byte",
@@ -54,7 +54,7 @@ ONLY_OURS: dict[str, tuple[str, ...]] = {
         "test_stopping_a_missing_pod_succeeds",
         "test_stopping_a_missing_container_succeeds",
     ),
-    "its ExecSync waits for whoever holds the output, and its cap is more than a message may have": (
+    "its ExecSync waits for every process that holds the output, and its limit exceeds the message size": (
         "test_exec_sync_that_times_out_kills_children_too",
         "test_exec_sync_output_is_capped_and_background_children_do_not_block_it",
     ),
