@@ -97,7 +97,7 @@ class Member:
         )
         self.node = Node(config, log, state, self.state_machine.conf_state)
         self.clock = Clock(self)
-        self.world.facts.restarted(self.node)
+        self.world.observations.restarted(self.node)
         self.note("starts", f"term {state.term} log {log.first_index}..{log.last_index} applied {log.applied}")
         self.later(self.world.dice.random() / self.speed, self._tick)
         self.pump()
@@ -157,12 +157,12 @@ class Member:
     def pump(self) -> None:
         """Process Ready batches until one has to wait for the disk."""
         node = self.node
-        self.world.facts.observe(node)
+        self.world.observations.observe(node)
         while not self._writing and node.has_ready():
             ready = node.ready()
             self._send(ready.messages)
             self._take_reads(ready.read_states)
-            self.world.facts.appended(node, ready.entries)
+            self.world.observations.appended(node, ready.entries)
             if ready.snapshot is not None:
                 self._install(ready.snapshot)
             for entry in ready.committed:
@@ -192,12 +192,12 @@ class Member:
     def _finish(self, ready: Ready) -> None:
         self._send(ready.promises)
         self.node.advance(ready)
-        self.world.facts.observe(self.node)
+        self.world.observations.observe(self.node)
 
     def _send(self, messages: list[Message]) -> None:
         for message in messages:
             if type(message) is MsgVoteResp:
-                self.world.facts.voted(message)
+                self.world.observations.voted(message)
             if type(message) is MsgSnap:
                 self._send_snapshot(message)
             elif not self.world.send(self.id, message) and self.world.dice.random() < 0.3:
@@ -214,11 +214,11 @@ class Member:
             self.world.counts[
                 "membership is joint" if self.state_machine.conf_state.joint else "membership is simple"
             ] += 1
-        self.world.facts.applied(self.id, entry, self.state_machine.digest)
+        self.world.observations.applied(self.id, entry, self.state_machine.digest)
         self._time_leases(entry)
         operation = self._writes.pop(entry.data.decode("latin-1"), None) if entry.data else None
         if operation is not None:
-            self.world.answer(operation, before)
+            self.world.respond(operation, before)
 
     def _time_leases(self, entry: Entry) -> None:
         if not entry.data and entry.term == self.node.term and self.node.role is Role.LEADER:
@@ -318,7 +318,7 @@ class Member:
                     self._renew(read.operation)
                     continue
                 self.world.counts["read served"] += 1
-                self.world.answer(read.operation, self.state_machine.values.get(read.operation.key))
+                self.world.respond(read.operation, self.state_machine.values.get(read.operation.key))
             else:
                 waiting.append(read)
         self._reads = waiting

@@ -47,7 +47,7 @@ def forget_term(disk: Disk, hard_state: HardState | None, entries: list[Entry], 
     _begin(disk, hard_state if entries else None, entries, log_start)
 
 
-def tell_of_it_early(
+def write_hard_state_early(
     log: Wal, hard_state: HardState | None, entries: list[Entry], log_start: int | None = None
 ) -> None:
     """Begins a segment with the hard state of the batch that follows."""
@@ -158,7 +158,7 @@ def stay_leader_quietly(node: Node, m: Any) -> bool:
 _handle_higher_term = Node._handle_higher_term
 
 
-def revoke_through_anybody(clock: Clock) -> None:
+def forward_revocations(clock: Clock) -> None:
     """Revokes locally expired leases with an ordinary proposal, which is forwarded to a new leader."""
     for id in clock._deadlines.expired(clock._member.world.now):
         with suppress(NoLeader, ProposalDropped):
@@ -175,7 +175,7 @@ MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
         (Leader, "_maybe_commit", commit_old_terms, "storm", 711),
         (Disk, "begin", forget_vote, "storm", 57),
         (Disk, "begin", forget_term, "storm", 29),
-        (Wal, "append", tell_of_it_early, "storm", 106),
+        (Wal, "append", write_hard_state_early, "storm", 106),
         (Node, "ready", promise_early, "storm", 5),
         (RaftLog, "is_up_to_date", always_up_to_date, "storm", 0),
         (RaftLog, "is_up_to_date", newer_if_longer, "storm", 55),
@@ -192,7 +192,7 @@ MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
         (Leader, "_holds_lease", lease_for_ever, "leases", 71),
         (Node, "_handle_higher_term", stay_leader_quietly, "members", 74),
         (Clock, "stop", keep_the_clock, "stalls", 0),
-        (Clock, "tick", revoke_through_anybody, "stalls", 0),
+        (Clock, "tick", forward_revocations, "stalls", 0),
     ]
 }
 """By name: what to replace, the replacement, the kind of run that should detect it, and a seed near one that does."""

@@ -46,7 +46,7 @@ class World:
         self.now = 0.0
         self.counts: Counter[str] = Counter()
         self.trace = Trace(trace_length)
-        self.facts = Observations()
+        self.observations = Observations()
         self.history: list[Operation] = []
         self.reads = 0
         self.members: dict[int, Member] = {}
@@ -312,7 +312,7 @@ class World:
             operation.expected = rng.choice(seen) if seen else str(self._written)
         return operation
 
-    def answer(self, operation: Operation, result: Any) -> None:
+    def respond(self, operation: Operation, result: Any) -> None:
         """Deliver a member's response to the client."""
         if operation.returned == float("inf"):
             self._instant += 1
@@ -384,6 +384,6 @@ class World:
             member = self.members[id]
             if member.state_machine.values.get("final") != str(self.seed):
                 return f"member {id} lacks the last write"
-            if member.state_machine.index != self.facts.chosen_last:
-                return f"member {id} is at {member.state_machine.index} of {self.facts.chosen_last}"
+            if member.state_machine.index != self.observations.chosen_last:
+                return f"member {id} is at {member.state_machine.index} of {self.observations.chosen_last}"
         return ""

@@ -60,7 +60,7 @@ class Calls:
     def next(self) -> tuple[str, dict[str, Any]]:
         """The name of an rpc and the fields of a request for it."""
         kinds = [self.create] * 6 + [self.start] * 8 + [self.of_container] * 10 + [self.execute] * 4 + [self.update] * 2
-        kinds += [self.run_pod] * 2 + [self.of_pod] * 4 + [self.look] * 6
+        kinds += [self.run_pod] * 2 + [self.of_pod] * 4 + [self.query] * 6
         return self.random.choice(kinds if self.pods else [self.run_pod])()
 
     def run_pod(self) -> tuple[str, dict[str, Any]]:
@@ -108,7 +108,7 @@ class Calls:
             self.stopped.add(pod.removesuffix("…"))
         return rpc, {"pod_sandbox_id": pod}
 
-    def look(self) -> tuple[str, dict[str, Any]]:
+    def query(self) -> tuple[str, dict[str, Any]]:
         containers = self.random.random() < 0.7
         list_filter: dict[str, Any] = {"label_selector": self.labels()}
         if self.random.random() < 0.3:
@@ -137,13 +137,13 @@ class Side:
         self.ids: dict[str, str] = {}
         self.configs: dict[str, cri.PodSandboxConfig] = {}
 
-    def answer(self, rpc: str, fields: dict[str, Any], folder: str) -> Any:
-        """Return the response as plain data with names for IDs, or the error. ``folder`` names the new object."""
+    def response_to(self, rpc: str, fields: dict[str, Any], label: str) -> Any:
+        """Return the response as plain data with names for IDs, or the error. ``label`` names the new object."""
         request = getattr(cri, f"{rpc}Request")(**replace_names(fields, self.ids))
         if rpc == "RunPodSandbox":
-            request.config.log_directory = str(self.logs / folder)
+            request.config.log_directory = str(self.logs / label)
             request.config.linux.cgroup_parent = f"/{self.runtime.tag}"
-            self.configs[folder] = request.config
+            self.configs[label] = request.config
         if rpc == "CreateContainer":
             last = next(reversed(self.configs.values()))  # without any containerd crashes
             request.sandbox_config.CopyFrom(self.configs.get(fields["pod_sandbox_id"].removesuffix("…"), last))
@@ -155,11 +155,11 @@ class Side:
             self.runtime.exited(request.container_id)
         if rpc in ("RunPodSandbox", "CreateContainer"):
             (full,) = (value for _, value in response.ListFields())
-            self.ids |= {folder: full, f"{folder}…": full[:13]}
+            self.ids |= {label: full, f"{label}…": full[:13]}
         names = {full: name for name, full in self.ids.items()}
         return normalize(replace_names(MessageToDict(response, preserving_proto_field_name=True), names)) or "done"
 
-    def said(self) -> dict[str, list[str]]:
+    def outputs(self) -> dict[str, list[str]]:
         """Return the containers' output by log name, ignoring timestamps and the order between streams."""
         files = self.logs.rglob("*.log")
         return {path.name: sorted(line.split(" ", 1)[1] for line in path.read_text().splitlines()) for path in files}
@@ -192,10 +192,10 @@ def test_every_response_matches_containerd(knarr: Any, containerd: Any, tmp_path
         for step in range(CALLS):
             rpc, fields = calls.next()
             new_id = calls.pods[-1] if rpc == "RunPodSandbox" else next(reversed(calls.containers), "")
-            expected, actual = (side.answer(rpc, fields, new_id) for side in (reference_side, actual_side))
+            expected, actual = (side.response_to(rpc, fields, new_id) for side in (reference_side, actual_side))
             if actual != expected and (rpc, str(actual), str(expected)) not in DIFFERS:
                 pytest.fail(f"seed {seed}, step {step}: {rpc} {fields}\nours:       {actual}\ncontainerd: {expected}")
-        assert actual_side.said() == reference_side.said()
+        assert actual_side.outputs() == reference_side.outputs()
     finally:
         for side in (actual_side, reference_side):
             side.runtime.remove_all()

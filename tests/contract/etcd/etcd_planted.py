@@ -28,7 +28,7 @@ from raftstore.state_machine import StateMachine
 from raftstore.watch import Watcher, WatchHub
 
 
-def tombstones_go(revs: list[Any], at: int) -> int:
+def drop_tombstones(revs: list[Any], at: int) -> int:
     """Compacts a deletion at exactly the compaction revision, from which clients may still watch."""
     newest = index.bisect_left(revs, index.pack(at + 1)) - 1
     return newest + 1 if newest >= 0 and index.is_tombstone(revs[newest]) else max(newest, 0)
@@ -59,7 +59,7 @@ def resume_one_too_early(hub: WatchHub, watcher: Watcher) -> None:
     _add(hub, watcher)
 
 
-async def progress_whatever_lags(stream: WatchStream) -> None:
+async def report_progress_despite_lag(stream: WatchStream) -> None:
     """Reports the store's current revision to watchers that are still catching up."""
     while True:
         await asyncio.sleep(stream._member.config.watch_progress_notify_interval_s)
@@ -107,7 +107,7 @@ def keep_the_clock(clock: LeaseClock) -> None:
     """Keeps timing leases after losing leadership, and has the new leader revoke those expired by its own clock."""
 
 
-async def revoke_through_anybody(member: Member, kind: Kind, request: Any) -> Any:
+async def forward_revocations(member: Member, kind: Kind, request: Any) -> Any:
     """Revokes an expired lease with an ordinary proposal, which is eventually forwarded to a new leader."""
     while True:
         try:
@@ -138,11 +138,11 @@ def die_after_install(backend: Backend, file: Path) -> None:
 
 
 BUGS: dict[str, list[tuple[Any, str, Any]]] = {
-    "tombstones go": [(index, "_first_needed", tombstones_go)],
+    "tombstones go": [(index, "_first_needed", drop_tombstones)],
     "skip what is compacted": [(WatchHub, "catch_up", skip_what_is_compacted)],
     "resume at the present": [(WatchHub, "add", resume_at_the_present)],
     "resume one too early": [(WatchHub, "add", resume_one_too_early)],
-    "progress whatever lags": [(WatchStream, "_notify_progress", progress_whatever_lags)],
+    "progress whatever lags": [(WatchStream, "_notify_progress", report_progress_despite_lag)],
     "keep the revision": [(Store, "jump", keep_the_revision)],
     "forget leases": [(Lessor, "reload", forget_leases)],
     "forget keys of leases": [(Lessor, "reload", forget_keys_of_leases)],
@@ -154,7 +154,7 @@ BUGS: dict[str, list[tuple[Any, str, Any]]] = {
     "die after install": [(Backend, "replace", die_after_install)],
     "old leader revokes": [
         (LeaseClock, "stop", keep_the_clock),
-        (Member, "propose_locally", revoke_through_anybody),
+        (Member, "propose_locally", forward_revocations),
     ],
 }
 

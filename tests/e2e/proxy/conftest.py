@@ -152,13 +152,13 @@ async def pods(ns: Namespace) -> AsyncIterator[Callable[..., Awaitable[asyncio.S
 class ProxyProcess:
     """``python -m proxy`` in a namespace: with ``--services FILE`` unless the flags name a ``--server``."""
 
-    def __init__(self, ns: Namespace, folder: Path, *flags: str) -> None:
-        self.folder = folder
-        self.file = folder / "services.yaml"
-        self.window = f"unix://{folder}/proxy.sock"
+    def __init__(self, ns: Namespace, directory: Path, *flags: str) -> None:
+        self.directory = directory
+        self.file = directory / "services.yaml"
+        self.window = f"unix://{directory}/proxy.sock"
         source = () if "--server" in flags else ("--services", str(self.file))
         command = (sys.executable, "-m", "proxy", *source, "--listen", self.window, *flags)
-        self.log = (folder / "log").open("ab")
+        self.log = (directory / "log").open("ab")
         self.process: subprocess.Popen[bytes] = ns.call(subprocess.Popen, command, stderr=self.log)
         self.channel = open_channel(self.window)
 
@@ -172,7 +172,7 @@ class ProxyProcess:
                     watch.cancel()
                     return
         except grpc.aio.AioRpcError as err:
-            raise AssertionError(f"the proxy is not ready: {err.details()}; it said: {self.output()}") from err
+            raise AssertionError(f"the proxy is not ready: {err.details()}; its output: {self.output()}") from err
 
     async def listeners(self) -> list[proxy_pb2.Listener]:
         """ListListeners."""
@@ -189,7 +189,7 @@ class ProxyProcess:
 
     def output(self) -> str:
         """Its log."""
-        return (self.folder / "log").read_text()
+        return (self.directory / "log").read_text()
 
     async def aclose(self) -> None:
         """Stop it, if it still runs."""

@@ -68,7 +68,7 @@ async def serving() -> AsyncIterator[Start]:
 
 
 def rewrite(proxy: Any, *objects: dict[str, Any]) -> None:
-    new = proxy.folder / "new.yaml"
+    new = proxy.directory / "new.yaml"
     new.write_text(yaml.safe_dump_all(objects))
     new.replace(proxy.file)
 

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.root
 
 def rewrite(proxy, *objects):
     """Replace the file as an editor does."""
-    new = proxy.folder / "new.yaml"
+    new = proxy.directory / "new.yaml"
     new.write_text(yaml.safe_dump_all(objects))
     new.replace(proxy.file)
 

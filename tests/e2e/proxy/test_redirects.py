@@ -13,7 +13,7 @@ ADDRESSES = (VIP, "10.98.0.1", "192.0.2.7")
 
 
 def rewrite(proxy, *objects):
-    new = proxy.folder / "new.yaml"
+    new = proxy.directory / "new.yaml"
     new.write_text(yaml.safe_dump_all(objects))
     new.replace(proxy.file)
 

@@ -30,12 +30,12 @@ pytestmark = pytest.mark.root
 class Apiserver:
     """``python -m control apiserver`` with its store, on a unix socket."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         port = free_port()
         client = f"http://127.0.0.1:{port}"
-        self.address = f"unix://{folder}/api.sock"
-        self._log = (folder / "control-plane.log").open("ab")
-        command = store_command(folder / "store", port, free_port())
+        self.address = f"unix://{directory}/api.sock"
+        self._log = (directory / "control-plane.log").open("ab")
+        command = store_command(directory / "store", port, free_port())
         self._store = subprocess.Popen(command, stdout=self._log, stderr=self._log)
         self._command = [sys.executable, "-m", "control", "apiserver", "--store-endpoints", client]
         self._command += ["--listen", f"127.0.0.1:{free_port()}", "--insecure-listen", self.address]

@@ -23,14 +23,14 @@ INTERVALS = st.tuples(KEYS, st.one_of(st.none(), KEYS))
 
 
 @given(st.lists(INTERVALS, max_size=6), INTERVALS)
-def test_a_union_covers_what_its_keys_cover(intervals: list[tuple[bytes, bytes | None]], wanted: tuple) -> None:
+def test_a_union_covers_what_its_keys_cover(intervals: list[tuple[bytes, bytes | None]], requested: tuple) -> None:
     def keys(start: bytes, end: bytes | None) -> set[int]:
         return {key for key in range(8) if start[0] <= key and (end is None or key < end[0])}
 
     union = set().union(*(keys(*bounds) for bounds in intervals))
     endless = any(end is None and start[0] <= 7 for start, end in intervals)
-    expected = bool(keys(*wanted)) and keys(*wanted) <= union and (wanted[1] is not None or endless)
-    assert Ranges(intervals).cover(wanted) == expected
+    expected = bool(keys(*requested)) and keys(*requested) <= union and (requested[1] is not None or endless)
+    assert Ranges(intervals).cover(requested) == expected
 
 
 @pytest.mark.parametrize(

@@ -49,9 +49,9 @@ class Hook:
         response = {"uid": review["request"]["uid"], "allowed": True, **self.responses[request.path](review["request"])}
         return web.json_response({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response})
 
-    def at(self, path: str, answer: Responder, **more: Any) -> dict[str, Any]:
+    def at(self, path: str, responder: Responder, **more: Any) -> dict[str, Any]:
         """The configuration of a webhook at ``path``. By default, it matches creates and updates of ConfigMaps."""
-        self.responses[path] = answer
+        self.responses[path] = responder
         rule = {
             "operations": ["CREATE", "UPDATE"],
             "apiGroups": [""],

@@ -29,12 +29,12 @@ ADDED = {"type": "ADDED", "object": {"kind": "Node", "apiVersion": "v1", "metada
 class FakeTransport:
     """Returns the next canned response to each request: a reply, or the events of a watch."""
 
-    def __init__(self, answers: Sequence[Any]) -> None:
-        self.answers, self.calls, self.paused_s = list(answers), list[Call](), 0.0
+    def __init__(self, responses: Sequence[Any]) -> None:
+        self.responses, self.calls, self.paused_s = list(responses), list[Call](), 0.0
 
     async def request(self, call: Call, timeout_s: float | None) -> Reply:
         self.calls.append(call)
-        return self.answers.pop(0)
+        return self.responses.pop(0)
 
     async def pause(self, time_s: float) -> None:
         self.paused_s += time_s
@@ -49,7 +49,7 @@ class Body:
 
     async def chunks(self) -> AsyncIterator[bytes]:
         self.carrier.calls.append(self.call)
-        for event in self.carrier.answers.pop(0):
+        for event in self.carrier.responses.pop(0):
             yield json.dumps(event).encode() + b"\n"
 
     def cancel(self) -> None:
@@ -72,7 +72,7 @@ async def test_a_request_is_retried_according_to_retry_after() -> None:
         assert (await client.list(core.Node)).resource_version == "7"
         assert transport.paused_s == 3
         for retry_after, times in (("1", RETRIES_MAX + 1), ("", 1)):  # a blocked eviction has no Retry-After
-            transport.answers, transport.calls = [busy(retry_after)] * times, []
+            transport.responses, transport.calls = [busy(retry_after)] * times, []
             with pytest.raises(errors.TooManyRequests):
                 await client.list(core.Node)
             assert len(transport.calls) == times

@@ -214,10 +214,10 @@ def test_an_unavailable_metric_blocks_only_scale_down(autoscaler: Make, web: Mak
     assert active is not None and (active.status, active.reason) == ("False", "FailedGetResourceMetric")
 
 
-@pytest.mark.parametrize(("replicas", "wanted"), [(0, 0), (1, 3), (3, 3), (12, 10)])
-def test_bounds_hold_without_any_metric(autoscaler: Make, now: float, replicas: int, wanted: int) -> None:
+@pytest.mark.parametrize(("replicas", "expected"), [(0, 0), (1, 3), (3, 3), (12, 10)])
+def test_bounds_hold_without_any_metric(autoscaler: Make, now: float, replicas: int, expected: int) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED), minReplicas=3)
-    assert decide(scaler, Scale(spec={"replicas": replicas}), [], {}, History(), now).replicas == wanted
+    assert decide(scaler, Scale(spec={"replicas": replicas}), [], {}, History(), now).replicas == expected
 
 
 def test_utilization_refers_to_the_pod_level_request(autoscaler: Make, web: Make, now: float) -> None:

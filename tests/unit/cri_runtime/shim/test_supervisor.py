@@ -61,12 +61,12 @@ def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervi
     assert codes == [137, 137]
 
 
-@pytest.mark.parametrize("said", [b"", messages.BORN])
-def test_an_exec_that_is_killed_before_it_reports_its_pid_counts_as_exited(said: bytes) -> None:
+@pytest.mark.parametrize("written", [b"", messages.BORN])
+def test_an_exec_that_is_killed_before_it_reports_its_pid_counts_as_exited(written: bytes) -> None:
     """The exit of an unrelated process must not be mistaken for that of the exec."""
     reports: list[dict] = []
     local, peer = status_socket()
-    peer.sendall(said)
+    peer.sendall(written)
     running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
     peer.close()
     assert not running.ended(OTHER, 137)
@@ -75,14 +75,14 @@ def test_an_exec_that_is_killed_before_it_reports_its_pid_counts_as_exited(said:
 
 
 @pytest.mark.parametrize(
-    "said", [messages.BORN * 2, messages.HEADER.pack(5) + b'"seq"', messages.HEADER.pack(1 << 17) + b"[" * (1 << 17)]
+    "written", [messages.BORN * 2, messages.HEADER.pack(5) + b'"seq"', messages.HEADER.pack(1 << 17) + b"[" * (1 << 17)]
 )
-def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(said: bytes) -> None:
+def test_an_exec_that_sends_garbage_on_its_socket_is_read_no_longer(written: bytes) -> None:
     """A process that is allowed to trace others can obtain the socket."""
     reports: list[dict] = []
     local, peer = status_socket()
     running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
-    peer.sendall(said)
+    peer.sendall(written)
     running._status_pipe.read_reports()
     assert [response["seq"] for response in reports] == [1]
 

@@ -101,7 +101,9 @@ def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -
 def test_the_last_log_line_of_a_component_is_reported(layout: Layout) -> None:
     script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))
-    history = until(lambda: (entry := supervisor_client.history(layout)["sad"])["reason"] and entry, "it has ended")
+    history = until(
+        lambda: (entry := supervisor_client.history(layout)["sad"])["reason"] and entry, "the process to exit"
+    )
     assert history["reason"] == "exited with code 3; its last line: no [31mdisk"
 
 
@@ -109,7 +111,9 @@ def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -
     one = sleeper("one")
     first = start(layout, one, replace(SETTINGS, restart=False))
     kill(first)
-    history = until(lambda: (entry := supervisor_client.history(layout)["one"])["reason"] and entry, "it has ended")
+    history = until(
+        lambda: (entry := supervisor_client.history(layout)["one"])["reason"] and entry, "the process to exit"
+    )
     assert history["starts_in_s"] is None
     assert processes.find(one, layout) is None
 
@@ -243,8 +247,8 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
                 ComponentSpec(supervisor_client.part_of(component, Layout(tmp_path), {}))
             )
             child.pid, child.pidfd, child.should_restart = started[name].pid, os.pidfd_open(started[name].pid), True
-        until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "it has run a while")
-        until(lambda: not children.activity(started["idle"].pid)[1], "it sleeps")
+        until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "the process to use CPU time")
+        until(lambda: not children.activity(started["idle"].pid)[1], "the process to sleep")
         loop.send_probes(time.monotonic())
         time.sleep(0.6)
         loop.check_probes(time.monotonic())
