@@ -18,7 +18,7 @@ UNSUPPORTED_MESSAGE = (
 class Insight(Calls):
     """Only knarr's apiserver implements these calls. With other servers they raise NotImplementedYet."""
 
-    async def _call(self, name: str, request: "Message") -> Any:
+    async def _query(self, name: str, request: "Message") -> Any:
         method = getattr(self._stub, name, None)
         if method is None:
             raise NotImplementedYet(UNSUPPORTED_MESSAGE)
@@ -26,24 +26,24 @@ class Insight(Calls):
 
     async def moment(self, request: "pb.MomentRequest") -> "pb.Moment":
         """The store's version at a point in time. Raises Expired if it has been compacted."""
-        return await self._call("Moment", request)
+        return await self._query("Moment", request)
 
     async def history(self, request: "pb.HistoryRequest") -> "pb.HistoryResponse":
         """The versions of an object, which may have been deleted. Raises NotFound if it never existed."""
-        return await self._call("History", request)
+        return await self._query("History", request)
 
     async def changes(self, request: "pb.ChangesRequest") -> "pb.ChangesResponse":
         """The most recent writes to all objects."""
-        return await self._call("Changes", request)
+        return await self._query("Changes", request)
 
     async def why(self, request: "pb.WhyRequest") -> "pb.WhyResponse":
         """Explain the state of an object, or why a user is not authorized for an action."""
-        return await self._call("Why", request)
+        return await self._query("Why", request)
 
     async def tree(self, request: "pb.TreeRequest") -> "pb.TreeResponse":
         """The objects that an object owns or routes to."""
-        return await self._call("Tree", request)
+        return await self._query("Tree", request)
 
     async def trace(self, request: "pb.TraceRequest") -> "pb.TraceResponse":
         """The spans of all services for a pod, or for the newest pod of a workload."""
-        return await self._call("Trace", request)
+        return await self._query("Trace", request)
