@@ -13,6 +13,7 @@ from ctl.lib.parsing.helptext import global_options, help_page
 
 DIRECTORY = Path(__file__).parent / "reference"
 NOTICE = "<!-- Generated from the code. Do not edit; run: make docs -->"
+PACKAGES = ("knarr", "protos", "raftstore", "control", "ctl")
 PUBLIC = {
     "knarr": ("Namespace", "TemporaryCluster", "CtlError", "Cluster", "Client"),
     "control.client": ("Informer", "WorkQueue"),
@@ -77,11 +78,7 @@ def _object_sections(name: str, value: Any) -> Iterator[str]:
         yield _signature(name, value)
         yield _docstring(value)
         return
-    own = [
-        base
-        for base in value.__mro__
-        if Path(inspect.getmodule(base).__dict__.get("__file__", "/")).is_relative_to(DIRECTORY.parents[1])
-    ]
+    own = [base for base in value.__mro__ if base.__module__.partition(".")[0] in PACKAGES]
     members = {key: member for base in reversed(own) for key, member in vars(base).items()}
     if inspect.isfunction(constructor := members.get("__init__")):
         yield _signature(name, constructor)
