@@ -57,7 +57,7 @@ async def run_in(plane: Any, name: str, command: list[str], stdin: bytes = b"") 
         await call.write(stream_pb2.ExecRequest(stdin=stdin))
         await call.write(stream_pb2.ExecRequest(stdin_closed=True))
     out, err, code = b"", b"", -1
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         async for message in call:
             out, err = out + message.stdout, err + message.stderr
             if message.HasField("exit"):

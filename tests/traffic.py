@@ -22,7 +22,7 @@ async def main(name, end):
             try:
                 await client.create(core.ConfigMap(metadata={"name": key, "namespace": "default"}, data={"by": name}))
             except errors.ApiError:
-                continue  # nobody has promised anything
+                continue  # the write was not acknowledged
             now = time.monotonic()
             longest, last = max(longest, now - last), now
             written.append(key)
@@ -44,10 +44,10 @@ while not Path(end).exists():
     try:
         with socket.create_connection((host, 80), 10) as connection:
             connection.sendall(b"GET / HTTP/1.0\\r\\n\\r\\n")
-            answer = b""
+            response = b""
             while chunk := connection.recv(4096):
-                answer += chunk
-            assert answer.endswith(b"hello\\n"), answer
+                response += chunk
+            assert response.endswith(b"hello\\n"), response
     except (OSError, AssertionError) as err:
         failed.append(repr(err))
     waits.append(time.monotonic() - began)

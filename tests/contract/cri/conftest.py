@@ -55,7 +55,7 @@ PROGRAMS = (
     *("stat", "touch", "readlink", "grep", "seq", "python3", "unshare", "mkdir"),
 )
 DISTINCT_CODES = {grpc.StatusCode.NOT_FOUND, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.UNIMPLEMENTED}
-"""The codes that CRI's clients look at. For all else any code says no; ours says which."""
+"""The codes that CRI clients distinguish. For other failures, only cri_runtime must return a specific code."""
 
 
 @functools.cache

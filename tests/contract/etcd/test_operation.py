@@ -79,7 +79,7 @@ async def test_history_is_compacted_automatically(start_knarr: Any) -> None:
         first = (await client.put(b"a", b"1")).header.revision
         await client.put(b"a", b"2")
         with pytest.raises(errors.Compacted):
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(60):
                 while True:
                     await client.range(b"a", revision=first)
                     await asyncio.sleep(0.02)

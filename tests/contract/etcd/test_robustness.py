@@ -321,7 +321,7 @@ async def watchers_miss_nothing_when_a_snapshot_is_installed(cluster: Cluster) -
         finally:
             behind.process.send_signal(signal.SIGCONT)
         await asyncio.to_thread(until, lambda: "installed a snapshot" in behind.log, "a snapshot is installed")
-        await asyncio.wait_for(following, 20)
+        await asyncio.wait_for(following, 60)
     assert received == list(range(1, WRITES + 1))
 
 

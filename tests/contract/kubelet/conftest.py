@@ -42,7 +42,7 @@ CGROUP_ROOT = f"/knarr_test_{os.getpid()}"
 PROGRAMS = ("sh", "sleep", "cat", "ls", "ln", "env", "id", "touch", "rm", "kill")
 NODE = "test-node"
 NO_HOUSEKEEPING = ("--eviction-hard=", "--image-gc-high-threshold=100")
-"""So that a full disk of this machine ends no test's pods."""
+"""Prevents a full disk on the host from evicting the pods of a test."""
 
 
 # -- an image from the host's binaries --

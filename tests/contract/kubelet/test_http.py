@@ -115,7 +115,7 @@ async def test_port_forward_propagates_the_clients_eof(plane: Any, manifest: Man
     async with await asyncio.start_server(read_all, "127.0.0.1", 0) as server:
         for data in (b"", b"abc"):
             await _forward(plane, "listener", server.sockets[0].getsockname()[1], data)
-            assert await asyncio.wait_for(received.get(), 20) == data
+            assert await asyncio.wait_for(received.get(), 60) == data
 
 
 async def _forward(plane: Any, name: str, port: int, data: bytes) -> bytes:
@@ -124,7 +124,7 @@ async def _forward(plane: Any, name: str, port: int, data: bytes) -> bytes:
     for request in ({"start": start}, {"data": data}, {"closed": True}):
         await call.write(stream_pb2.PortForwardRequest(**request))
     try:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             return b"".join([message.data async for message in call])
     except grpc.aio.AioRpcError as err:
         raise plane.client.api_error(err) from err

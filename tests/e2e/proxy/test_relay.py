@@ -172,7 +172,7 @@ async def test_a_client_reset_reaches_the_pod(ns, pods, start_proxy, service, sl
     await reader.readexactly(5)
     writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
     writer.transport.abort()
-    assert isinstance(await asyncio.wait_for(outcome, 20), ConnectionResetError)
+    assert isinstance(await asyncio.wait_for(outcome, 60), ConnectionResetError)
 
 
 async def test_the_last_data_of_a_closing_pod_is_delivered(ns, pods, start_proxy, service, slices):

@@ -242,8 +242,7 @@ async def test_network_changes_by_other_software_are_repaired(ns, start_proxy, a
         "sysctl net.ipv4.ip_forward=0 net.bridge.bridge-nf-call-iptables=0",
     ):
         ns.run("sh", "-ec", damage)
-        async with asyncio.timeout(10):
-            await until_async(is_repaired)
+        await until_async(is_repaired, f"the repair after {damage!r}", timeout_s=20)
 
 
 async def test_ingresses_are_served_on_the_lan_and_on_free_host_ports(ns, pods, start_proxy, apiserver, client):

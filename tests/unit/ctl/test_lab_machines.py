@@ -143,9 +143,8 @@ async def test_the_host_reaches_a_loopback_port_of_a_machine(lab: Lab) -> None:
 @pytest.mark.root
 def test_the_init_process_reaps_orphans(lab: Lab) -> None:
     machine = lab.machine("a")
-    machine.run("sh", "-c", "(sleep 0.05 &)")
-    zombies = machine.run("sh", "-c", "sleep 0.3; grep -l '^State:.Z' /proc/[0-9]*/status").stdout
-    assert zombies == ""
+    orphan = int(machine.run("sh", "-c", "(sleep 0.05 & echo $!)").stdout)
+    until(lambda: str(orphan) not in machine.run("ls", "/proc").stdout.split(), "the orphan to be reaped")
 
 
 @pytest.mark.root

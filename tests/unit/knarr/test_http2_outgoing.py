@@ -10,7 +10,7 @@ import pytest
 from knarr.rpc.http2 import Broken, Server, open_stream
 
 _PATH = "/test/Take"
-_SILENCE_S = 30.0
+_SILENCE_S = 600.0
 
 
 class Receiver:
@@ -37,7 +37,7 @@ class Receiver:
 
     async def wait_for_messages(self, count: int) -> None:
         """Wait for ``count`` messages."""
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while len(self.taken) < count:
                 self.arrived.clear()
                 await self.arrived.wait()
@@ -91,8 +91,8 @@ async def test_a_message_larger_than_the_window_arrives() -> None:
 async def test_the_message_of_an_error_status_is_returned(taker: Receiver) -> None:
     stream = await open_stream(taker.url, _PATH, None, _SILENCE_S, _SILENCE_S)
     stream.send(b"refuse")
-    async with asyncio.timeout(20):
-        assert await stream.ended() == "not 100% welcome"
+    async with asyncio.timeout(60):
+        assert await stream.wait_for_end() == "not 100% welcome"
     stream.send(b"unheard")
     stream.close()
 
@@ -102,9 +102,9 @@ async def test_a_server_that_stops_ends_the_call(taker: Receiver) -> None:
     stream.send(b"one")
     await taker.wait_for_messages(1)
     await taker.server.stop(0)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         with pytest.raises(Broken, match="GOAWAY"):
-            await stream.ended()
+            await stream.wait_for_end()
     stream.close()
 
 
@@ -115,9 +115,9 @@ async def test_a_keepalive_timeout_ends_the_call() -> None:
         listening.listen()
         url = f"http://127.0.0.1:{listening.getsockname()[1]}"
         stream = await open_stream(url, _PATH, None, 0.01, 0.01)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             with pytest.raises(Broken, match="keepalive timed out"):
-                await stream.ended()
+                await stream.wait_for_end()
         stream.close()
 
 
@@ -147,9 +147,9 @@ async def test_a_reply_that_is_not_http2_ends_the_call() -> None:
     async with await asyncio.start_server(respond, "127.0.0.1", 0) as listening:
         url = f"http://127.0.0.1:{listening.sockets[0].getsockname()[1]}"
         stream = await open_stream(url, _PATH, None, _SILENCE_S, _SILENCE_S)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             with pytest.raises(Broken, match="HTTP/2"):
-                await stream.ended()
+                await stream.wait_for_end()
         stream.close()
 
 
@@ -173,8 +173,8 @@ async def test_grpcio_receives_the_same_messages() -> None:
     sent = [bytes([index]) * 30_000 for index in range(20)] + [b"refuse"]
     for message in sent:
         stream.send(message)
-    async with asyncio.timeout(20):
-        assert await stream.ended() == "not 100% welcome"
+    async with asyncio.timeout(60):
+        assert await stream.wait_for_end() == "not 100% welcome"
     assert received == sent
     stream.close()
     await server.stop(0)

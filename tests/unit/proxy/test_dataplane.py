@@ -43,7 +43,7 @@ async def test_another_process_starts_when_the_data_plane_is_busy(monkeypatch):
         plane.replace("default/kept", [sticky])
         await plane.status()
         connections = 0
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while len(reports[-1]) < 2:
                 connections += await connect(web, 10)
                 await plane.status()

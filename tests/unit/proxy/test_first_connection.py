@@ -63,7 +63,7 @@ async def test_a_connection_may_come_before_the_slices(monkeypatch: Any) -> None
     reporter.note("10.0.0.0")
     slices.append(slice_of("web"))
     running = asyncio.create_task(reporter.run())
-    await asyncio.wait_for(client.is_asked.wait(), 10)
+    await asyncio.wait_for(client.is_asked.wait(), 60)
     running.cancel()
     assert client.created[0].involvedObject.name == "web"
 

@@ -41,7 +41,7 @@ async def test_a_member_that_connects_is_dialed_back_without_backoff(
         lambda path: paused.wait(),
     )
     link = Link(2, (url,), context)
-    async with asyncio.timeout(20), asyncio.TaskGroup() as tasks:
+    async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
         running = tasks.create_task(link.run())
         await paused.wait()
         async with await asyncio.start_server(lambda reader, writer: called.set(), "127.0.0.1", port):

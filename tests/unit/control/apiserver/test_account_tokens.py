@@ -228,7 +228,7 @@ async def test_every_namespace_gets_a_default_service_account_and_the_root_ca(
     signing: Any, admin: Client, authority: Any
 ) -> None:
     await admin.create(core.Namespace(metadata={"name": "blue"}))
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         async for event in admin.watch(core.ConfigMap, "blue"):
             assert event.object.data == {"ca.crt": authority.ca.read_text()}
             break

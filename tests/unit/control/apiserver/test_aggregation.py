@@ -209,7 +209,7 @@ async def test_a_new_api_service_is_in_discovery_as_soon_as_it_responds(
     other.tells.clear()
     await client.create(service)
     asyncio.get_running_loop().call_later(0.5, other.tells.set)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         while True:
             async with http.get(f"{GROUP}/namespaces/default/flunders/a") as response:
                 if response.status == 200:

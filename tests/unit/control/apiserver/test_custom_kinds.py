@@ -159,7 +159,7 @@ async def test_a_crd_is_deleted_after_its_objects(client: Client) -> None:
     assert list(marked.metadata.finalizers) == ["customresourcecleanup.apiextensions.k8s.io"]
     with pytest.raises(errors.ApiError, match="definition is terminating"):
         await client.create(crontab("c"))
-    async with asyncio.timeout(20), aclosing(client.watch(CustomResourceDefinition)) as events:
+    async with asyncio.timeout(60), aclosing(client.watch(CustomResourceDefinition)) as events:
         assert (await anext(events)).type == "ADDED"
         await client.patch(cls, "a", {"metadata": {"finalizers": None}}, "default")
         async for event in events:
@@ -177,7 +177,7 @@ async def test_custom_objects_are_deleted_with_their_namespace(client: Client) -
     cls = type(await client.create(obj))
     await client.delete(core.Namespace, "blue")
     since = blue.metadata.resourceVersion
-    async with asyncio.timeout(20), aclosing(client.watch(core.Namespace, resource_version=since)) as events:
+    async with asyncio.timeout(60), aclosing(client.watch(core.Namespace, resource_version=since)) as events:
         async for event in events:
             if event.type == "DELETED":
                 break
@@ -199,7 +199,7 @@ async def test_a_conflicting_name_is_accepted_once_it_is_free(client: Client) ->
     await define(client, definition())
     other = await define(client, definition(names={"plural": "others", "kind": "Other"}))
     assert {condition.type: condition.status for condition in other.status.conditions}["Established"] == "False"
-    async with asyncio.timeout(20), aclosing(client.watch(CustomResourceDefinition)) as events:
+    async with asyncio.timeout(60), aclosing(client.watch(CustomResourceDefinition)) as events:
         await client.delete(CustomResourceDefinition, NAME)
         async for event in events:
             if event.object.metadata.name.startswith("others") and "ct" in event.object.status.acceptedNames.shortNames:

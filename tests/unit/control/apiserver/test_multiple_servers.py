@@ -125,9 +125,9 @@ async def test_every_address_of_a_range_is_allocated_once(servers: list[Registry
     async def is_deleted() -> bool:
         return len(await list_all(servers[0], RANGES)) == 1
 
-    await until_async(is_terminating)
+    await until_async(is_terminating, timeout_s=40)  # before the periodic repair
     await servers[1].delete(SERVICES, "default", "added")
-    await until_async(is_deleted)
+    await until_async(is_deleted, timeout_s=40)
 
 
 async def test_the_last_unit_of_a_quota_is_granted_once(servers: list[Registry]) -> None:

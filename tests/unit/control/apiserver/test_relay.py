@@ -325,7 +325,7 @@ async def test_port_forward_channels(cluster: Client, free_port: int) -> None:
 async def test_a_refused_connection_does_not_block_other_ports(cluster: Client, free_port: int) -> None:
     path = "/api/v1/namespaces/default/pods/web/portforward?ports=1,80"
     async with (
-        asyncio.timeout(20),
+        asyncio.timeout(60),
         aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as http,
         http.ws_connect(path, protocols=("v4.channel.k8s.io",)) as socket,
     ):

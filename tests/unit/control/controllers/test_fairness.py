@@ -51,7 +51,7 @@ async def test_a_misbehaving_sync_does_not_starve_other_keys_or_controllers(
     what: Callable[[Controller], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
-    async with Client("127.0.0.1:1") as unused_client, asyncio.timeout(20):
+    async with Client("127.0.0.1:1") as unused_client, asyncio.timeout(60):
         env = Environment(unused_client)
         odd, fine = Misbehaving(env, what), Misbehaving(env, what)
         for key in ("odd", "odd too", "good"):

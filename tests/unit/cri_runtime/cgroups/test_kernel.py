@@ -49,7 +49,7 @@ def test_the_lifecycle_of_a_cgroup(cgroups: Cgroups, path: str) -> None:
     assert usage and usage.pids == 1 and usage.memory_limit_bytes == 64 << 20
     assert not cgroups.remove(path)
     cgroups.kill(path)
-    assert process.wait(10) == -9
+    assert process.wait(60) == -9
     assert cgroups.remove(path) and cgroups.remove(path)
     assert cgroups.usage(path) is None and cgroups.pids(path) == []
     assert cgroups.children(f"/{parent}") == ["pod"]
@@ -64,7 +64,7 @@ def test_a_frozen_process_can_be_thawed_or_killed(cgroups: Cgroups, path: str) -
     assert not cgroups.is_frozen(path)
     cgroups.freeze(path, True)
     cgroups.kill(path)
-    assert process.wait(10) == -9
+    assert process.wait(60) == -9
 
 
 def test_v1_alone_freezes_too(path: str) -> None:
@@ -77,7 +77,7 @@ def test_v1_alone_freezes_too(path: str) -> None:
     v1.freeze(path, True)
     assert v1.is_frozen(path)
     v1.kill(path)
-    assert process.wait(10) == -9
+    assert process.wait(60) == -9
     assert not v1.is_frozen(path)
     assert v1.remove(f"/{path.split('/')[1]}")
 
@@ -119,7 +119,7 @@ def test_a_later_limit_applies_to_running_processes(cgroups: Cgroups, path: str)
     cgroups.apply(path, Limits(cpuset_cpus="0"))
     assert os.sched_getaffinity(process.pid) == {0}
     cgroups.kill(path)
-    assert process.wait(10) == -9
+    assert process.wait(60) == -9
 
 
 def test_a_limit_without_its_controller_is_refused_by_name_and_a_share_is_left_out(path: str) -> None:

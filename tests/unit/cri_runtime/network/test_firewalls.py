@@ -123,7 +123,7 @@ async def test_pods_stay_connected_through_a_firewall_reload(
         assert await asyncio.to_thread(place.unreachable) == []
         load(name)  # as a reload does
         assert not place.can_connect(place.one, WORLD, timeout_s=0.01)  # the network has not noticed the reload yet
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(40):
             while await asyncio.to_thread(place.unreachable, 0.1):
                 pass
         assert kernel.find_obstacles(pod_packets("ktest0", "10.250.1.2", "uplink0")) == []
@@ -156,7 +156,7 @@ async def test_damage_to_the_network_by_other_software_is_repaired(
         assert place.unreachable(0.02), f"{name}: no harm is done"
         monitor = asyncio.create_task(network.keep())
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(40):
                 while await asyncio.to_thread(place.unreachable, 0.1):
                     pass
         finally:

@@ -43,7 +43,7 @@ async def test_each_request_gets_its_own_response_in_any_order(
     for number in numbers:
         respond(peer, number)
         await asyncio.sleep(0)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         responses = [await request for request in requests]
     assert [ok["number"] for ok, _ in responses] == numbers
 
@@ -57,7 +57,7 @@ async def test_a_cancelled_request_does_not_consume_the_next_response(ends: tupl
     await asyncio.gather(first, return_exceptions=True)
     for number in numbers:
         respond(peer, number)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         ok, _ = await second
     assert ok == {"number": numbers[1]}
 

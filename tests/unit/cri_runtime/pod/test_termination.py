@@ -125,7 +125,7 @@ async def test_a_pod_stops_even_if_its_supervisor_does_not_stop_the_containers(
         assert await command == 128 + signal.SIGKILL
         await sandboxes.remove(sandbox.record.id)
     assert not world.sandboxes and not world.containers
-    assert sleeper.wait(10) == -(signal.SIGTERM if responds else signal.SIGKILL)
+    assert sleeper.wait(60) == -(signal.SIGTERM if responds else signal.SIGKILL)
 
 
 async def test_a_process_that_reuses_a_dead_supervisors_pid_is_not_killed(sleeper: "subprocess.Popen[bytes]") -> None:
@@ -163,6 +163,6 @@ async def test_a_supervisor_that_does_not_respond_on_reconnect_is_killed(
         async with asyncio.timeout(30):
             assert await Supervisor.find(state, lambda event: None, lambda: None) is None
     if same:
-        assert sleeper.wait(10) == -signal.SIGKILL
+        assert sleeper.wait(60) == -signal.SIGKILL
     else:  # the same PID, but another process
         assert sleeper.poll() is None

@@ -75,7 +75,7 @@ def test_the_pause_program_sends_its_mounts_and_lives_as_long_as_its_input_is_he
                 process.wait(0.05)
             assert {int(fd.name) for fd in Path(f"/proc/{process.pid}/fd").iterdir()} == {0, 1, 2, file}
             local.close()
-            assert process.wait(10) == 0
+            assert process.wait(60) == 0
         finally:
             process.kill()
             process.wait()

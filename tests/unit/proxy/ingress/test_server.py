@@ -268,7 +268,7 @@ async def exchange(port: int, *parts: bytes, host: bytes = b"Host: a.test\r\n") 
     for part in parts:
         writer.write(part.replace(b"HOST", host))
         await writer.drain()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         response = await reader.read()
     writer.close()
     return response

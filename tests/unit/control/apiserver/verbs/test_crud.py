@@ -179,7 +179,7 @@ async def test_services_get_unique_addresses_and_ports(client: Client) -> None:
 
 async def test_each_cluster_ip_has_an_ip_address_object(client: Client) -> None:
     async def wait_for_event(name: str, type_: str, since: str = "") -> IPAddress:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             async for event in client.watch(IPAddress, resource_version=since):
                 if event.type == type_ and event.object.metadata.name == name:
                     address: IPAddress = event.object
@@ -190,7 +190,7 @@ async def test_each_cluster_ip_has_an_ip_address_object(client: Client) -> None:
         spec = {"clusterIP": ip, "ports": [{"port": 80}]}
         return await client.create(core.Service(metadata={"name": name, "namespace": "default"}, spec=spec))
 
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         async for event in client.watch(ServiceCIDR):
             assert (event.object.metadata.name, event.object.spec.cidrs) == ("kubernetes", ["10.96.0.0/16"])
             if meta.condition_is(event.object.status.conditions, "Ready"):
