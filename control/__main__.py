@@ -60,10 +60,10 @@ async def _serve_when_reachable(args: argparse.Namespace) -> None:
 def _parse(arguments: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m control", description="knarr's control plane and node agent")
     commands = parser.add_subparsers(dest="component", required=True, metavar="COMPONENT")
-    chosen = next((word for word in arguments if word in COMPONENTS), None)
+    selected = next((word for word in arguments if word in COMPONENTS), None)
     for name, summary in COMPONENTS.items():
         command = commands.add_parser(name, help=summary, description=f"{name}: {summary}")
-        if name == chosen:
+        if name == selected:
             module = importlib.import_module(f"control.{name}.main")
             module.add_arguments(command)
             add_flags(command)

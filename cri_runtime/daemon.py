@@ -145,7 +145,7 @@ async def serve(config: Config) -> None:
         }
         parts = Components(runtime, sandboxes, containers, execs, Stats(runtime, layers), layers, streaming, info)
         activator = _create_activator(runtime, config, stack)
-        runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(metrics.timed(RuntimeService(parts)), server)
+        runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(metrics.instrument(RuntimeService(parts)), server)
         pods_pb2_grpc.add_PodsServicer_to_server(PodsService(runtime, sandboxes), server)
         add_image_services(server, images, streaming)
         with _private_files():

@@ -27,7 +27,7 @@ from cri_runtime.pod.shim_client import Zygote
 from cri_runtime.pod.state import RuntimeState
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
-from knarr.linux.rights import may_isolate
+from knarr.linux.privileges import may_isolate
 
 log = logging.getLogger(__name__)
 

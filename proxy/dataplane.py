@@ -170,7 +170,7 @@ class DataPlane:
         try:
             port = self.redirects.claim(entry.key, listener.address, listener.port, [listener.protocol])
         except OSError as err:
-            return self._failed(entry, err.strerror or str(err))
+            return self._record_failure(entry, err.strerror or str(err))
         entry.sent = True
         message = {
             "op": "open",
@@ -206,7 +206,7 @@ class DataPlane:
             entry.retry.cancel()
             entry.retry = None
 
-    def _failed(self, entry: Entry, cause: str) -> None:
+    def _record_failure(self, entry: Entry, cause: str) -> None:
         listener = entry.listener
         entry.error = f"cannot listen on {host_port(listener.address, listener.port)}: {cause}"
         fields = {"service": f"{listener.namespace}/{listener.service}", "cause": entry.error, "retry_s": entry.retry_s}
@@ -240,7 +240,7 @@ class DataPlane:
             entry.sent = False
             self.workers.close(entry.key)
             self.redirects.release(entry.key)  # the next attempt chooses a free port
-            self._failed(entry, message["error"])
+            self._record_failure(entry, message["error"])
         else:
             self._report(entry, "")
             entry.error, entry.retry_s = "", RETRY_S
@@ -278,7 +278,7 @@ async def running(
             yield plane
         finally:
             plane.workers.stop(grace_s)
-            await plane.workers.drained(grace_s)
+            await plane.workers.wait_drained(grace_s)
             supervisor.cancel()
 
 

@@ -67,7 +67,7 @@ from typing import Any
 from knarr import ranges
 from knarr.linux import nft
 from knarr.linux.netlink import Request
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from proxy.balancer import Backend, Policy
 from proxy.lan import owner_of
 from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
@@ -291,7 +291,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], filters_bridges: bool) 
             ],
         ),
         nft.add_chain(table, "served"),
-        *(nft.add_rule(table, "served", *rule) for rule in _served(clients, filters_bridges)),
+        *(nft.add_rule(table, "served", *rule) for rule in _accept_rules(clients, filters_bridges)),
         nft.add_rule(table, "postrouting", *to_pod, *matches_listener, nft.verdict(nft.JUMP, "served")),
     ]
 
@@ -311,7 +311,7 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
     yield nft.add_dynamic_set(table, COUNTS, NUMBERS[COUNTS], LISTENER + TARGET, DYNAMIC_MAX)
 
 
-def _served(clients: Iterable[str], filters_bridges: bool) -> Iterator[list[bytes]]:
+def _accept_rules(clients: Iterable[str], filters_bridges: bool) -> Iterator[list[bytes]]:
     """Count the connection, and choose its source address."""
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
     counted = nft.update_set(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)

@@ -37,7 +37,7 @@ class Reactor:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.clock = clock
         self.handlers: dict[int, Handler] = {}
-        self._forgotten: set[int] = set()  # since the last poll
+        self._unregistered: set[int] = set()  # since the last poll
         self._epoll = select.epoll()
         self._soon: deque[tuple[Callable[..., None], Any]] = deque()
         self._timers: list[tuple[float, int, Timer]] = []
@@ -60,7 +60,7 @@ class Reactor:
         the backend behind it would seem to have failed.
         """
         self.handlers.pop(fd, None)
-        self._forgotten.add(fd)
+        self._unregistered.add(fd)
 
     def call_soon(self, call: Callable[..., None], argument: Any) -> None:
         """Call after the current events, so that one busy connection does not starve the others."""
@@ -75,7 +75,7 @@ class Reactor:
     def run(self) -> None:
         """Run until ``stop``. An exception in a handler ends the loop: do not continue after a broken invariant."""
         self._running = True
-        handlers, forgotten, poll, soon = self.handlers, self._forgotten, self._epoll.poll, self._soon
+        handlers, forgotten, poll, soon = self.handlers, self._unregistered, self._epoll.poll, self._soon
         while self._running:
             forgotten.clear()
             for fd, events in poll(self._poll_timeout(), EVENTS_PER_POLL):

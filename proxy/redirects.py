@@ -175,7 +175,7 @@ class Redirects:
     def _free_borrowed(self) -> dict[Endpoint, int]:
         return {endpoint: target for endpoint, target in self._borrowed.items() if is_free(*endpoint)}
 
-    def _desired(self) -> Content:
+    def _desired_content(self) -> Content:
         services = {endpoint: REFUSE for endpoints in self._reserved.values() for endpoint in endpoints}
         claims = (claim for claim in self._claims.values() if not claim.is_borrowed)
         services |= {endpoint: claim.target for claim in claims for endpoint in claim.endpoints}
@@ -184,7 +184,7 @@ class Redirects:
 
     def _write(self) -> None:
         self._changed.clear()
-        old, new, self._written = self._written, self._desired(), None
+        old, new, self._written = self._written, self._desired_content(), None
         requests = [*([] if old else table.create(self._name)), *table.update(self._name, old or Content(), new)]
         try:
             if requests:

@@ -94,7 +94,7 @@ async def serve(
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
     try:
-        chosen = Client.from_config(kubeconfig) if kubeconfig else None
+        selected = Client.from_config(kubeconfig) if kubeconfig else None
     except (ValueError, OSError) as err:
         raise SystemExit(f"error: --kubeconfig: {err}") from err
     first = manifests.read_listeners(services, node) if services is not None else {}
@@ -116,7 +116,7 @@ async def serve(
                     executors.place(pods, ())
                     source = _watch_file(services, node, executors, first, ready)
                 else:
-                    client = chosen or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
+                    client = selected or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
                     source = _watch_apiserver(
                         client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports,
                         OfflineAddress(routes), forwarded_ports,
@@ -179,7 +179,7 @@ async def _watch_apiserver(
         if dns is not None:
             await ready.wait()  # until then no name would seem to exist
             resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, exclude=[dns.address]))
-            await watch.dns_turn.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
+            await watch.dns_handover.keep(lambda: serve_dns(resolver, dns.address, plane.redirects))
 
 
 async def _announce_addresses(addresses: LanAddresses, ready: asyncio.Event) -> None:

@@ -260,9 +260,9 @@ def _usable(
     """
     near = [e for e in endpoints if _same_family(e.backend.address, address) and (not nodes or e.backend.node in nodes)]
     ready = [e for e in near if e.ready]
-    chosen = ready if nodes else _filter_by_hints(place, ready)
-    chosen = chosen or [e for e in near if e.serving and e.terminating]
-    unique = {(e.backend.address, e.backend.port): e.backend for e in chosen}
+    selected = ready if nodes else _filter_by_hints(place, ready)
+    selected = selected or [e for e in near if e.serving and e.terminating]
+    unique = {(e.backend.address, e.backend.port): e.backend for e in selected}
     return tuple(unique[key] for key in sorted(unique))
 
 

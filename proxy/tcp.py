@@ -98,7 +98,7 @@ class DataPath:
             oldest = next(iter(self._connecting.values()))
             self._watchdog = self.reactor.call_later(oldest - now, self._expire_connects)
 
-    def ended(self, connection: "Connection") -> None:
+    def on_connection_end(self, connection: "Connection") -> None:
         """Remove a connection that has ended, and resume listeners that wait for room."""
         self.connections.discard(connection)
         if self._waiting:
@@ -262,7 +262,7 @@ class End:
                     self.pipe = self.path.pipes.take()
                     if self.pipe is not None:
                         break
-        return self._wait_for_turn()
+        return self._wait_for_next_iteration()
 
     def _pump_pipe(self, pipe: Pipe, peer: "End") -> None:
         """Like ``pump``, but through a pipe. It always reads until empty: each call moves up to a megabyte."""
@@ -287,9 +287,9 @@ class End:
                 return None
             except OSError:
                 return self._on_peer_reset(peer)
-        return self._wait_for_turn()
+        return self._wait_for_next_iteration()
 
-    def _wait_for_turn(self) -> None:
+    def _wait_for_next_iteration(self) -> None:
         """Let other connections read before we continue. Schedule only one turn, even if events bring us here again."""
         if not self.waiting:
             self.waiting = True
@@ -440,4 +440,4 @@ class Connection:
         if self.slot is not None:
             self.listener.balancer.closed(self.slot)
             self.slot = None
-        self.path.ended(self)
+        self.path.on_connection_end(self)

@@ -89,7 +89,7 @@ class ServiceWatch:
         self._placed = asyncio.Event()
         self._node = node
         self._dns = dns
-        self.dns_turn = Handover()
+        self.dns_handover = Handover()
         self._services = Informer(client, Service)
         self._slices = Informer(client, EndpointSlice)
         self._endpoints = Informer(client, Endpoints)
@@ -205,8 +205,8 @@ class ServiceWatch:
             slices, endpoints = self._slices.by_index("service", key), self._endpoints.get(key)
             is_dns = service is not None and service.spec.clusterIP == (self._dns or None)
             if is_dns and service is not None:
-                await self.dns_turn.give(not _has_pods(service, slices, endpoints))
-            is_builtin_dns = is_dns and self.dns_turn.is_owned
+                await self.dns_handover.give(not _has_pods(service, slices, endpoints))
+            is_builtin_dns = is_dns and self.dns_handover.is_owned
             is_builtin = service is not None and (is_builtin_dns or is_http_service(service))
             held = plan_listeners(service, ()) if service is not None and is_builtin else []
             self._plane.hold(key, [listener.endpoint for listener in held])

@@ -193,14 +193,14 @@ class Worker:
         except OSError:
             received = b""
         if not received:
-            return self._orphaned()
+            return self._on_parent_exit()
         *lines, self._inbox = (self._inbox + received).split(b"\n")
         for line in lines:
             message = json.loads(line)
             getattr(self, message["op"])(message)
         return None
 
-    def _orphaned(self) -> None:
+    def _on_parent_exit(self) -> None:
         log.warning("control process is gone: finishing open connections", extra={"open": len(self.path.connections)})
         self.reactor.forget(self._channel.fileno())
         self._channel.close()

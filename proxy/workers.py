@@ -107,7 +107,7 @@ class Worker:
         code = await wait_for_exit(self._process)
         log.error("data plane died, its connections are lost", extra={"exit_code": code})
 
-    async def drained(self, grace_s: float) -> None:
+    async def wait_drained(self, grace_s: float) -> None:
         """Wait until the last connection has closed. The process was asked to exit after ``grace_s`` seconds."""
         try:
             async with asyncio.timeout(grace_s + 2):
@@ -122,11 +122,14 @@ class Worker:
 class Workers:
     """All processes. Its messages to them are those of ``worker.py``."""
 
-    def __init__(self, on_start: Callable[[], None], on_message: Callable[[Message], None], most: int = 0) -> None:
+    def __init__(
+        self, on_start: Callable[[], None], on_message: Callable[[Message], None], max_workers: int = 0
+    ) -> None:
         """``on_start`` is called when there is a new first process, which has no listeners yet, and ``on_message`` with
-        each report about listeners and backends. ``most`` is the maximum number of processes; 0 means one per CPU."""
+        each report about listeners and backends. ``max_workers`` is the maximum number of processes; 0 means one per
+        CPU."""
         self._on_start, self._on_message = on_start, on_message
-        self._processes_max = most or len(os.sched_getaffinity(0))
+        self._processes_max = max_workers or len(os.sched_getaffinity(0))
         self._cpus = CpuMonitor()
         self._first: Worker | None = None
         self._others: list[Worker] = []
@@ -178,9 +181,9 @@ class Workers:
             self._is_stopping = True
             self.send_message({"op": "drain", "grace_s": grace_s})
 
-    async def drained(self, grace_s: float) -> None:
+    async def wait_drained(self, grace_s: float) -> None:
         """Wait until the last connection has ended, or the time is up."""
-        await asyncio.gather(*(worker.drained(grace_s) for worker in self._all()))
+        await asyncio.gather(*(worker.wait_drained(grace_s) for worker in self._all()))
 
     def _all(self) -> list[Worker]:
         return [*([self._first] if self._first else []), *self._others]

@@ -388,7 +388,7 @@ class Member:
             if type(message) is MsgProp:
                 self._proposals.requeue(message)
             elif type(message) is MsgSnap:
-                asyncio.get_running_loop().call_soon(self.neighbours.reported, message.to, False)
+                asyncio.get_running_loop().call_soon(self.neighbours.report_snapshot, message.to, False)
             else:
                 self.node.report_unreachable(message.to)
 

@@ -41,7 +41,7 @@ class PeerTracker:
         self._log = log
         self._notify = wake
         self._fail = fail
-        context = LinkContext(config, identity, self._unreachable, self.on_removed, self.reported, copy)
+        context = LinkContext(config, identity, self._unreachable, self.on_removed, self.report_snapshot, copy)
         self.peers = Peers(context)
         self._discovered: dict[MemberId, pb.Member] = {}
         """Members that have contacted this one from peer URLs that its applied membership does not have yet."""
@@ -105,7 +105,7 @@ class PeerTracker:
         self._node.report_unreachable(id)
         self._notify()
 
-    def reported(self, id: MemberId, arrived: bool) -> None:
+    def report_snapshot(self, id: MemberId, arrived: bool) -> None:
         """A snapshot has arrived at a member, or has failed to."""
         self._node.report_snapshot(id, arrived)
         self._notify()

@@ -195,7 +195,7 @@ class Link:
                 stream.send(pb.StepRequest(sender=identity, to=self.id).SerializeToString())
                 self._channel, self._stream, self.connected_at = channel, stream, time.monotonic()
                 log.info("connected to a member", extra={"peer": f"{self.id:x}", "url": url})
-                return await stream.ended()
+                return await stream.wait_for_end()
             finally:
                 stream.close()
 

@@ -21,7 +21,7 @@ def _format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def _involved(name: str) -> Callable[[Any], str]:
+def _involved_object_getter(name: str) -> Callable[[Any], str]:
     return lambda event: str(getattr(event.involvedObject, name))
 
 
@@ -37,7 +37,7 @@ POD: Fields = {
 }
 EVENT: Fields = {
     **{
-        f"{member}.{name}": _involved(name)
+        f"{member}.{name}": _involved_object_getter(name)
         for member in ("involvedObject", "regarding")  # the second is its name in events.k8s.io
         for name in ("kind", "namespace", "name", "uid", "apiVersion", "resourceVersion", "fieldPath")
     },

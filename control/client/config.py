@@ -74,13 +74,13 @@ def target_in(path: Path, config: Mapping[str, Any], context: str | None = None)
     name = context or config.get("current-context")
     if not name:
         raise ConfigError(f"{path} has no current-context: name one with --context")
-    chosen = _entry(path, config, "contexts", name)
-    cluster = _entry(path, config, "clusters", chosen.get("cluster"))
-    user = _entry(path, config, "users", chosen["user"]) if chosen.get("user") else {}
+    selected = _entry(path, config, "contexts", name)
+    cluster = _entry(path, config, "clusters", selected.get("cluster"))
+    user = _entry(path, config, "users", selected["user"]) if selected.get("user") else {}
     if not cluster.get("server"):
         raise ConfigError(f"{path}: the cluster has no server")
     server, grpc = str(cluster["server"]), mark_of(cluster).get("grpc")
-    namespace = str(chosen.get("namespace") or "default")
+    namespace = str(selected.get("namespace") or "default")
     if not grpc and server.startswith(("http://", "https://")):
         return Target(server, None, namespace, login=_login(path, cluster, user), act_as=_act_as(path, user))
     tls = _tls(path, cluster, user)

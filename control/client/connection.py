@@ -28,9 +28,9 @@ class Connection:
             self._add(address, len(addresses) > 1)
         self._reload_servers()
 
-    def _add(self, server: str, is_one_of_several: bool) -> None:
+    def _add(self, server: str, has_failover: bool) -> None:
         is_remote = self._more is not None and not server.startswith("127.")  # a local server's exit is noticed at once
-        is_local = not (is_one_of_several or is_remote)
+        is_local = not (has_failover or is_remote)
         channel = Channel(server, self._tls) if is_local else open_channel(server, self._tls, ONE_OF_SEVERAL)
         self._channels[server], stub = channel, ClusterStub(channel)
         self._stubs.append(lambda: stub)
@@ -42,7 +42,7 @@ class Connection:
         with suppress(OSError):  # the file does not exist until the cluster has several hosts
             for server in self._more.read_text().split():
                 if server not in self._channels:
-                    self._add(server, is_one_of_several=True)
+                    self._add(server, has_failover=True)
 
     @property
     def stub(self) -> Any:

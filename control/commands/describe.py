@@ -63,14 +63,14 @@ async def _of_namespace(client: Client, obj: Any) -> Sequence[Any]:
 
 
 async def _owned_pods(client: Client, obj: Any) -> Sequence[Any]:
-    return [await _owned(client, obj, "pods")]
+    return [await _list_owned(client, obj, "pods")]
 
 
 async def _owned_replica_sets(client: Client, obj: Any) -> Sequence[Any]:
-    return [await _owned(client, obj, "replicasets")]
+    return [await _list_owned(client, obj, "replicasets")]
 
 
-async def _owned(client: Client, obj: Any, plural: str) -> list[Any]:
+async def _list_owned(client: Client, obj: Any, plural: str) -> list[Any]:
     objects = await list_all(client, by_name(plural), obj.metadata.namespace, selector_of(obj) or "")
     return [child for child in objects if any(o.uid == obj.metadata.uid for o in child.metadata.ownerReferences)]
 

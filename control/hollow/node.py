@@ -113,7 +113,7 @@ class HollowNode:
         """Notify the worker of a pod that the pod was updated or deleted in the API."""
         before = self._workers.get(old.metadata.uid) if old is not None else None
         if before is not None and (new is None or new.metadata.uid != before.uid):
-            before.gone()
+            before.on_deleted()
         if new is None:
             return
         worker = self._workers.get(new.metadata.uid)

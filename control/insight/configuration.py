@@ -135,7 +135,7 @@ def check_current(checks: Checklist, pod: core.Pod, name: str, cluster: ClusterV
         text = f"it runs an older build of {spec.image}: the image has been replaced since the container started"
         checks.issues.append(Issue(text, [remedies.restart(pod, cluster, "run the current build")]))
     outdated: dict[str, list[str]] = {}
-    for label, setting, digest in _compared(pod, spec, facts, cluster):
+    for label, setting, digest in _compare_configuration(pod, spec, facts, cluster):
         checks.checked.append("ConfigMaps and Secrets")
         if sha256(setting.value).digest() != digest:
             outdated.setdefault(setting.source, []).append(label)
@@ -150,7 +150,7 @@ def check_current(checks: Checklist, pod: core.Pod, name: str, cluster: ClusterV
         checks.skip("Secrets", "you may not list them")
 
 
-def _compared(
+def _compare_configuration(
     pod: core.Pod, spec: core.Container, facts: Any, cluster: ClusterView
 ) -> Iterator[tuple[str, Setting, bytes]]:
     """Each setting from a ConfigMap or a Secret, with the digest of the value that the container has."""

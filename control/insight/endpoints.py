@@ -63,8 +63,8 @@ def describe_near_match(service: core.Service, pod: core.Pod) -> str:
     is_similar = any(get_close_matches(selector[key], [labels[key]], 1, 0.6) for key in differing if key in labels)
     if not selector or (len(differing) == len(selector) and not is_similar):
         return ""
-    lacks = [f"{key}={selector[key]}" + (f" (it has {labels[key]})" if key in labels else "") for key in differing]
-    return f"Service {service.metadata.name} requires {join_names(lacks)}."
+    missing = [f"{key}={selector[key]}" + (f" (it has {labels[key]})" if key in labels else "") for key in differing]
+    return f"Service {service.metadata.name} requires {join_names(missing)}."
 
 
 def ready_pods(service: core.Service, cluster: ClusterView) -> list[core.Pod]:

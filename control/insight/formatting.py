@@ -75,11 +75,11 @@ def build_response(
     )
 
 
-def join_names(names: Sequence[str], most: int = 4) -> str:
+def join_names(names: Sequence[str], limit: int = 4) -> str:
     """``a, b and 3 more``."""
-    if len(names) <= most:
+    if len(names) <= limit:
         return ", ".join(names[:-1]) + (" and " if len(names) > 1 else "") + names[-1] if names else "none"
-    return f"{', '.join(names[:most])} and {len(names) - most} more"
+    return f"{', '.join(names[:limit])} and {len(names) - limit} more"
 
 
 def count(number: int, noun: str, plural: str = "") -> str:

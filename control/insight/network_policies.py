@@ -40,7 +40,7 @@ def _has_own_address(pod: core.Pod) -> bool:
     return serves(pod) and "." in pod.status.podIP and not pod.spec.hostNetwork
 
 
-def _denied(
+def _explain_denial(
     clients: Sequence[core.Pod], target: core.Pod, protocol: str, port: int, isolation: Isolation
 ) -> list[core.Pod]:
     denied = isolation.denied_clients(ranges.number(target.status.podIP), protocol, port)
@@ -74,7 +74,11 @@ def _describe(policy: Any) -> tuple[str, str]:
 def denial(client: core.Pod, target: core.Pod, protocol: str, port: int, cluster: ClusterView) -> Finding | None:
     """The policies that deny a connection between two pods."""
     isolation = cluster.cached(_isolation, client.metadata.namespace)
-    if isolation is None or not _has_own_address(target) or not _denied([client], target, protocol, port, isolation):
+    if (
+        isolation is None
+        or not _has_own_address(target)
+        or not _explain_denial([client], target, protocol, port, isolation)
+    ):
         return None
     source, destination = (ranges.number(pod.status.podIP) for pod in (client, target))
     is_egress = not isolation.allows_egress(source, destination, protocol, port)
@@ -107,7 +111,7 @@ def check(checks: Checklist, service: core.Service, backends: Sequence[core.Pod]
     for port in service.spec.ports:
         denied, protocol, number = clients, port.protocol or "TCP", target_port(port, backends[0]) or 0
         for backend in backends:
-            denied = _denied(denied, backend, protocol, target_port(port, backend) or 0, isolation)
+            denied = _explain_denial(denied, backend, protocol, target_port(port, backend) or 0, isolation)
         client = next((pod for pod in denied[:CLIENTS_MAX] if _refers_to(pod, service, port.port, cluster)), None)
         openings = isolation.ingress_openings(ranges.number(backends[0].status.podIP))
         if client is not None and (finding := denial(client, backends[0], protocol, number, cluster)):

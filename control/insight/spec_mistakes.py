@@ -25,7 +25,7 @@ READ_ONLY_SOURCES = ("configMap", "secret", "downwardAPI", "projected")
 
 def find(pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView) -> Iterator[Finding]:
     """The mistakes of one container. Each text is a complete clause."""
-    for check in (_service_link, _unexpanded, _trailing_newline, _read_only, _port_conflict):
+    for check in (_service_link, _unexpanded_variable, _trailing_newline, _read_only, _port_conflict):
         if finding := check(pod, spec, log, cluster):
             yield finding
 
@@ -42,7 +42,9 @@ def _service_link(pod: core.Pod, spec: core.Container, log: Sequence[str], clust
     return None
 
 
-def _unexpanded(pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView) -> Finding | None:
+def _unexpanded_variable(
+    pod: core.Pod, spec: core.Container, log: Sequence[str], cluster: ClusterView
+) -> Finding | None:
     words = [*spec.command, *spec.args]
     texts = [*([] if any(map(SHELL_FLAG.fullmatch, words)) else words), *(variable.value for variable in spec.env)]
     for match in (match for text in texts for match in REFERENCE.finditer(text)):

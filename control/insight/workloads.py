@@ -77,7 +77,7 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
         cause, first = why_rejected(owner, error, cluster)
         return build_response(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(error), *reasons], [*first, *steps])
     if unready:
-        return build_response(owner, text, reasons, steps, cause=_worst(unready))
+        return build_response(owner, text, reasons, steps, cause=_least_healthy_pod(unready))
     if desired == 0 and not pods:
         return build_response(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
     if ready_count < desired:
@@ -115,7 +115,7 @@ def _restarts(pod: Any) -> int:
     return sum(status.restartCount for status in pod.status.containerStatuses)
 
 
-def _worst(pods: Iterable[Any]) -> Any:
+def _least_healthy_pod(pods: Iterable[Any]) -> Any:
     """The pod that best shows a failure: the newest one, preferring pods that are neither starting nor finished."""
 
     def rank(pod: Any) -> tuple[bool, bool, int]:
@@ -192,7 +192,7 @@ def why_job(job: Any, cluster: ClusterView) -> pb.WhyResponse:
         if not unready:
             detail = "You may not list its pods." if "pods" in cluster.hidden else "No failed pod is left to inspect."
             return build_response(job, f"{name} has failed. {detail}", notes, [show])
-        return build_response(job, f"{name} has failed.", notes, cause=_worst(unready))
+        return build_response(job, f"{name} has failed.", notes, cause=_least_healthy_pod(unready))
     if job.spec.suspend:
         step = (
             f"ctl patch {object_arg(job)}{namespace_flag(job)} {remedies.as_patch({'spec': {'suspend': False}})}",
@@ -203,7 +203,7 @@ def why_job(job: Any, cluster: ClusterView) -> pb.WhyResponse:
         f"{name} is running: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
     )
     if unready:
-        return build_response(job, text, _unready_reasons(unready), cause=_worst(unready))
+        return build_response(job, text, _unready_reasons(unready), cause=_least_healthy_pod(unready))
     return build_response(job, text, steps=logs, is_problem=False)
 
 

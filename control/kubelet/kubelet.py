@@ -111,7 +111,7 @@ class Kubelet:
         if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
             worker = self.workers.get(old.metadata.uid)
             if worker is not None:
-                worker.gone()
+                worker.on_deleted()
         if new is not None:
             is_new = new.metadata.uid not in self.workers and not new.status.HasField("startTime")
             if is_new and not self.pods.has_synced:

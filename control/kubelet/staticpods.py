@@ -58,7 +58,7 @@ class Mirror:
         self.is_over = True
         self.wake()
         if self.worker is not None:
-            self.worker.gone()
+            self.worker.on_deleted()
 
     async def run(self) -> None:
         """Keep the mirror in sync with the pod, until the pod has terminated and the mirror is deleted."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from knarr.files import make_directory, replace_file
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -112,7 +112,7 @@ class PodWorker:
                     self._failures.pop(spec.name, None)
             self.wake()
 
-    def gone(self) -> None:
+    def on_deleted(self) -> None:
         """The pod was deleted from the API."""
         self._forced = self.subject.pod is not None
         self.subject.pod = None
@@ -172,7 +172,7 @@ class PodWorker:
         async with asyncio.TaskGroup() as tasks:
             refreshing = tasks.create_task(self._refresh_volumes(), name="refresh-volumes")
             wake_at: float | None = None
-            while not self._finished():
+            while not self._is_finished():
                 await self._sleep(wake_at)
                 wake_at = await self._round(tasks)
             self._prober.stop()
@@ -184,7 +184,7 @@ class PodWorker:
         await asyncio.to_thread(self._clean)
         self.disk_released.set()
 
-    def _finished(self) -> bool:
+    def _is_finished(self) -> bool:
         runtime = self.subject.runtime
         return self.subject.pod is None and runtime is not None and runtime.empty and not self._busy
 
@@ -264,7 +264,7 @@ class PodWorker:
             resized=self._resized,
             pod_limits=self.subject.pod_limits,
             replaced=self._replaced,
-            kept=dead.per_container,
+            dead_containers_max=dead.per_container,
             retention_s=dead.age_min_s,
         )
 
@@ -353,7 +353,7 @@ class PodWorker:
             self.subject.event("Warning", "Failed", f"Error: {err}", name)
             self._fail(name, "CreateContainerConfigError", str(err))
         except (RuntimeCallError, OSError) as err:
-            self._failed(action, name, err)
+            self._record_failure(action, name, err)
         except errors.ApiError as err:
             fields = {"pod": self.subject.key, "action": action.key[0], "cause": err.message}
             log.info("apiserver refused the action", extra=fields)
@@ -361,7 +361,7 @@ class PodWorker:
             self._busy.discard(action.key)
             self.wake()
 
-    def _failed(self, action: Action, name: str, err: RuntimeCallError | OSError) -> None:
+    def _record_failure(self, action: Action, name: str, err: RuntimeCallError | OSError) -> None:
         fields = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
         log.warning("action failed", extra=fields)
         if isinstance(action, ResizeContainer | ResizePod):

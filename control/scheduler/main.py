@@ -24,15 +24,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 async def serve(args: argparse.Namespace) -> None:
     """Take part in the leader election, and schedule while leading. Runs until cancelled."""
-    measures = SchedulerMetrics()
+    metrics = SchedulerMetrics()
     async with (
         client_of(args, "kube-scheduler") as client,
-        running(metrics_server(measures.describe), listen=[], insecure=[args.listen]),
+        running(metrics_server(metrics.describe), listen=[], insecure=[args.listen]),
     ):
-        await elect(client, args, measures)
+        await elect(client, args, metrics)
 
 
-async def elect(client: Client, args: argparse.Namespace, measures: SchedulerMetrics | None = None) -> None:
+async def elect(client: Client, args: argparse.Namespace, metrics: SchedulerMetrics | None = None) -> None:
     """Schedule whenever this process is the leader."""
     elector = LeaderElector(client, LEASE, identity_of(args.listen))
-    await elector.run(lambda: Scheduler(client.checked(elector.check), args.scheduler_name, measures=measures).run())
+    await elector.run(lambda: Scheduler(client.checked(elector.check), args.scheduler_name, metrics=metrics).run())

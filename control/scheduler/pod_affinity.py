@@ -135,10 +135,10 @@ def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, label
     named = namespace in (term.namespaces or ([] if anywhere else [owner.metadata.namespace]))
     if not named and not (anywhere and _matches(term.namespaceSelector, labels_of(namespace))):
         return False
-    alike = _label_key_requirements(owner, term.matchLabelKeys, "In") + _label_key_requirements(
+    same_labels = _label_key_requirements(owner, term.matchLabelKeys, "In") + _label_key_requirements(
         owner, term.mismatchLabelKeys, "NotIn"
     )
-    return term.HasField("labelSelector") and _matches(term.labelSelector, other.metadata.labels, alike)
+    return term.HasField("labelSelector") and _matches(term.labelSelector, other.metadata.labels, same_labels)
 
 
 def _label_key_requirements(pod: core.Pod, keys: Iterable[str], operator: str) -> tuple[Requirement, ...]:
@@ -179,8 +179,10 @@ def _count_by_domain(
 
 
 def _counts(constraint: core.TopologySpreadConstraint, owner: core.Pod, other: core.Pod) -> bool:
-    alike = _label_key_requirements(owner, constraint.matchLabelKeys, "In")
-    return constraint.HasField("labelSelector") and _matches(constraint.labelSelector, other.metadata.labels, alike)
+    same_labels = _label_key_requirements(owner, constraint.matchLabelKeys, "In")
+    return constraint.HasField("labelSelector") and _matches(
+        constraint.labelSelector, other.metadata.labels, same_labels
+    )
 
 
 def _spread_rule(constraint: core.TopologySpreadConstraint, pod: core.Pod, counts: Mapping[str, int]) -> Rule:

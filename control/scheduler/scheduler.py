@@ -53,9 +53,9 @@ class Scheduler:
         client: Client,
         name: str = NAME,
         now: Callable[[], float] = time.monotonic,
-        measures: SchedulerMetrics | None = None,
+        metrics: SchedulerMetrics | None = None,
     ) -> None:
-        self.measures = measures or SchedulerMetrics()
+        self.metrics = metrics or SchedulerMetrics()
         self.client, self.name, self.now = client, name, now
         self.cache, self.queue = Cache(), Queue()
         self.recorder = EventRecorder(client, name)
@@ -130,7 +130,7 @@ class Scheduler:
         seen = self.preemptor.seen_by(record, nodes)
         decision = decide(pod, record, seen, self._first)
         self._first = (self._first + decision.evaluated) % max(len(nodes), 1)
-        self.measures.record_decision(decision.node is not None, time.perf_counter() - started_at)
+        self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
             if plan := self.preemptor.plan(pod, record, seen):
                 tasks.create_task(self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")

@@ -17,7 +17,7 @@ def least_allocated(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo])
     return [(_free(cpu) + _free(memory)) // 2 for cpu, memory in (info.share(record.expected) for info in nodes)]
 
 
-def balanced(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
+def balanced_allocation(pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> list[int]:
     """Equal use of CPU and memory is better, so that neither runs out while much of the other is free."""
     return [round(MAX * (1 - abs(cpu - memory) / 2)) for cpu, memory in (info.share(record.expected) for info in nodes)]
 
@@ -63,7 +63,7 @@ def _relative(values: list[int]) -> list[int]:
 
 SCORES: dict[str, tuple[Score, int]] = {
     "least-allocated": (least_allocated, 1),
-    "balanced": (balanced, 1),
+    "balanced": (balanced_allocation, 1),
     "spread": (spread, 2),
     "preferred-affinity": (preferred_affinity, 2),
     "preferred-neighbours": (preferred_neighbours, 2),

@@ -32,5 +32,5 @@ def untolerated(
     taints: Iterable[core.Taint], tolerations: Iterable[core.Toleration], effects: Iterable[str]
 ) -> list[core.Taint]:
     """The taints with one of ``effects`` that no toleration matches."""
-    chosen, known = set(effects), list(tolerations)
-    return [taint for taint in taints if taint.effect in chosen and not tolerated(taint, known)]
+    selected, known = set(effects), list(tolerations)
+    return [taint for taint in taints if taint.effect in selected and not tolerated(taint, known)]

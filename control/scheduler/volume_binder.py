@@ -102,10 +102,10 @@ class VolumeBinder:
         can then be bound on another node.
         """
         try:
-            chosen = await asyncio.gather(*(self._select(pod, name, node) for name in storage.waiting))
+            selected = await asyncio.gather(*(self._select(pod, name, node) for name in storage.waiting))
             async with asyncio.timeout(PROVISION_S):
                 while not all((claim := self._claim(pod, n)) and claims.is_bound(claim) for n in storage.waiting):
-                    if any(_is_rejected(self._claim(pod, claim.metadata.name), claim) for claim in chosen):
+                    if any(_is_rejected(self._claim(pod, claim.metadata.name), claim) for claim in selected):
                         raise errors.Conflict(f"provisioning failed for {meta.key(pod)} on node {node}")
                     await self._changed.wait()
         except TimeoutError as err:

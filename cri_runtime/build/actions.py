@@ -142,7 +142,7 @@ class ActionExecutor:
 
         ``context_key`` identifies all of its inputs but the context. It is empty if they cannot be identified.
         """
-        if (kept := self._tools.kept_context) and context_key:
+        if (kept := self._tools.cached_context) and context_key:
             # The context must stay locked until the thread has stored its result.
             return await shielded(asyncio.to_thread(kept.remember, context_key, compute))
         return await asyncio.to_thread(compute)

@@ -13,7 +13,7 @@ from cri_runtime.shim.spec import Mount
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
 from knarr.linux.mount import mount, umount2
 from knarr.linux.overlay import mount_overlay
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 
 MOUNTS = "mounts"

@@ -24,7 +24,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import Descriptor, dump, parse_descriptor
 from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.bulk_sync import sync_tree
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import disk_usage, remove_tree
 
 

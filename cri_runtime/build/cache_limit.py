@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from cri_runtime.build.cache import BuildCache, CacheMounts
-from cri_runtime.build.kept_contexts import KeptContexts
+from cri_runtime.build.context_cache import ContextCache
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
 
@@ -47,7 +47,7 @@ class CacheLimit:
     """Applies ``bytes_max``, which is 0 for no limit, to the build cache of one store."""
 
     def __init__(
-        self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, contexts: KeptContexts, bytes_max: int
+        self, store: ImageStore, cache: BuildCache, mounts: CacheMounts, contexts: ContextCache, bytes_max: int
     ) -> None:
         self._store, self._cache, self._mounts, self._contexts = store, cache, mounts, contexts
         self.bytes_max = bytes_max

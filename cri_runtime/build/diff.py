@@ -27,7 +27,7 @@ from cri_runtime.images.layers.tree import Rel, Stack, Tree, is_whiteout, split
 from cri_runtime.images.layers.upper import OPAQUE_MARKER
 from cri_runtime.images.layers.validation import WHITEOUT_PREFIX
 from cri_runtime.images.layers.xattrs import read_xattrs
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 _REDIRECT_XATTR = f"{PRIVILEGES.overlay_marks}redirect"
 MOUNT_POINTS: frozenset[Rel] = frozenset(

@@ -13,10 +13,10 @@ from cri_runtime.build.archives import decompress
 from cri_runtime.build.cache import BuildCache, CacheMounts
 from cri_runtime.build.cache_limit import DEFAULT_BYTES, CacheLimit
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
+from cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext, ContextCache
 from cri_runtime.build.download import download
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
-from cri_runtime.build.kept_contexts import CONTEXT_LIMITS, KeptContext, KeptContexts
 from cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
 from cri_runtime.build.runner import Runner
 from cri_runtime.build.stages import Stages
@@ -48,7 +48,7 @@ class Builder:
         """Runs the commands of RUN; None: RUN is not supported."""
         self.cache = BuildCache(store.root / "build-cache")
         self.cache_mounts = CacheMounts(store.root / "build-mounts")
-        self.contexts = KeptContexts(store.root / "build-contexts")
+        self.contexts = ContextCache(store.root / "build-contexts")
         self.cache_limit = CacheLimit(store, self.cache, self.cache_mounts, self.contexts, DEFAULT_BYTES)
         store.root_sources.append(self.cache.digests)
 
@@ -116,13 +116,13 @@ class Builder:
         return await self._store.add(replace(native, platform=None), dict.fromkeys(names, index))
 
     @asynccontextmanager
-    async def _open_context(self, request: BuildRequest) -> AsyncIterator[tuple[Tree, KeptContext | None]]:
+    async def _open_context(self, request: BuildRequest) -> AsyncIterator[tuple[Tree, CachedContext | None]]:
         """Open a kept context. Otherwise unpack the context for the duration of the build, and remove it at the end.
 
         After a success the removal continues in the background.
         """
-        if request.kept_context:
-            with closing(self.contexts.open(request.kept_context)) as kept, Tree(kept.files) as tree:
+        if request.cached_context:
+            with closing(self.contexts.open(request.cached_context)) as kept, Tree(kept.files) as tree:
                 yield tree, kept
             return
         scratch = self._store.blobs.scratch()

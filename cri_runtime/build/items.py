@@ -87,7 +87,7 @@ class Items:
     def __iter__(self) -> Iterator[Item]:
         one = len(self._streams) == 1
         above: Rel = ()  # this directory and its parents exist in the stage or were yielded
-        for item in self._streams[0]() if one else self._merged():
+        for item in self._streams[0]() if one else self._merge_streams():
             parent = item.target[:-1]
             while parent[: len(above)] != above:
                 above = above[:-1]
@@ -102,7 +102,7 @@ class Items:
             if item.kind == "dir":
                 above = item.target
 
-    def _merged(self) -> Iterator[Item]:
+    def _merge_streams(self) -> Iterator[Item]:
         def numbered(number: int, stream: Stream) -> Iterator[tuple[Rel, int, Item]]:
             for item in stream():
                 yield item.target, number, replace(item, directory_fd=-1) if item.directory_fd >= 0 else item

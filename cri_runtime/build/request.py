@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cri_runtime.build.cache import BuildCache, CacheMounts
-from cri_runtime.build.kept_contexts import KeptContext
+from cri_runtime.build.context_cache import CachedContext
 from cri_runtime.build.runner import OpenShell, Runner
 from cri_runtime.images.client.hosts import Auth
 from cri_runtime.images.oci.digest import Digest
@@ -59,7 +59,7 @@ class BuildRequest:
     """The stages, by lower-case name, for which ``use_cache`` is false."""
     hide_ignored: bool = False
     """Remove the Dockerfile and .dockerignore from the context if .dockerignore excludes them."""
-    kept_context: str = ""
+    cached_context: str = ""
     """The name of a kept context, which replaces ``context``."""
 
 
@@ -86,5 +86,5 @@ class BuildServices:
     download: Callable[[str, str], Awaitable[Download]]
     """Downloads a URL, and checks the digest of its content unless the given digest is empty."""
     cache_mounts: CacheMounts
-    kept_context: KeptContext | None = None
+    cached_context: CachedContext | None = None
     """The build's context, if it is kept between builds."""

@@ -18,7 +18,7 @@ from cri_runtime.cgroups.files import (
     write_all,
 )
 from cri_runtime.cgroups.limits import Limits, v2_writes
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 CONTROLLERS = ("cpu", "memory", "pids", "cpuset", "hugetlb", "io")
 TOP_LEAF = "init"

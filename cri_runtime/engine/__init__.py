@@ -10,13 +10,13 @@ SOCKET = "docker.sock"
 
 def arguments(runtime: str, state_dir: Path) -> tuple[str, ...]:
     """Python's arguments that start an engine. The runtime recognizes an engine by them, so they have one spelling."""
-    return "-m", __name__, f"--runtime={_resolved(runtime)}", f"--state-dir={state_dir.resolve()}"
+    return "-m", __name__, f"--runtime={_resolve_endpoint(runtime)}", f"--state-dir={state_dir.resolve()}"
 
 
 def own_socket(runtime: str, state_dir: Path) -> Path:
     """Where an engine listens if its runtime holds no socket for it. Its lock is beside that in any case."""
-    return state_dir.resolve() / f"{zlib.crc32(os.fsencode(_resolved(runtime))) >> 8:06x}.sock"
+    return state_dir.resolve() / f"{zlib.crc32(os.fsencode(_resolve_endpoint(runtime))) >> 8:06x}.sock"
 
 
-def _resolved(endpoint: str) -> str:
+def _resolve_endpoint(endpoint: str) -> str:
     return f"unix://{Path(endpoint.removeprefix('unix://')).resolve()}" if endpoint.startswith("unix://") else endpoint

@@ -146,12 +146,14 @@ def _rules_by_name(profile: Profile, abi: str) -> dict[str, list[Rule]]:
         for name in rule.names:
             rules.setdefault(name, []).append(rule)
     for name, operations, mask in (("socketcall", SOCKETCALL, WORD), ("ipc", IPC, 0xFFFF)) if abi == "x86" else ():
-        if derived := _multiplexed(rules, name, parse_numbers(operations), mask):
+        if derived := _multiplexer_rules(rules, name, parse_numbers(operations), mask):
             rules[name] = derived + rules.get(name, [])
     return {name: named for name, named in rules.items() if name in numbers_of(abi)}
 
 
-def _multiplexed(rules: dict[str, list[Rule]], multiplexer: str, operations: dict[str, int], mask: int) -> list[Rule]:
+def _multiplexer_rules(
+    rules: dict[str, list[Rule]], multiplexer: str, operations: dict[str, int], mask: int
+) -> list[Rule]:
     """The rules for socketcall or ipc that follow from the rules for their operations.
 
     A filter cannot see the arguments of an operation. So a rule that tests them refuses the whole operation, or does

@@ -73,15 +73,17 @@ def new_container(container_id: str, sandbox_id: str, config: cri.ContainerConfi
 def resources_of(limits: cri.LinuxContainerResources) -> nri.LinuxResources:
     """Convert CRI limits, in which 0 means unset."""
 
-    def some(value: int) -> nri.OptionalInt | None:
+    def optional_int(value: int) -> nri.OptionalInt | None:
         return nri.OptionalInt(value=value) if value else None
 
     return nri.LinuxResources(
-        memory=nri.LinuxMemory(limit=some(limits.memory_limit_in_bytes), swap=some(limits.memory_swap_limit_in_bytes)),
+        memory=nri.LinuxMemory(
+            limit=optional_int(limits.memory_limit_in_bytes), swap=optional_int(limits.memory_swap_limit_in_bytes)
+        ),
         cpu=nri.LinuxCPU(
-            shares=some(limits.cpu_shares),
-            quota=some(limits.cpu_quota),
-            period=some(limits.cpu_period),
+            shares=optional_int(limits.cpu_shares),
+            quota=optional_int(limits.cpu_quota),
+            period=optional_int(limits.cpu_period),
             cpus=limits.cpuset_cpus,
             mems=limits.cpuset_mems,
         ),

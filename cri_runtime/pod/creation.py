@@ -25,7 +25,7 @@ from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from protos.cri import runtime_pb2 as cri
 

@@ -112,7 +112,7 @@ class Execs:
     ) -> Result:
         """Run a command to completion; ``timeout_s`` 0: no limit. Raises NotFound, WrongState, InvalidConfig,
         StartFailed, ExecTimeout."""
-        container, sandbox = self._running(name, command)
+        container, sandbox = self._require_running(name, command)
         prepared = await self._prepare(container, command, False, options)
         stdout_read, stdout_write = os.pipe2(os.O_CLOEXEC)
         stderr_read, stderr_write = os.pipe2(os.O_CLOEXEC)
@@ -143,7 +143,7 @@ class Execs:
         lifecycle.require_running(container.record)
         return container
 
-    def _running(self, name: str, command: list[str]) -> tuple[Container, Sandbox]:
+    def _require_running(self, name: str, command: list[str]) -> tuple[Container, Sandbox]:
         if not command:
             raise InvalidConfig("cmd", "must name a program")
         container = self.require_running(name)
@@ -184,7 +184,7 @@ class Execs:
         options: ExecOptions = DEFAULT_OPTIONS,
     ) -> "ExecSession":
         """Start a command with streams. Raises like :meth:`sync`, but no ExecTimeout."""
-        container, sandbox = self._running(name, command)
+        container, sandbox = self._require_running(name, command)
         prepared = await self._prepare(container, command, tty, options)
         process = Process(sandbox, secrets.token_hex(8))
         if tty:

@@ -25,7 +25,7 @@ from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.state import Container, RuntimeState, Sandbox, container_name, sandbox_name
 from cri_runtime.shim.status_file import read as read_report
 from cri_runtime.shim.supervisor import NETNS
-from knarr.linux.rights import may_isolate
+from knarr.linux.privileges import may_isolate
 from knarr.linux.trees import remove_tree
 
 log = logging.getLogger(__name__)

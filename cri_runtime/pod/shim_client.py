@@ -18,7 +18,7 @@ from cri_runtime.shim import messages
 from cri_runtime.shim.pod_setup import name_of
 from cri_runtime.shim.supervisor import SOCKET, SPARE
 from knarr.linux import compat
-from knarr.linux.rights import NO_CONTAINERS, may_isolate
+from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 from knarr.subprocesses import wait_readable
 
 log = logging.getLogger(__name__)

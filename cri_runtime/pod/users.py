@@ -9,7 +9,7 @@ from pathlib import Path
 from cri_runtime.pod.errors import InvalidConfig, UnknownUser
 from knarr.linux.constants import RESOLVE_IN_ROOT, RESOLVE_NO_SYMLINKS
 from knarr.linux.paths import Held, openat2
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 FILE_BYTES_MAX = 4 << 20
 STEPS_MAX = 400

@@ -9,7 +9,7 @@ from typing import Any
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import uses_node_hostname
 from cri_runtime.pod.users import ID_MAX
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 
 _NAMESPACED_SYSCTLS = ("kernel.shm", "kernel.msg", "fs.mqueue.")

@@ -163,7 +163,7 @@ class Registry:
             with self._repositories.linking(digest):
                 if await asyncio.to_thread(self._may_mount, digest, request.query.get("from")):
                     await asyncio.to_thread(repository.link_blob, digest)
-                    return self._created(request, repository, digest)
+                    return self._created_response(request, repository, digest)
         if "digest" in request.query:
             return await self._upload_monolithic(request, repository)
         algorithm = request.query.get("digest-algorithm", "sha256")
@@ -238,10 +238,10 @@ class Registry:
             except ContentMismatch as err:
                 raise errors.digest_invalid(str(err)) from err
             await asyncio.to_thread(repository.link_blob, digest)
-        return self._created(request, repository, digest)
+        return self._created_response(request, repository, digest)
 
     @staticmethod
-    def _created(request: web.Request, repository: Repository, digest: Digest) -> web.Response:
+    def _created_response(request: web.Request, repository: Repository, digest: Digest) -> web.Response:
         headers = {"Location": f"/v2/{repository.name}/blobs/{digest}", "Docker-Content-Digest": digest}
         return web.Response(status=201, headers=headers)
 

@@ -52,7 +52,7 @@ class Repositories:
         """Blobs linked since the current sweep began; None if there is no sweep."""
         self._being_linked: Counter[Digest] = Counter()
         self._link_lock = threading.Lock()
-        self.blobs.sweep(self._linked())
+        self.blobs.sweep(self._linked_blobs())
 
     def get(self, name: str) -> "Repository":
         """A repository, which need not exist yet. Raises NAME_INVALID."""
@@ -69,7 +69,7 @@ class Repositories:
             subdirectories[:] = [name for name in subdirectories if not name.startswith("_")]
         return (Repository(name, self._root / name, self) for name in sorted(names))
 
-    def _linked(self) -> set[Digest]:
+    def _linked_blobs(self) -> set[Digest]:
         return {digest for repository in self.all() for digest in repository.linked()}
 
     @contextmanager
@@ -101,7 +101,7 @@ class Repositories:
                 self.blobs.fresh.clear()
 
     def _sweep(self) -> int:
-        linked = self._linked()
+        linked = self._linked_blobs()
         return sum(self._delete_unless_spared(digest) for digest in list(self.blobs.digests()) if digest not in linked)
 
     def _delete_unless_spared(self, digest: Digest) -> int:

@@ -69,7 +69,7 @@ def to_build_request(start: pb.BuildStart, context: Path) -> BuildRequest:
         shm_bytes=max(start.shm_bytes, 0),
         no_cache_stages=[name.lower() for name in start.no_cache_stages],
         hide_ignored=start.hide_ignored,
-        kept_context=start.kept_context,
+        cached_context=start.kept_context,
     )
 
 

@@ -38,10 +38,10 @@ class RuntimeMetrics:
         self._durations = {name: Histogram(BUCKETS_S) for name in TIMED}
         self._methods = methods_of(cri)
 
-    def timed(self, service: Any) -> Any:
+    def instrument(self, service: Any) -> Any:
         """Measure the calls of a service from now on. Returns it."""
         for name, durations in self._durations.items():
-            setattr(service, name, _timed(getattr(service, name), durations))
+            setattr(service, name, _with_timing(getattr(service, name), durations))
         return service
 
     async def describe(self, text: Text, server: http2.Server) -> None:
@@ -59,11 +59,11 @@ class RuntimeMetrics:
         add_call_metrics(text, server, self._methods)
 
 
-def _timed(call: Call, durations: Histogram) -> Call:
-    async def timed(request: Any, context: Any) -> Any:
+def _with_timing(call: Call, durations: Histogram) -> Call:
+    async def instrument(request: Any, context: Any) -> Any:
         start = time.perf_counter()
         response = await call(request, context)
         durations.observe(time.perf_counter() - start)
         return response
 
-    return timed
+    return instrument

@@ -176,7 +176,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     def _sandbox_items(self, item_filter: cri.PodSandboxFilter) -> list[cri.PodSandbox]:
         items = [views.sandbox_item(sandbox.record) for sandbox in self._runtime.sandboxes.values()]
-        return _matching(items, item_filter, views.matches_sandbox)
+        return _filter_matching(items, item_filter, views.matches_sandbox)
 
     @translate_errors
     async def UpdatePodSandboxResources(
@@ -239,7 +239,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     def _container_items(self, item_filter: cri.ContainerFilter) -> list[cri.Container]:
         items = [views.container_item(container.record) for container in self._runtime.containers.values()]
-        return _matching(items, item_filter, views.matches_container)
+        return _filter_matching(items, item_filter, views.matches_container)
 
     @translate_errors
     async def ContainerStatus(
@@ -475,7 +475,7 @@ def _require(value: str, field: str) -> str:
     return value
 
 
-def _matching(items: list[T], item_filter: F, matches: Callable[[T, F], bool]) -> list[T]:
+def _filter_matching(items: list[T], item_filter: F, matches: Callable[[T, F], bool]) -> list[T]:
     """The items that match the filter. An empty filter, the usual case, skips the check of each item: with hundreds of
     items it would take longer than the rest of the response."""
     return [item for item in items if matches(item, item_filter)] if item_filter.ByteSize() else items

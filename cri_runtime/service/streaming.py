@@ -130,9 +130,9 @@ class StreamingServer:
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         task = asyncio.get_running_loop().create_task(self._serve_connection(reader, writer), name="stream")
         self._connections.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_close)
 
-    def _ended(self, connection: asyncio.Task[None]) -> None:
+    def _on_close(self, connection: asyncio.Task[None]) -> None:
         self._connections.discard(connection)
         if not connection.cancelled() and (err := connection.exception()):
             log.error("a stream failed", exc_info=err)

@@ -220,7 +220,7 @@ class Container:
             self._error = Failure("begin", errno.EINTR, "", STOPPED).to_dict()
             kill(self.pid)
 
-    def reaped(self, exit_code: int) -> None:
+    def on_reaped(self, exit_code: int) -> None:
         """The first process has exited: kill the others, finish the log, write the exit to disk, and report it."""
         assert self._status_pipe is not None
         self._status_pipe.finish()  # report the start before the exit

@@ -40,7 +40,7 @@ class Exec:
         if self._status_pipe.error is None:
             self._send({"seq": self._seq, "ok": {"pid": self.pid}}, self._terminal)
 
-    def ended(self, pid: int, code: int) -> bool:
+    def on_child_exit(self, pid: int, code: int) -> bool:
         """Handle the exit of the child ``pid``. Returns whether the command has finished."""
         self._status_pipe.read_reports()
         if pid in (self._first, self.pid):  # the first one exits after all reports

@@ -27,7 +27,7 @@ from cri_runtime.shim.failures import ENTER_CWD, EXEC, Failure, Steps
 from knarr.linux import constants as linux
 from knarr.linux.libc import syscall
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

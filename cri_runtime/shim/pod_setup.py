@@ -5,7 +5,7 @@ import os
 from cri_runtime.linux.namespace import setdomainname, sethostname, setns
 from cri_runtime.linux.process import set_name, write
 from cri_runtime.shim.failures import Steps
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 DEFAULT_SYSCTLS = (
     ("net.ipv4.ip_unprivileged_port_start", "0"),

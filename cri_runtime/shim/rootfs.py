@@ -33,7 +33,7 @@ from knarr.linux.constants import (
 from knarr.linux.mount import make_readonly, mount, mount_sysfs, move_mount, open_tree, pivot_root, umount2
 from knarr.linux.overlay import mount_overlay
 from knarr.linux.paths import Held, ensure, openat2
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

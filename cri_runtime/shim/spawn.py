@@ -26,7 +26,7 @@ SETUP_TIMEOUT_S = 10
 """How long a first process may take to reach its wait. The supervisor can do nothing else meanwhile."""
 POLL_INTERVAL_US = 100_000
 """How often the supervisor checks meanwhile whether another process has stopped it."""
-STOPPED = "somebody stopped the first process before its program ran"
+STOPPED = "a signal stopped the first process before its program ran"
 
 
 def read_spec(directory: str, process: "dict | None" = None, tty: bool = False) -> "Spec":

@@ -290,11 +290,11 @@ class Supervisor:
                 _, (self._pod_proc,), _, _ = socket.recv_fds(self._pause_socket, 1, 1)
             return self._pod_pid_namespace, ProcMount("/", self._pod_proc)
         if spec["pid"] == "target":
-            target = self._running(spec["target"]).pidfd
+            target = self._require_running(spec["target"]).pidfd
             return target, ProcMount("/proc", target)
         return ()
 
-    def _running(self, name: str) -> Container:
+    def _require_running(self, name: str) -> Container:
         container = self._containers.get(name)
         if container is None or container.status["state"] != "running":
             raise Failure("find the container", 0, name, "it is not running")
@@ -304,7 +304,7 @@ class Supervisor:
         streams = tuple(fds)
         terminal: tuple = ()
         try:
-            container = self._running(request["container"])
+            container = self._require_running(request["container"])
             if request["tty"]:
                 master, slave = container.open_terminal()
                 fds.append(slave)
@@ -338,7 +338,7 @@ class Supervisor:
 
     def _do_attach(self, request: dict, fds: list) -> tuple:
         try:
-            container = self._running(request["container"])
+            container = self._require_running(request["container"])
         except Failure:
             close_all(fds)
             raise
@@ -348,7 +348,7 @@ class Supervisor:
         return {"terminal": container.terminal >= 0}, (() if stdin < 0 else (stdin,))
 
     def _do_reopen(self, request: dict, fds: list) -> tuple:
-        self._running(request["container"]).reopen()
+        self._require_running(request["container"]).reopen()
         return {}, ()
 
     def _do_forget(self, request: dict, fds: list) -> tuple:
@@ -399,16 +399,16 @@ class Supervisor:
             if pid == 0:
                 return
             if os.WIFSTOPPED(status):
-                self._stopped(pid)
+                self._on_child_stop(pid)
             else:
-                self._ended(pid, _exit_code(status))
+                self._on_child_exit(pid, _exit_code(status))
 
-    def _stopped(self, pid: int) -> None:
+    def _on_child_stop(self, pid: int) -> None:
         for container in self._containers.values():
             if container.pid == pid:
                 container.stopped()
 
-    def _ended(self, pid: int, code: int) -> None:
+    def _on_child_exit(self, pid: int, code: int) -> None:
         if pid == self._pod_init:
             self._pod_init = -1
             self._dying = True  # the containers end as well: the kernel kills a process namespace with its process 1
@@ -417,7 +417,7 @@ class Supervisor:
         # A container that may trace others can pass off one process as an exec that is starting. So ``pid`` may belong
         # to an exec and to a container: handle both.
         for running in list(self._execs):
-            if running.ended(pid, code):
+            if running.on_child_exit(pid, code):
                 self._execs.remove(running)
         for name, container in list(self._containers.items()):
             if container.pid != pid:
@@ -429,7 +429,7 @@ class Supervisor:
                 del self._containers[name]
                 self._maybe_stopped()
             else:
-                container.reaped(code)
+                container.on_reaped(code)
             self._maybe_exit()
 
     def _maybe_exit(self) -> None:

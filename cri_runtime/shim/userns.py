@@ -10,7 +10,7 @@ import signal
 from cri_runtime.linux.namespace import clone3, setns, unshare
 from cri_runtime.linux.process import write
 from knarr.linux.constants import CLONE_NEWUSER
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

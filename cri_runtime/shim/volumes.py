@@ -28,7 +28,7 @@ from knarr.linux.constants import (
     PROC_SUPER_MAGIC,
 )
 from knarr.linux.mount import (
-    detached,
+    create_detached,
     make_all_readonly,
     make_readonly,
     mount,
@@ -40,7 +40,7 @@ from knarr.linux.mount import (
 )
 from knarr.linux.overlay import mount_layers
 from knarr.linux.paths import Held, ensure, open_plain, openat2
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -122,7 +122,7 @@ class DevptsMount(Tree):
 
     def prepare(self, user_namespace: int) -> None:
         """Create the mount. Raises OSError."""
-        self.tree = detached("devpts", self.options, MOUNT_ATTR_NOSUID | MOUNT_ATTR_NOEXEC)
+        self.tree = create_detached("devpts", self.options, MOUNT_ATTR_NOSUID | MOUNT_ATTR_NOEXEC)
 
 
 class ProcMount(Tree):

@@ -37,7 +37,7 @@ from ctl.local.state.settings import Settings, flag, read_settings, settings_for
 from knarr.files import make_directory
 
 FORMAT = 1
-BACKUPS_KEPT = 10
+BACKUPS_MAX = 10
 METADATA, KEYS, STORE = "backup.json", "pki/", "store"
 
 
@@ -61,7 +61,7 @@ def create(context: Context, file: Path | None = cli.argument(type=cli.PATH, req
     except OSError as err:
         raise NotWritable(layout.state_dir, err) from err
     _write(context, settings, layout.backups / time.strftime("auto-%Y%m%d-%H%M%SZ.tar", time.gmtime()))
-    for old in sorted(layout.backups.glob("auto-*.tar"))[:-BACKUPS_KEPT]:
+    for old in sorted(layout.backups.glob("auto-*.tar"))[:-BACKUPS_MAX]:
         old.unlink(missing_ok=True)
     return None
 

@@ -52,7 +52,7 @@ from ctl.local.state.pki import ensure_key, ensure_pki, protect
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import flags, write_settings
 from knarr.files import replace_file
-from knarr.linux.rights import NO_CONTAINERS
+from knarr.linux.privileges import NO_CONTAINERS
 from raftstore.errors import EtcdError
 
 if TYPE_CHECKING:
@@ -95,17 +95,17 @@ def up(
     control_plane_ip = requested.pop("control_plane_ip")
     requested["runtime"] = external_runtime.choose_runtime(layout, context.runtime_flag)
     etcd.check_choice(layout, requested["store"])
-    chosen = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
-    planned = LocalCluster(layout, chosen)
+    selected = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
+    planned = LocalCluster(layout, selected)
     if reason := address_change.lan_range_error(planned):
         if requested["lan"] is not None:
             raise LabError(reason)
         cli.echo(f"warning: {reason}", err=True)  # the host is in another network now
     if control_plane_ip:
         address_change.add_control_plane(layout, str(control_plane_ip))
-    if chosen.runtime:
-        external_runtime.check(chosen.runtime)
-    if chosen.store:
+    if selected.runtime:
+        external_runtime.check(selected.runtime)
+    if selected.store:
         ownership.check(planned, files)
     supervisor_client.interrupt(layout)
     with firewall_warnings(layout), exclusive(layout):

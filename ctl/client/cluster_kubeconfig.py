@@ -192,8 +192,8 @@ def _context_message(config: Config, before: str, context_name: str, path: str) 
         state_dir = mark_of(entries(config, "contexts").get(now, {})).get("state-dir")
         suffix = f", the cluster in {state_dir}" if state_dir else ""
         return f"kubectl --context={context_name} get pods (the current context is still {now}{suffix})"
-    was = f"; previously {before}" if before not in ("", context_name) else ""
-    return f"kubectl get pods (context {context_name} in {path}{was})"
+    previous = f"; previously {before}" if before not in ("", context_name) else ""
+    return f"kubectl get pods (context {context_name} in {path}{previous})"
 
 
 def _kubeconfig_flag(layout: Layout) -> str:

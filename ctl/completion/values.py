@@ -267,7 +267,7 @@ def _commands(cursor: Cursor) -> Iterator[Candidate]:
         yield from ((name, "") for name in command.commands if not name.startswith("_"))
 
 
-def _nothing(cursor: Cursor) -> Iterable[Candidate]:
+def _no_candidates(cursor: Cursor) -> Iterable[Candidate]:
     return ()
 
 
@@ -296,27 +296,27 @@ ARGUMENTS: dict[str, Source] = {
     "taint": objects("nodes"),
     "top pods": object_names("pods"),
     "create token": object_names("serviceaccounts"),
-    "create": _nothing,
-    "run": _nothing,
-    "config add-user": _nothing,
-    **dict.fromkeys(("config set", "config unset"), _nothing),
+    "create": _no_candidates,
+    "run": _no_candidates,
+    "config add-user": _no_candidates,
+    **dict.fromkeys(("config set", "config unset"), _no_candidates),
     **dict.fromkeys(("config set-cluster", "config delete-cluster"), section("clusters")),
     **dict.fromkeys(("config set-credentials", "config delete-user"), section("users")),
     "config": section("contexts"),
     "help": _commands,
     "image build": _directories,
     "image load": _files,
-    **dict.fromkeys(("image login", "image logout", "image pull", "image from-host"), _nothing),
+    **dict.fromkeys(("image login", "image logout", "image pull", "image from-host"), _no_candidates),
     "image": images,
     **dict.fromkeys(("container create", "container run"), images),
     **dict.fromkeys(("container start", "container rm", "container inspect", "container logs"), ALL_CONTAINERS),
     **dict.fromkeys(("container rename", "container diff", "container wait", "container cp"), ALL_CONTAINERS),
     **{f"container {kind}": node_objects(kind) for kind in ("network", "volume")},
-    **dict.fromkeys(("container network create", "container volume create", "container system"), _nothing),
+    **dict.fromkeys(("container network create", "container volume create", "container system"), _no_candidates),
     "container": RUNNING_CONTAINERS,
-    "store": _nothing,
+    "store": _no_candidates,
     "store snapshot": _files,
-    "cri": _nothing,
+    "cri": _no_candidates,
 }
 """Argument completion by command. A group's entry applies to its commands that have no entry of their own."""
 
@@ -326,7 +326,7 @@ OPTIONS: dict[str, Source] = {
     "--cluster": section("clusters"),
     "--user": section("users"),
     "--container": containers,
-    "--target": _nothing,
+    "--target": _no_candidates,
     "--image": images,
     **dict.fromkeys(("--volumes-from", "--link"), ALL_CONTAINERS),
     "--network": lambda cursor: [

@@ -23,7 +23,7 @@ def filter_images(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]
     return matches
 
 
-def _dangling(images: list[Any], value: str) -> list[Any]:
+def _filter_dangling(images: list[Any], value: str) -> list[Any]:
     return [image for image in images if value == ("false" if image.repo_tags else "true")]
 
 
@@ -56,7 +56,7 @@ def _matches_reference(image: Any, value: str) -> bool:
 
 
 FILTERS: dict[str, Callable[[list[Any], str], list[Any]]] = {
-    "dangling": _dangling,
+    "dangling": _filter_dangling,
     "reference": _reference,
     "since": _since,
     "before": _before,

@@ -35,13 +35,13 @@ def metrics(
     endpoints = [*targets(components(LocalCluster.load(layout)))]
     if prometheus:
         return cli.echo(scrape_config(endpoints, layout.admin_tls(), store_tls(layout)), nl=False)
-    chosen = [target for target in endpoints if component in ("", target.component)]
-    if not chosen:
+    selected = [target for target in endpoints if component in ("", target.component)]
+    if not selected:
         raise CtlError(
             f"no component {component!r} has metrics: use one of {', '.join({e.component: 0 for e in endpoints})}"
         )
     failed = False
-    for target in chosen:
+    for target in selected:
         tls = (store_tls(layout) if target.job == "store" else layout.admin_tls()).client_context(("http/1.1",))
         cli.echo(f"# {target.component}: {target.url}")
         try:

@@ -69,7 +69,7 @@ def _with_containers(layout: Layout, count: int, images: Path) -> Iterator[None]
     from ctl.local.state.resolution import node_name_of
     from ctl.local.state.settings import Settings, read_settings
     from ctl.testkit.images import share_images
-    from knarr.linux.rights import NO_CONTAINERS
+    from knarr.linux.privileges import NO_CONTAINERS
 
     layout.state_dir.mkdir()
     layout.lock.touch()  # marks the directory as knarr's

@@ -50,7 +50,7 @@ async def _operator(client: Client, namespace: str) -> Findings:
 
 
 async def _second_machine(client: Client, namespace: str) -> Findings:
-    nodes = await _nodes_of_far(client, namespace)
+    nodes = await _nodes_of_far_deployment(client, namespace)
     yield bool(nodes), "the deployment far has a ready pod"
     yield all(node.metadata.name == "b" for node in nodes), "it runs on the node b"
     yield await _selects_disk(client, namespace), "the deployment selects nodes by the label disk=fast"
@@ -59,7 +59,7 @@ async def _second_machine(client: Client, namespace: str) -> Findings:
 async def _lost_machine(client: Client, namespace: str) -> Findings:
     node = await client.get(core.Node, "b")
     yield not condition_is(node.status.conditions, "Ready"), "the node b is not Ready"
-    yield bool(await _nodes_of_far(client, namespace)), "the deployment far has a ready pod on another node"
+    yield bool(await _nodes_of_far_deployment(client, namespace)), "the deployment far has a ready pod on another node"
     yield await _selects_disk(client, namespace), "the deployment selects nodes by the label disk=fast"
 
 
@@ -68,7 +68,7 @@ async def _selects_disk(client: Client, namespace: str) -> bool:
     return deployment.spec.template.spec.nodeSelector.get("disk") == "fast"
 
 
-async def _nodes_of_far(client: Client, namespace: str) -> list[core.Node]:
+async def _nodes_of_far_deployment(client: Client, namespace: str) -> list[core.Node]:
     """The ready nodes with ready pods of the deployment far."""
     pods = (await client.list(core.Pod, namespace, label_selector="app=far")).items
     names = {pod.spec.nodeName for pod in pods if pod_is_ready(pod) and not pod.metadata.HasField("deletionTimestamp")}

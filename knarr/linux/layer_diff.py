@@ -9,7 +9,7 @@ import stat
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 OPAQUE = f"{'user.overlay.' if os.geteuid() else PRIVILEGES.overlay_marks}opaque"  # a user reads only their own cluster
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")

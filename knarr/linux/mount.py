@@ -51,7 +51,7 @@ def pivot_root(new_root: str, put_old: str) -> None:
     syscall("pivot_root", os.fsencode(new_root), os.fsencode(put_old), subject=new_root)
 
 
-def detached(fstype: str, options: dict[str, str], attributes: int) -> int:
+def create_detached(fstype: str, options: dict[str, str], attributes: int) -> int:
     """Create a detached mount of ``fstype`` and return its descriptor (fsopen(2), fsconfig(2), fsmount(2)).
     ``attributes`` are ``MOUNT_ATTR_*``. Closing it before :func:`move_mount` unmounts it. Raises OSError."""
     context = syscall("fsopen", fstype.encode(), FSOPEN_CLOEXEC, subject=fstype)

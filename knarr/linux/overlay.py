@@ -4,7 +4,7 @@ import os
 from collections.abc import Sequence
 
 from knarr.linux.mount import mount
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 OPTIONS_MAX = 4000
 """mount(2) takes one page of options."""

@@ -155,10 +155,10 @@ def _hosts(slices: Iterable[EndpointSlice]) -> Iterator[tuple[str, str]]:
         for endpoint in endpoint_slice.endpoints:
             if endpoint.conditions.ready or not endpoint.conditions.HasField("ready"):
                 for address in endpoint.addresses:
-                    yield address, endpoint.hostname or _dashed(address)
+                    yield address, endpoint.hostname or _to_dns_label(address)
 
 
-def _dashed(address: str) -> str:
+def _to_dns_label(address: str) -> str:
     return address.replace(".", "-").replace(":", "-")
 
 

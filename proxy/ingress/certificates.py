@@ -45,10 +45,10 @@ class Certificates:
         """Choose a certificate for the hostname that a client requests; the most specific match wins. Without a match
         the client gets the first one, so that its error message shows which names exist."""
         requested = _server_names[client] = hostnames.normalize(name or "")
-        chosen = hostnames.most_specific(self._by_hostname, requested) or next(iter(self._by_hostname.values()), None)
-        if chosen is None:
+        selected = hostnames.most_specific(self._by_hostname, requested) or next(iter(self._by_hostname.values()), None)
+        if selected is None:
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-        client.context = chosen
+        client.context = selected
         return None
 
 

@@ -282,9 +282,9 @@ class Exchange:
     def join(self, response: Response, rest: bytes, tunnel: Any) -> Any:
         """Handle an upgrade by the backend. From now on, bytes are forwarded unchanged to ``tunnel`` and to the
         returned transport. Returns None if the client did not request an upgrade."""
-        return self.broken("it switched protocols without a request to upgrade")
+        return self.on_invalid_response("it switched protocols without a request to upgrade")
 
-    def ended(self, is_complete: bool = False, is_unseen: bool = False) -> None:
+    def on_backend_close(self, is_complete: bool = False, is_unseen: bool = False) -> None:
         """Handle the close of the backend connection. ``is_complete``: this also completes the response. ``is_unseen``:
         the backend has not processed the request."""
         self._upstream = None
@@ -299,7 +299,7 @@ class Exchange:
         else:
             self._fail(LocalResponse(502, f"the backend of {self._name} closed the connection without a response"))
 
-    def broken(self, reason: str) -> None:
+    def on_invalid_response(self, reason: str) -> None:
         """The backend's response is invalid."""
         if not self.has_response:
             self._fail(LocalResponse(502, f"the backend of {self._name} sent an invalid response: {reason}"))

@@ -174,12 +174,12 @@ class Cors(Filter):
         if self._spec.get("allowCredentials"):
             values["allow-credentials"] = "true"
         if _is_preflight(request):
-            values["allow-methods"] = self._allowed("allowMethods", request, b"access-control-request-method")
-            values["allow-headers"] = self._allowed("allowHeaders", request, b"access-control-request-headers")
+            values["allow-methods"] = self._allowed_value("allowMethods", request, b"access-control-request-method")
+            values["allow-headers"] = self._allowed_value("allowHeaders", request, b"access-control-request-headers")
             values["max-age"] = str(self._spec.get("maxAge", 5))
         return [*retained, *(header(f"access-control-{name}", value) for name, value in values.items() if value)]
 
-    def _allowed(self, field: str, request: Request, requested: bytes) -> str:
+    def _allowed_value(self, field: str, request: Request, requested: bytes) -> str:
         """A wildcard is replaced by what the client requests, because browsers ignore it when they send credentials."""
         allowed = self._spec.get(field, ())
         if "*" in allowed:

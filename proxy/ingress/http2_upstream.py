@@ -142,7 +142,7 @@ class Call:
         if exchange is None:
             return
         if not self._has_head:
-            return exchange.broken("the stream ended without a status")
+            return exchange.on_invalid_response("the stream ended without a status")
         if not exchange.has_response:
             self._check_end()
             exchange.finish()
@@ -152,7 +152,7 @@ class Call:
         """See streams.StreamHandler."""
         exchange, self._exchange = self._exchange, None
         if exchange is not None:
-            exchange.ended(is_unseen=code == ErrorCode.REFUSED_STREAM)
+            exchange.on_backend_close(is_unseen=code == ErrorCode.REFUSED_STREAM)
 
     def on_backpressure(self, is_full: bool) -> None:
         """See streams.StreamHandler."""

@@ -75,9 +75,9 @@ class Route:
             return self._destinations[0]
         for destination in self._destinations:
             destination.credit += destination.weight
-        chosen = max(self._destinations, key=lambda destination: destination.credit)
-        chosen.credit -= sum(destination.weight for destination in self._destinations)
-        return chosen
+        selected = max(self._destinations, key=lambda destination: destination.credit)
+        selected.credit -= sum(destination.weight for destination in self._destinations)
+        return selected
 
 
 def _path_test(path: Mapping[str, str] | None) -> Test:

@@ -140,7 +140,7 @@ class Upstream(asyncio.Protocol):
             self.tunnel = exchange.join(exchange.filter(response), data[upgrade.args[0] :], self.transport)
         except HttpParserError as err:
             self._keeps_alive = False
-            exchange.broken(f"malformed HTTP: {err}")
+            exchange.on_invalid_response(f"malformed HTTP: {err}")
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
@@ -148,7 +148,7 @@ class Upstream(asyncio.Protocol):
         if self.tunnel is not None:
             self.tunnel.close()
         elif self.exchange is not None:
-            self.exchange.ended(is_complete=self._has_head and self._ends_with_connection and err is None)
+            self.exchange.on_backend_close(is_complete=self._has_head and self._ends_with_connection and err is None)
 
     def pause_writing(self) -> None:
         """See asyncio.Protocol: the backend is slower than the client."""

@@ -81,13 +81,13 @@ class IngressWatch:
             tasks.create_task(self._follow_gateways(), name="gateways")
             await self._ingresses.synced()
             while not (self._ingresses.list() or self._has_gateways.is_set()):
-                await self._changed()
+                await self._wait_for_change()
             tasks.create_task(self._classes.run(), name="ingress classes")
             await self._classes.synced()
             while True:
                 if await self._plan(tasks):
                     await self._serve(tasks)
-                await self._changed()
+                await self._wait_for_change()
 
     async def _follow_gateways(self) -> None:
         await self._has_gateways.wait()
@@ -126,7 +126,7 @@ class IngressWatch:
         for resource, cls in (("secrets", Secret), ("namespaces", Namespace)):
             self._watched[resource] = {meta.key(obj): obj for obj in objects if isinstance(obj, cls)}
 
-    async def _changed(self) -> None:
+    async def _wait_for_change(self) -> None:
         await self._wake.wait()
         self._wake.clear()
 
@@ -142,7 +142,7 @@ class IngressWatch:
             while (plan := await self._plan(tasks)) and not first.ending.done():
                 workers.send_plan(self._addresses.assign(plan, self._directory.host_addresses))
                 timeout = None if self._addresses.is_complete else RETRY_S
-                changing = asyncio.create_task(self._changed())
+                changing = asyncio.create_task(self._wait_for_change())
                 await asyncio.wait((changing, first.ending), timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
                 changing.cancel()
         finally:

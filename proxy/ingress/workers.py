@@ -66,13 +66,13 @@ class Workers:
         self,
         on_first: Callable[[str], None],
         wake: Callable[[], None],
-        most: int = 0,
+        max_workers: int = 0,
         on_unavailable: Callable[[str, str, str], None] = lambda router, address, cause: None,
     ) -> None:
         """``on_first`` is called with the address of a backend that has received its first connection, and
         ``on_unavailable`` for an address that cannot be opened, and without a cause when it has been opened."""
         self._on_first, self._wake, self._on_unavailable = on_first, wake, on_unavailable
-        self._processes_max = most or len(os.sched_getaffinity(0))
+        self._processes_max = max_workers or len(os.sched_getaffinity(0))
         self._cpus, self._idle = CpuMonitor(), 0.0
         self.all = [Worker(self.on_line)]
         self._leaving: set[asyncio.Task[int]] = set()

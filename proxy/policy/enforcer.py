@@ -38,7 +38,7 @@ class Enforcer:
         self._client, self._policies = client, Informer(client, NetworkPolicy)
         self._others: Sequence[Informer[Any]] = ()
         self._isolation: Isolation | None = None
-        self._closed: dict[str, list[Closed]] = {}
+        self._blocked_clients: dict[str, list[Closed]] = {}
         self._is_stale = False
 
     async def run(self, ready: asyncio.Event, wake: Callable[[], None]) -> None:
@@ -93,12 +93,12 @@ class Enforcer:
 
     def close(self, service: str, listeners: list[Listener]) -> list[Listener]:
         """Return a service's listeners, with their backends closed to the clients that policies deny."""
-        self._closed.pop(service, None)
+        self._blocked_clients.pop(service, None)
         if self._isolation is None:
             return listeners
         guarded = [_close(listener, self._isolation) for listener in listeners]
-        if closed := [entry for listener in guarded for entry in _closed(listener)]:
-            self._closed[service] = closed
+        if closed := [entry for listener in guarded for entry in _blocked_clients(listener)]:
+            self._blocked_clients[service] = closed
         return guarded
 
     @property
@@ -115,7 +115,7 @@ class Enforcer:
         if self._isolation is None:
             self._filter.remove()
             return True
-        closed = [entry for service in sorted(self._closed) for entry in self._closed[service]]
+        closed = [entry for service in sorted(self._blocked_clients) for entry in self._blocked_clients[service]]
         return self._filter.keep(self._isolation, closed)
 
 
@@ -130,7 +130,7 @@ def _close(listener: Listener, isolation: Isolation) -> Listener:
     return replace(listener, backends=tuple(map(close, listener.backends)))
 
 
-def _closed(listener: Listener) -> list[Closed]:
+def _blocked_clients(listener: Listener) -> list[Closed]:
     """Return the clients to which all backends of the listener are closed. No backend is closed to itself."""
     if not any(backend.closed_to for backend in listener.backends):
         return []

@@ -96,12 +96,13 @@ class KeyIndex:
                 visible.append(rev)
         return visible, keys[-1] + b"\0" if len(keys) == count else None
 
-    def aged(self) -> list[bytes]:
+    def compactable_keys(self) -> list[bytes]:
         """The keys of which a compaction may remove revisions."""
         return list(self._aged)
 
     def compact(self, at: int, keys: Iterable[bytes]) -> list[Rev]:
-        """Remove the revisions of ``keys``, taken from ``aged``, that no read at ``at`` or later needs; returns them.
+        """Remove the revisions of ``keys``, taken from ``compactable_keys``, that no read at ``at`` or later needs;
+        returns them.
 
         Each key keeps its newest revision at or below ``at``. If that is a tombstone it is removed too, unless it was
         written at ``at`` itself: a watch may still start there and must see the deletion.

@@ -144,7 +144,7 @@ class Store:
             raise FutureRevision(f"revision {revision} is ahead of {self.revision}")
         self.compact_revision = revision
         self.backend.set_fact(_FACT_COMPACTED, b"%d" % revision)
-        self._aged = self.index.aged()
+        self._aged = self.index.compactable_keys()
 
     def compact_some(self) -> bool:
         """Remove some of the compacted history; returns whether there is more. Writes are allowed between calls."""

@@ -8,7 +8,7 @@ from collections.abc import ItemsView, Iterable, KeysView, Mapping, ValuesView
 from copy import deepcopy
 from typing import Any, ClassVar
 
-from raftstore.replicated.registry import acting_replica
+from raftstore.replicated.registry import active_replica
 from raftstore.replicated.state_machine import Command
 
 _UNSET = "REPLICATED_DEFAULT"
@@ -28,7 +28,7 @@ class Replicated:
     async def get(self) -> Any:
         """Read the value. Raises OutcomeUnknown if no majority responds."""
         try:
-            return await (await acting_replica()).read(self.name)
+            return await (await active_replica()).read(self.name)
         except KeyError:
             return deepcopy(self._default)
 
@@ -40,7 +40,7 @@ class Replicated:
         await self._write("set", value)
 
     async def _write(self, operation: str, argument: Any) -> Any:
-        replica = await acting_replica()
+        replica = await active_replica()
         return await replica.write(Command(operation, self.name, argument, self._default))
 
 

@@ -81,7 +81,7 @@ class Peers:
         body = self._cryptor.encrypt(len(head).to_bytes(4, "big") + head + data)
         return len(body).to_bytes(4, "big") + body
 
-    def greeting(self, to: MemberId) -> pb.StepRequest:
+    def handshake_request(self, to: MemberId) -> pb.StepRequest:
         """The head of a connection's first frame."""
         cluster, member = self._identity
         return pb.StepRequest(sender=pb.Identity(cluster_id=cluster, member_id=member), to=to)
@@ -176,7 +176,7 @@ class _OutgoingConnection:
             writer.close()
 
     async def _write(self, writer: asyncio.StreamWriter) -> None:
-        writer.write(self._peers.seal(self._peers.greeting(self.to)))
+        writer.write(self._peers.seal(self._peers.handshake_request(self.to)))
         self._connected = True
         while True:
             await self._has_messages.wait()

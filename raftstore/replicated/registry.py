@@ -72,7 +72,7 @@ async def wait_until_leader(node_id: str) -> None:
         await _wait_for_change()
 
 
-async def acting_replica() -> Replica:
+async def active_replica() -> Replica:
     """The node that handles this process's requests: the leader if it runs here, otherwise any. Waits for ``register``.
 
     Other nodes may know of a leader before it is ready to lead. Only the leader's own node can wait for that.

@@ -42,7 +42,7 @@ TICKS_PER_HEARTBEAT = 5
 CHECKPOINT_BYTES = 8 << 20
 """Size of the applied entries after which the next checkpoint is written."""
 
-KEPT_ENTRIES = 1000
+RETAINED_ENTRIES = 1000
 """Applied entries kept in memory, so that slightly lagging nodes need no snapshot."""
 
 
@@ -108,10 +108,10 @@ class Replica:
             self._broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             others = {id: address for id, address in self._addresses.items() if id != self.id}
             self._peers = Peers(self._identity, others, cryptor, self._receive)
-            self._peers.on_lost, self._peers.on_sent = self._on_lost, self._sent
+            self._peers.on_lost, self._peers.on_sent = self._on_lost, self._on_snapshot_sent
             listening = asyncio.get_running_loop().create_future()
             self._task = asyncio.create_task(self._run(listening), name=f"node {self.address}")
-            self._task.add_done_callback(lambda task: self._stopped(task, resources))
+            self._task.add_done_callback(lambda task: self._on_stop(task, resources))
         except BaseException:
             resources.close()
             raise
@@ -143,7 +143,7 @@ class Replica:
             tasks.create_task(self._driver.run(), name="core")
             tasks.create_task(self._checkpoint_repeatedly(), name="checkpoints")
 
-    def _stopped(self, task: "asyncio.Task[None]", resources: ExitStack) -> None:
+    def _on_stop(self, task: "asyncio.Task[None]", resources: ExitStack) -> None:
         resources.close()
         failure = self._failure()
         if not isinstance(failure, NotRegistered):
@@ -271,7 +271,7 @@ class Replica:
             self._core.report_unreachable(message.to)
         self._driver.notify()
 
-    def _sent(self, message: Message) -> None:
+    def _on_snapshot_sent(self, message: Message) -> None:
         self._core.report_snapshot(message.to, True)
         self._driver.notify()
 
@@ -314,7 +314,7 @@ class Replica:
                 self._bytes_since_checkpoint = 0
                 index, term = self._applied
                 await self._in_thread(self._files.save, Checkpoint(index, term, self.state_machine.save()))
-                self._core.log.compact(min(index - KEPT_ENTRIES, self._core.log.applied))
+                self._core.log.compact(min(index - RETAINED_ENTRIES, self._core.log.applied))
                 await self._in_thread(self._files.trim, index)
 
     # -- requests ------------------------------------------------------------------------------------------------

@@ -221,11 +221,11 @@ def _volumes(spec: core.PodSpec, at: str) -> Iterator[str]:
         for projected in source.projected.sources:
             if not projected.ListFields():
                 yield f'volume "{volume.name}" (Projected) has no sources provided'
-            files += _projected(projected)
+            files += _projected_paths(projected)
         yield from _overlaps(volume.name, "Projected", files)
 
 
-def _projected(source: core.VolumeProjection) -> Iterator[_Path]:
+def _projected_paths(source: core.VolumeProjection) -> Iterator[_Path]:
     for title, items in (
         (f'ConfigMap "{source.configMap.localObjectReference.name}"', source.configMap.items),
         (f'Secret "{source.secret.localObjectReference.name}"', source.secret.items),

@@ -67,7 +67,7 @@ def violation(quota: core.ResourceQuota, obj: Any, others: Usage, kinds: Kinds =
     """Why ``obj`` may not be added to ``others``, or replace ``old``, which is among them; "" if it fits the quota."""
     if not _covers(quota, _scopes(obj)):
         return ""
-    if old is None and (missing := _unspecified(quota, obj)):
+    if old is None and (missing := _unspecified_resources(quota, obj)):
         return f"failed quota: {quota.metadata.name}: must specify {'; '.join(missing)}"
     hard = {name: amount(_unit(name), value.string) for name, value in quota.spec.hard.items()}
     before = dict(_object_usage(old, kinds)) if old is not None and _covers(quota, _scopes(old)) else {}
@@ -136,7 +136,7 @@ def _pod_usage(pod: core.Pod) -> Iterator[tuple[str, int]]:
         yield f"limits.{name}", value
 
 
-def _unspecified(quota: core.ResourceQuota, obj: Any) -> list[str]:
+def _unspecified_resources(quota: core.ResourceQuota, obj: Any) -> list[str]:
     """The quota's entries for CPU and memory that some containers do not specify, with the containers' names.
 
     Containers of a pod with pod-level resources need not specify any.

@@ -74,7 +74,7 @@ class _Checker:
                 size = len(node.value) if isinstance(node.value, str | bytes) else 1
                 return CheckResult(Type(TYPE_NAMES[type(node.value)], size=size), 0)
             case "name":
-                return CheckResult(self._undeclared(node), 1)
+                return CheckResult(self._undeclared_error(node), 1)
             case "select" | "has" | "maybe":
                 return self._select(node, scope)
             case "call" | "method":
@@ -93,7 +93,7 @@ class _Checker:
         self.errors.append((node.at, message))
         return DYN
 
-    def _undeclared(self, node: Node) -> Type:
+    def _undeclared_error(self, node: Node) -> Type:
         return self._error(node, f"undeclared reference to '{node.value}' (in container '')")
 
     def _expect(self, node: Node, expected: Type, actual: Type) -> dict[str, Type]:
@@ -134,7 +134,7 @@ class _Checker:
             node = node._replace(parts=(*node.parts[:-1], node.parts[-1]._replace(value="mixed")))
         args = [self.check(part, scope) for part in node.parts]
         if node.value not in OVERLOADS:
-            return CheckResult(self._undeclared(node), 0)
+            return CheckResult(self._undeclared_error(node), 0)
         types, sizes = [arg.type for arg in args], [arg.type.size for arg in args]
         results, cost = [], 0
         for overload in OVERLOADS[node.value]:
@@ -154,7 +154,7 @@ class _Checker:
         result = (
             results[0]
             if results.count(results[0]) == len(results)
-            else DYN.sized(max(candidate.size for candidate in results))
+            else DYN.with_size(max(candidate.size for candidate in results))
         )
         return CheckResult(result, cost + sum(arg.cost for arg in args))
 
@@ -201,7 +201,7 @@ class _Checker:
         head, dot, _ = node.value.partition(".")
         type_, cost = scope.get(f"{head}{{}}"), BASE_COSTS["struct"]
         if type_ is None or (dot and type_.fields):
-            return CheckResult(self._undeclared(node), 0)
+            return CheckResult(self._undeclared_error(node), 0)
         for entry in node.parts:
             name, actual = entry.parts[0].value, self._entry_value(entry, scope)
             expected = type_.fields(name) if type_.fields else DYN

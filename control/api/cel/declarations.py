@@ -72,14 +72,14 @@ RESULTS = {
 
 
 def _by_domain(value: Type) -> Type:
-    return map_of(STRING.sized(63), map_of(STRING.sized(32), value, 32), 32)
+    return map_of(STRING.with_size(63), map_of(STRING.with_size(32), value, 32), 32)
 
 
 DEVICE = object_of(
     "kubernetes.DRADevice",
-    driver=STRING.sized(63),
+    driver=STRING.with_size(63),
     allowMultipleAllocations=BOOL,
-    attributes=_by_domain(DYN.sized(64)),
+    attributes=_by_domain(DYN.with_size(64)),
     capacity=_by_domain(Type("kubernetes.Quantity")),
 )
 

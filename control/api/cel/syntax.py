@@ -106,7 +106,7 @@ class _Parser:
     def parse_all(self) -> Node:
         node = self._expression()
         if self._kind != "end":
-            raise self._unexpected("an operator")
+            raise self._unexpected_token_error("an operator")
         return node
 
     def _next(self) -> str:
@@ -121,9 +121,9 @@ class _Parser:
 
     def _expect(self, symbol: str) -> None:
         if not self._accept(symbol):
-            raise self._unexpected(f"'{symbol}'")
+            raise self._unexpected_token_error(f"'{symbol}'")
 
-    def _unexpected(self, expected: str) -> ExpressionError:
+    def _unexpected_token_error(self, expected: str) -> ExpressionError:
         return self._error(self._at, f"Syntax error: mismatched input '{self._word}' expecting {expected}")
 
     def _error(self, at: int, message: str) -> ExpressionError:
@@ -184,7 +184,7 @@ class _Parser:
 
     def _field(self) -> str:
         if self._kind != "name" or self._word in (*KEYWORD_LITERALS, "in"):
-            raise self._unexpected("the name of a field")
+            raise self._unexpected_token_error("the name of a field")
         return self._next()
 
     def _label(self) -> Node:
@@ -225,7 +225,7 @@ class _Parser:
             return self._node("map", at, "", *self._parse_items("}", lambda: self._entry(self._expression)))
         self._accept(".")
         if self._kind != "name" or self._word == "in":
-            raise self._unexpected("a value, a name or a bracket")
+            raise self._unexpected_token_error("a value, a name or a bracket")
         name = self._next()
         if name in RESERVED:
             raise self._error(at, f"reserved identifier: {name}")

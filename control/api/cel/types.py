@@ -22,7 +22,7 @@ class Type:
     def __str__(self) -> str:
         return _text(self, 5)
 
-    def sized(self, size: int) -> "Type":
+    def with_size(self, size: int) -> "Type":
         """The same type with a different maximum length."""
         return replace(self, size=size)
 
@@ -73,7 +73,7 @@ def common_type(one: Type, other: Type) -> Type | None:
         return other if one == OPEN else one
     size = max(one.size, other.size)
     if DYN in (one, other):
-        return DYN.sized(size)
+        return DYN.with_size(size)
     if NULL in (one, other):
         rest = other if one == NULL else one
         return None if rest.name in NEVER_NULL else rest

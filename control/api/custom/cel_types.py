@@ -47,17 +47,17 @@ def type_of(schema: Schema, name: str, named: Mapping[str, Schema] | None = None
         return type_of((named or {}).get(name, {}), name, named)
     type_ = schema.get("type")
     if schema.get(INT_OR_STRING) or (not type_ and "oneOf" in schema):
-        return DYN.sized(_length_max(schema))
+        return DYN.with_size(_length_max(schema))
     if type_ == "string":
-        return FORMATS.get(schema.get("format", ""), (STRING,))[0].sized(_length_max(schema))
+        return FORMATS.get(schema.get("format", ""), (STRING,))[0].with_size(_length_max(schema))
     if type_ == "array" and isinstance(items := schema.get("items"), dict):
         item = type_of(items, f"{name}.@idx", named)
         return item and list_of(item, schema.get("maxItems", (REQUEST_BYTES_MAX - 2) // (bytes_min(items) + 1)))
     if type_ == "object" and isinstance(values := schema.get("additionalProperties"), dict):
         value, size = type_of(values, f"{name}.@elem", named), (REQUEST_BYTES_MAX - 2) // (bytes_min(values) + 6)
-        return value and map_of(STRING.sized(0), value, schema.get("maxProperties", size))
+        return value and map_of(STRING.with_size(0), value, schema.get("maxProperties", size))
     if type_ != "object":
-        return SCALARS[type_].sized(0) if type_ in SCALARS else None
+        return SCALARS[type_].with_size(0) if type_ in SCALARS else None
     properties = (as_resource(schema) if schema.get(EMBEDDED) else schema).get("properties", {})
 
     @cache

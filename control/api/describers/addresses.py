@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, events, head, indented, table, timestamp
+from control.api.describers.common import Lines, events, head, indent_lines, table, timestamp
 from control.api.printers.common import NONE
 
 UNSET = "<unset>"
@@ -45,7 +45,7 @@ def describe_ingress_class(ingress_class: Any, recent_events: Sequence[Any] | No
     )
     if ingress_class.spec.HasField("parameters"):
         group = [f"APIGroup:\t{parameters.aPIGroup}"] if parameters.HasField("aPIGroup") else []
-        lines += ["Parameters:", *indented(1, [*group, f"Kind:\t{parameters.kind}", f"Name:\t{parameters.name}"])]
+        lines += ["Parameters:", *indent_lines(1, [*group, f"Kind:\t{parameters.kind}", f"Name:\t{parameters.name}"])]
     return [*lines, *events(recent_events, now_s)]
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, events, head, indented, table, timestamp
+from control.api.describers.common import Lines, events, head, indent_lines, table, timestamp
 from control.api.printers.common import UNKNOWN
 from control.api.printers.policy import measurement
 
@@ -65,7 +65,7 @@ def _behavior(spec: Any) -> Lines:
     lines = ["Behavior:"]
     for title, name in (("Scale Up", "scaleUp"), ("Scale Down", "scaleDown")):
         if spec.behavior.HasField(name):
-            lines += [f"  {title}:", *indented(2, _rules(getattr(spec.behavior, name)))]
+            lines += [f"  {title}:", *indent_lines(2, _rules(getattr(spec.behavior, name)))]
     return lines
 
 

@@ -10,7 +10,7 @@ from control.api.printers.common import NONE, UNSET, age
 Lines = list[str]
 
 
-def indented(level: int, lines: Iterable[str]) -> Lines:
+def indent_lines(level: int, lines: Iterable[str]) -> Lines:
     """Indent lines by ``level`` levels."""
     return [f"{'  ' * level}{line}" for line in lines]
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, events, head, indented
+from control.api.describers.common import Lines, events, head, indent_lines
 from control.api.formats.jsonpath import show
 from control.api.serialization.encode import without_managed_fields
 
@@ -30,7 +30,7 @@ def fields(data: dict[str, Any]) -> Lines:
 
 def _field(name: str, value: Any) -> Lines:
     if isinstance(value, dict) and value:
-        return [f"{name}:", *indented(1, fields(value))]
+        return [f"{name}:", *indent_lines(1, fields(value))]
     if isinstance(value, list) and value:
         return [f"{name}:", *(line for item in value for line in _item(item))]
     return [f"{name}:\t{'<nil>' if value is None else '' if value in ({}, []) else show(value)}"]
@@ -38,7 +38,7 @@ def _field(name: str, value: Any) -> Lines:
 
 def _item(item: Any) -> Lines:
     if isinstance(item, dict):
-        return indented(1, fields(item))
+        return indent_lines(1, fields(item))
     return [f"  {show(item)}"]
 
 

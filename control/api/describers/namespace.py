@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, head, indented, table, timestamp
+from control.api.describers.common import Lines, head, indent_lines, table, timestamp
 from control.api.describers.limits import amounts, bounds, scopes
 
 
@@ -33,7 +33,7 @@ def _quotas(quotas: Sequence[Any]) -> Lines:
             "Resource\tUsed\tHard",
             "--------\t---\t---",
         ]
-        lines += indented(1, [*quota_lines, *amounts(quota)])
+        lines += indent_lines(1, [*quota_lines, *amounts(quota)])
     return lines
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, head, indented, local
+from control.api.describers.common import Lines, head, indent_lines, local
 from control.api.printers.common import NONE, selector
 
 ALL_PODS = f"{NONE} (Allowing the specific traffic to all pods in this namespace)"
@@ -19,7 +19,7 @@ def describe_network_policy(policy: Any, recent_events: Sequence[Any] | None, no
         *head(policy, f"Created on:\t{created}"),
         "Spec:",
         f"  PodSelector:     {ALL_PODS if pod_selector == NONE else pod_selector}",
-        *(line for side in sides for line in indented(1, _side(*side, is_on=side[0] in spec.policyTypes))),
+        *(line for side in sides for line in indent_lines(1, _side(*side, is_on=side[0] in spec.policyTypes))),
         f"  Policy Types: {', '.join(spec.policyTypes)}",
     ]
 
@@ -35,13 +35,13 @@ def _side(name: str, peers: str, end: str, rules: Sequence[Any], is_on: bool) ->
     for number, rule in enumerate(rules):
         if number:
             yield f"  {RULE}"
-        yield from indented(1, [*map(_port, rule.ports)] or ["To Port: <any> (traffic allowed to all ports)"])
+        yield from indent_lines(1, [*map(_port, rule.ports)] or ["To Port: <any> (traffic allowed to all ports)"])
         selected_peers = getattr(rule, peers.lower())
         if not selected_peers:
             yield f"  {peers}: <any> (traffic not restricted by {end})"
         for peer in selected_peers:
             yield f"  {peers}:"
-            yield from indented(2, _peer(peer))
+            yield from indent_lines(2, _peer(peer))
 
 
 def _port(port: Any) -> str:

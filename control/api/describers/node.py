@@ -50,7 +50,7 @@ def describe_node(
             else []
         ),
         *_pods(pods, node.status.allocatable, now_s),
-        *_allocated(pods, node.status.allocatable),
+        *_describe_allocated_resources(pods, node.status.allocatable),
         *events(recent_events, now_s),
     ]
 
@@ -122,7 +122,7 @@ def _amount(value: Fraction, resource: str) -> str:
     return quantity.format_milli(int(value * 1000)) if resource == "cpu" else quantity.format_value(value, "binary")
 
 
-def _allocated(pods: Sequence[Any], allocatable: Mapping[str, Any]) -> Lines:
+def _describe_allocated_resources(pods: Sequence[Any], allocatable: Mapping[str, Any]) -> Lines:
     rows = [("Resource", "Requests", "Limits")]
     pages = sorted(name for name in allocatable if name.startswith("hugepages-"))
     for resource in ("cpu", "memory", "ephemeral-storage", *pages):

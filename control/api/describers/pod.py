@@ -3,7 +3,16 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, controlled_by, events, head, indented, mapping, quantities, timestamp
+from control.api.describers.common import (
+    Lines,
+    controlled_by,
+    events,
+    head,
+    indent_lines,
+    mapping,
+    quantities,
+    timestamp,
+)
 from control.api.describers.volumes import volumes
 from control.api.printers.common import NONE
 from control.api.printers.pods import status_of
@@ -15,7 +24,7 @@ def describe_pod(pod: Any, recent_events: Sequence[Any] | None, now_s: float) ->
         *head(pod, *_placement(pod)),
         *_status(pod),
         *controlled_by(pod),
-        *(["Resources:", *indented(1, _resources(pod.spec))] if pod.spec.HasField("resources") else []),
+        *(["Resources:", *indent_lines(1, _resources(pod.spec))] if pod.spec.HasField("resources") else []),
         *containers("Init Containers", pod.spec.initContainers, _by_name(pod.status.initContainerStatuses)),
         *containers("Containers", pod.spec.containers, _by_name(pod.status.containerStatuses)),
         *containers("Ephemeral Containers", _ephemeral(pod), _by_name(pod.status.ephemeralContainerStatuses)),
@@ -73,7 +82,7 @@ def containers(title: str, specs: Sequence[Any], statuses: Mapping[str, Any] | N
     for spec in specs:
         lines.append(f"{gap}{spec.name}:")
         status = None if statuses is None else statuses.get(spec.name)
-        lines += indented(2, _container(spec, status))
+        lines += indent_lines(2, _container(spec, status))
     return lines
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, events, head, indented, table
+from control.api.describers.common import Lines, events, head, indent_lines, table
 from control.api.printers.common import NONE, UNSET, address, first_of, int_or_string, join_or_none, labels
 
 
@@ -73,6 +73,6 @@ def describe_endpoints(endpoints: Any, recent_events: Sequence[Any] | None, now_
         lines += [f"  Addresses:\t{join_or_none(ready)}", f"  NotReadyAddresses:\t{join_or_none(not_ready)}"]
         if subset.ports:
             ports = [(port.name or UNSET, str(port.port), port.protocol) for port in subset.ports]
-            lines += ["  Ports:", *indented(1, table([("Name", "Port", "Protocol"), *ports]))]
+            lines += ["  Ports:", *indent_lines(1, table([("Name", "Port", "Protocol"), *ports]))]
         lines.append("")
     return [*lines, *events(recent_events, now_s)]

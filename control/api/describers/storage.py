@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, events, head, indented, visible_annotations
+from control.api.describers.common import Lines, events, head, indent_lines, visible_annotations
 from control.api.describers.volumes import volume_source
 from control.api.printers.common import NONE, UNSET, access_modes
 from control.api.storage.claims import DEFAULT_CLASS
@@ -43,7 +43,7 @@ def describe_volume(volume: Any, recent_events: Sequence[Any] | None, now_s: flo
         *_node_affinity(spec.nodeAffinity),
         f"Message:\t{volume.status.message}",
         "Source:",
-        *indented(2, volume_source(spec.persistentVolumeSource)),
+        *indent_lines(2, volume_source(spec.persistentVolumeSource)),
         *events(recent_events, now_s),
     ]
 
@@ -83,7 +83,7 @@ def describe_storage_class(class_: Any, recent_events: Sequence[Any] | None, now
         f"Provisioner:\t{class_.provisioner}",
         f"Parameters:\t{_join_pairs(class_.parameters)}",
         f"AllowVolumeExpansion:\t{expansion}",
-        *(["MountOptions:", *indented(1, options)] if options else [f"MountOptions:\t{NONE}"]),
+        *(["MountOptions:", *indent_lines(1, options)] if options else [f"MountOptions:\t{NONE}"]),
         f"ReclaimPolicy:\t{class_.reclaimPolicy}",
         f"VolumeBindingMode:\t{class_.volumeBindingMode}",
         *events(recent_events, now_s),

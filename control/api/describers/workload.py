@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from control.api.describers.common import Lines, controlled_by, events, head, indented, mapping, table, timestamp
+from control.api.describers.common import Lines, controlled_by, events, head, indent_lines, mapping, table, timestamp
 from control.api.describers.pod import containers, tolerations
 from control.api.describers.volumes import volumes
 from control.api.printers.common import NONE, int_or_string, labels, selector
@@ -107,7 +107,7 @@ def _claims(claims: Sequence[Any]) -> Lines:
     lines = ["Volume Claims:" if claims else f"Volume Claims:\t{NONE}"]
     for claim in claims:
         requests = claim.spec.resources.requests
-        lines += indented(
+        lines += indent_lines(
             1,
             [
                 f"Name:\t{claim.metadata.name}",

@@ -182,12 +182,12 @@ def owned_by(type_: Type, value: JSON) -> Tree:
 
 
 def fit_to_type(type_: Type, fields: Tree) -> Tree:
-    """Adapt a field set to the current schema: whoever owned part of a value that is now atomic owns all of it."""
-    fitted: Tree = {}
+    """Adapt a field set to the current schema: the owner of part of a value that is now atomic owns all of it."""
+    pruned: Tree = {}
     for key, node in fields.items():
         inner = type_.below(key[2:]) if node else ATOM
-        fitted[key] = {} if inner.kind == "atomic" else fit_to_type(inner, node)
-    return fitted
+        pruned[key] = {} if inner.kind == "atomic" else fit_to_type(inner, node)
+    return pruned
 
 
 def merge(type_: Type, live: JSON, config: JSON) -> JSON:

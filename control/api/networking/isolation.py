@@ -132,8 +132,8 @@ def isolate(
         if address in egress and pod.spec.nodeName in to_node:
             egress[address].append(to_node[pod.spec.nodeName])
     return Isolation(
-        ingress={address: places.together(allowed) for address, allowed in ingress.items()},
-        egress={address: places.together(allowed) for address, allowed in egress.items()},
+        ingress={address: places._combine(allowed) for address, allowed in ingress.items()},
+        egress={address: places._combine(allowed) for address, allowed in egress.items()},
         openings=tuple(places.openings),
         hosts=ranges.union((*own, *ranges.addresses(_addresses(nodes)))),
     )
@@ -150,7 +150,7 @@ class _OpeningIndex:
         self.openings.append(tuple(opening for opening in openings if opening.peers))
         return len(self.openings) - 1
 
-    def together(self, places: Sequence[int]) -> int:
+    def _combine(self, places: Sequence[int]) -> int:
         key = tuple(places)
         if key not in self._sums:
             self._sums[key] = key[0] if len(key) == 1 else self.add(o for place in key for o in self.openings[place])
@@ -181,15 +181,17 @@ class _Pods:
         if key not in self._selected:
             parsed = from_message(selector)
             pods = (entry for name in namespaces for entry in self._by_namespace.get(name, ()))
-            chosen = [(address, pod) for address, pod in pods if parsed.matches(pod.metadata.labels)]
-            self._selected[key] = _Selection(chosen, _ranges(chosen))
+            selected = [(address, pod) for address, pod in pods if parsed.matches(pod.metadata.labels)]
+            self._selected[key] = _Selection(selected, _ranges(selected))
         return self._selected[key]
 
     def peers(self, peers: Sequence[NetworkPolicyPeer], namespace: str) -> Ranges:
         """Return the addresses of a rule's peers. A rule without peers means every address."""
         if not peers:
             return EVERYWHERE
-        blocks = (_block(peer.ipBlock) if peer.HasField("ipBlock") else self._chosen(peer, namespace) for peer in peers)
+        blocks = (
+            _block(peer.ipBlock) if peer.HasField("ipBlock") else self._select_peer(peer, namespace) for peer in peers
+        )
         return ranges.union(span for addresses in blocks for span in addresses)
 
     def within(self, addresses: Ranges) -> Iterator[tuple[int, Pod]]:
@@ -197,7 +199,7 @@ class _Pods:
         all_pods = (entry for pods in self._by_namespace.values() for entry in pods)
         return ((address, pod) for address, pod in all_pods if ranges.contains(addresses, address))
 
-    def _chosen(self, peer: NetworkPolicyPeer, namespace: str) -> Ranges:
+    def _select_peer(self, peer: NetworkPolicyPeer, namespace: str) -> Ranges:
         return self.select(self._names(peer, namespace), peer.podSelector).addresses
 
     def _names(self, peer: NetworkPolicyPeer, namespace: str) -> tuple[str, ...]:

@@ -217,10 +217,10 @@ class _Decoder:
             return _SCALARS[field.scalar](value, field.scalar)
         except ValueError as err:
             is_unquoted = field.scalar == "string" and isinstance(value, int | float)
-            self.fail(path, self._unquoted(value, path) if is_unquoted else str(err))
+            self.fail(path, self._unquoted_scalar_error(value, path) if is_unquoted else str(err))
             return None
 
-    def _unquoted(self, value: int | float, path: str) -> str:
+    def _unquoted_scalar_error(self, value: int | float, path: str) -> str:
         """The error for a number or boolean in a string field. It suggests quoting what the user typed.
 
         For the number 1.1 that was typed as 1.10, ``"1.1"`` would be wrong advice.

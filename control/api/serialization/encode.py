@@ -92,12 +92,12 @@ def _collection(field: Field, values: Any) -> JSON:
 
 def _converter(field: Field) -> Callable[[Any], JSON]:
     """The function that encodes a single value of the field."""
-    return encode if field.message else _base64 if field.scalar == "bytes" else _unchanged
+    return encode if field.message else _base64 if field.scalar == "bytes" else _identity
 
 
 def _base64(value: bytes) -> str:
     return base64.b64encode(value).decode()
 
 
-def _unchanged(value: JSON) -> JSON:
+def _identity(value: JSON) -> JSON:
     return value

@@ -28,7 +28,7 @@ INVISIBLE = {
 }
 """Characters that look like a space when copied from a web page, but are letters to YAML."""
 _AFTER_COLON = rf"[\s-]*+[\w./-]+:[{''.join(INVISIBLE)}]"
-MISTAKES = {
+ERROR_HINTS = {
     r"\s*\t": "is indented with a tab: YAML requires spaces",
     _AFTER_COLON: "has a no-break space after the colon: YAML requires a regular space",
     r"\s*```": "is a Markdown code fence: remove it",
@@ -51,7 +51,7 @@ class Loader(_Base):
             if not isinstance(key, str):
                 raise DecodeError([("", f"yaml: line {key_node.start_mark.line + 1}: a list or a map cannot be a key")])
             if _is_misread(value_node):
-                raise DecodeError([(str(key), f"line {value_node.start_mark.line + 1} {MISTAKES[_AFTER_COLON]}")])
+                raise DecodeError([(str(key), f"line {value_node.start_mark.line + 1} {ERROR_HINTS[_AFTER_COLON]}")])
             if key and key[0] in INVISIBLE and not key_node.style:
                 error = (
                     f"line {key_node.start_mark.line + 1} is indented with {INVISIBLE[key[0]]}: YAML requires spaces"
@@ -175,7 +175,7 @@ def _error_message(err: yaml.YAMLError, text: str) -> str:
     lines = text.split("\n")
     for number in (mark.line, mark.line - 1, 0):  # the mistake may be in a line before the error
         line = lines[number] if 0 <= number < len(lines) else ""
-        for pattern, message in MISTAKES.items():
+        for pattern, message in ERROR_HINTS.items():
             if re.match(pattern, line):
                 return f"line {number + 1} {message}"
     context = f" {while_}" if (while_ := getattr(err, "context", None)) else ""

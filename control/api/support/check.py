@@ -51,7 +51,7 @@ def table_name(full_name: str) -> str:
 
 
 @cache
-def _implemented() -> frozenset[str]:
+def _implemented_fields() -> frozenset[str]:
     return frozenset(name for table in IMPLEMENTED.values() for name in parse_table(table))
 
 
@@ -79,7 +79,7 @@ def classify_fields(descriptor: Any) -> Iterator[tuple[str, Field, tuple[Gap, ..
         if field.name == "status" and field.message:
             continue
         gaps, inner = _gaps().get(name, ()), None
-        if name in _implemented() or field.name in ("metadata", "spec"):
+        if name in _implemented_fields() or field.name in ("metadata", "spec"):
             inner = class_of(field.message).DESCRIPTOR if field.message else None
         elif name not in _passive() and all(gap.is_partial for gap in gaps):
             gaps = (*gaps, UNLISTED)

@@ -53,7 +53,7 @@ def _check(schema: Schema, path: str, location: str, errors: FieldErrors) -> Non
     if "default" in schema:
         _check_default(schema, path, errors)
     type_declarations = _int_or_string(schema)
-    for at, subschema in _nested(schema):
+    for at, subschema in _subschemas(schema):
         if not at.startswith(type_declarations):
             _check_nested(subschema, f"{path}.{at}", errors)
     for key, child in schema.get("properties", {}).items():
@@ -64,7 +64,7 @@ def _check(schema: Schema, path: str, location: str, errors: FieldErrors) -> Non
         _check(items, f"{path}.items", "for specified array items", errors)
 
 
-def _nested(schema: Schema) -> Iterator[tuple[str, Schema]]:
+def _subschemas(schema: Schema) -> Iterator[tuple[str, Schema]]:
     for name in ("allOf", "anyOf", "oneOf"):
         yield from ((f"{name}[{index}]", subschema) for index, subschema in enumerate(schema.get(name, ())))
     if "not" in schema:
@@ -183,7 +183,7 @@ def _check_nested(schema: Schema, path: str, errors: FieldErrors) -> None:
     children = [(f"properties[{key}]", child) for key, child in schema.get("properties", {}).items()]
     if isinstance(items := schema.get("items"), dict):
         children.append(("items", items))
-    for at, child in (*children, *_nested(schema)):
+    for at, child in (*children, *_subschemas(schema)):
         if at == "properties[metadata]":
             errors.forbidden(f"{path}.{at}", "must not be specified in a nested context")
         _check_nested(child, f"{path}.{at}", errors)

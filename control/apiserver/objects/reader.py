@@ -158,7 +158,7 @@ async def _no_spans(node: Node, uid: str) -> Sequence[Span]:
     return ()
 
 
-async def _nothing(kind: Kind) -> list[Any]:
+async def _no_measurements(kind: Kind) -> list[Any]:
     return []
 
 
@@ -167,7 +167,7 @@ class Reader:
 
     def __init__(self, storage: Storage, feed: Feed) -> None:
         self._storage, self.feed = storage, feed
-        self.measure: Measure = _nothing
+        self.measure: Measure = _no_measurements
         self.spans: Spans = _no_spans
         self.extension_servers: ExtensionServers | None = None
         self.retention_s = 300.0
@@ -229,7 +229,7 @@ class Reader:
             raise errors.not_found(kind, name)
         return stored
 
-    def _cached(self, kind: Kind, namespace: str, name: str) -> Stored | None:
+    def _get_cached(self, kind: Kind, namespace: str, name: str) -> Stored | None:
         """The object as the watch cache has it, which may be outdated. None: read it from the store."""
         if kind.custom or kind.source != STORED:
             return None
@@ -312,7 +312,7 @@ class Reader:
             )
         if cached is None:
             return await self._page(selection, limit, revision, start)
-        matching = cached if selection.everything else await compute(_matching, selection, cached)
+        matching = cached if selection.everything else await compute(_filter_matching, selection, cached)
         if not limit or len(matching) <= limit:
             return Listing([item.obj for item in matching], revision)
         page, count = (
@@ -329,7 +329,7 @@ class Reader:
             size = min(PAGE, limit + 1) if limit else PAGE
             page = await self._storage.page(selection.kind, selection.prefix, start, size, revision)
             revision = page.revision
-            items += await compute(_matching, selection, page.items)
+            items += await compute(_filter_matching, selection, page.items)
             if limit and len(items) > limit:
                 token = encode_token(revision, _after(selection, items[limit - 1].key))
                 remaining = page.count - limit if selection.everything else 0
@@ -357,7 +357,7 @@ class Reader:
             since = self.feed.revision
             cursor = cache.cursor(since, selection.topic)
             existing = cache.items_at(selection.narrow_prefix, "", since) or []
-            for item in await compute(_matching, selection, existing):
+            for item in await compute(_filter_matching, selection, existing):
                 yield Event("ADDED", item.revision, initial=item.obj)
             if send_initial:
                 yield Event("BOOKMARK", since, initial_end=True)
@@ -393,7 +393,7 @@ class Reader:
                     yield Event("BOOKMARK", sent_revision)
 
 
-def _matching(selection: Selection, items: Sequence[Stored]) -> list[Stored]:
+def _filter_matching(selection: Selection, items: Sequence[Stored]) -> list[Stored]:
     return [item for item in items if selection.matches(item.obj)]
 
 

@@ -280,7 +280,7 @@ class Writer(Reader):
         The first attempt uses the object in the watch cache. The transaction fails if that is outdated; an outcome that
         writes nothing, such as a rejection, is confirmed by a read.
         """
-        old: Stored | None = self._cached(kind, namespace, name)
+        old: Stored | None = self._get_cached(kind, namespace, name)
         is_current = old is None
         if old is None:
             old = await self._read(kind, namespace, name)

@@ -109,10 +109,10 @@ def _to_v2(schema: dict[str, Any]) -> dict[str, Any]:
     """The schema of a kind or message in Swagger 2.0."""
     if schema.get(UNKNOWN_FIELDS):  # kubectl would refuse the fields that are not declared
         return {**OPEN, GVK: schema[GVK]}
-    return _nested(schema)
+    return _to_swagger_schema(schema)
 
 
-def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
+def _to_swagger_schema(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
     """A schema without what Swagger 2.0 does not have.
 
     A schema that allows null or unknown fields loses its type and members. kubectl would refuse other members and
@@ -125,7 +125,7 @@ def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
     referred = [member for member in schema.get("allOf", ()) if "$ref" in member]
     result = {name: value for name, value in schema.items() if name not in JUNCTORS}
     if referred:
-        return {**_nested(referred[0]), **result}
+        return {**_to_swagger_schema(referred[0]), **result}
     if result.pop("nullable", False) or (
         result.get(UNKNOWN_FIELDS) and result.get("type") in (None, "object", "array")
     ):
@@ -133,9 +133,11 @@ def _nested(schema: dict[str, Any], depth: int = 0) -> dict[str, Any]:
             result.pop(name, None)
     for name in ("items", "additionalProperties"):
         if isinstance(result.get(name), dict):
-            result[name] = _nested(result[name], depth + 1)
+            result[name] = _to_swagger_schema(result[name], depth + 1)
     if "properties" in result:
-        result["properties"] = {name: _nested(value, depth + 1) for name, value in result["properties"].items()}
+        result["properties"] = {
+            name: _to_swagger_schema(value, depth + 1) for name, value in result["properties"].items()
+        }
     return result
 
 

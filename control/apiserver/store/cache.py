@@ -27,8 +27,8 @@ RING = 2048
 """The minimum number of changes of a kind that are kept for watchers to catch up; one per object if that is more. A
 watcher therefore has to relist only if that costs less than the changes that it has missed."""
 BATCH = 64
-MIN_KEPT, KEPT_S = 256, 300.0
-"""Changes beyond the first MIN_KEPT are kept only for this many seconds, because leases change all the time."""
+RETAINED_MIN, RETENTION_S = 256, 300.0
+"""Changes beyond the first RETAINED_MIN are kept only for this many seconds, because leases change all the time."""
 
 Measure = Callable[[Any], Iterable[tuple[Any, int]]]
 """Returns what an object adds to a tally: keys with amounts."""
@@ -151,7 +151,7 @@ class Cache:
 
     def _append(self, change: Change) -> None:
         while len(self._ring) >= max(self._size, len(self._objects)) or (
-            len(self._ring) > MIN_KEPT and change.at - self._ring[self._first].at > KEPT_S
+            len(self._ring) > RETAINED_MIN and change.at - self._ring[self._first].at > RETENTION_S
         ):
             self.floor = self._ring.pop(self._first).revision
             self._first += 1

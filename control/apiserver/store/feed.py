@@ -58,7 +58,7 @@ class Feed:
         """The cache of a kind. Raises NotFound for a custom kind that no longer exists."""
         cache = self._caches.get(kind)
         if cache is None:
-            raise _gone()
+            raise _not_found_error()
         return cache
 
     def close(self) -> None:
@@ -168,7 +168,7 @@ class Feed:
         before = {kind: kind for kind in self._defined.pop(definition, ())}
         kinds = [same if (same := before.get(kind)) and _is_same(same, kind) else kind for kind in kinds]
         for kind in before.keys() - set(kinds):
-            self._caches.pop(kind).close(_gone)
+            self._caches.pop(kind).close(_not_found_error)
         for kind in before:
             self._at.pop(kind.registry_prefix, None)
         self.kinds.define(definition, kinds)
@@ -269,7 +269,7 @@ def _schema(kind: Kind) -> object:
     return kind.custom and (kind.custom.version.schema, kind.custom.conversion)
 
 
-def _gone() -> ApiError:
+def _not_found_error() -> ApiError:
     return NotFound("the server could not find the requested resource")
 
 

@@ -221,7 +221,7 @@ class Journal:
         step, at = 16, len(self._marks)
         while at > 0 and len(entries) < limit and self._marks[at - 1].revision > after:
             marks = self._marks[max(at - step, 0) : at]
-            entries += reversed([entry for entry in await self._stored(marks) if matches(entry)])
+            entries += reversed([entry for entry in await self._load_entries(marks) if matches(entry)])
             step, at = step * 2, at - len(marks)
         return sorted({entry for entry in entries if entry.revision > after}, reverse=True)[:limit]
 
@@ -236,7 +236,7 @@ class Journal:
                 if at not in read:
                     read.add(at)
                     by_revision.update(
-                        {entry.revision: entry for entry in await self._stored(self._marks[at : at + 1])}
+                        {entry.revision: entry for entry in await self._load_entries(self._marks[at : at + 1])}
                     )
         return {revision: by_revision[revision] for revision in revisions if revision in by_revision}
 
@@ -253,7 +253,7 @@ class Journal:
                 return
             yield at
 
-    async def _stored(self, marks: Sequence[Mark]) -> list[Entry]:
+    async def _load_entries(self, marks: Sequence[Mark]) -> list[Entry]:
         """The entries that were stored with some consecutive marks."""
         if not marks:
             return []
@@ -284,7 +284,7 @@ class Journal:
         if at == 0:
             return 0
         mark_revision = self._marks[at - 1].revision
-        later = await self._stored(self._marks[at : at + 1]) if at < len(self._marks) else self._pending
+        later = await self._load_entries(self._marks[at : at + 1]) if at < len(self._marks) else self._pending
         return max([mark_revision, *(entry.revision for entry in later if entry.time_s <= time_s)])
 
     # -- retention -----------------------------------------------------------------------------------------------

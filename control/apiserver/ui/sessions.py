@@ -92,7 +92,7 @@ class Sessions:
         self._forget()
         return json.dumps(
             {
-                key: asdict(session, dict_factory=_stored)
+                key: asdict(session, dict_factory=_to_stored_fields)
                 for key, session in self._sessions.items()
                 if session.owner is not None
             }
@@ -116,7 +116,7 @@ class Sessions:
         self._sessions = {key: session for key, session in self._sessions.items() if session.is_valid(now, SESSION_S)}
 
 
-def _stored(fields: list[tuple[str, Any]]) -> dict[str, Any]:
+def _to_stored_fields(fields: list[tuple[str, Any]]) -> dict[str, Any]:
     """The field manager belongs to a request, and earlier releases could not load a session that has one."""
     return {name: value for name, value in fields if name != "manager"}
 

@@ -23,10 +23,10 @@ class JoinTokenController(Controller):
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
         self._secrets, self._infos = env.informer(core.Secret), env.informer(core.ConfigMap)
-        self._secrets.add_handler(self._changed)
-        self._infos.add_handler(self._changed)
+        self._secrets.add_handler(self._on_change)
+        self._infos.add_handler(self._on_change)
 
-    def _changed(self, old: core.Secret | core.ConfigMap | None, new: core.Secret | core.ConfigMap | None) -> None:
+    def _on_change(self, old: core.Secret | core.ConfigMap | None, new: core.Secret | core.ConfigMap | None) -> None:
         obj = new if new is not None else old
         if obj is not None and (getattr(obj, "type", "") == jointokens.TYPE or _is_info(obj)):
             self.queue.add("tokens")

@@ -26,10 +26,10 @@ class AccountController(Controller):
         self._ca = ca
         self._namespaces = env.informer(core.Namespace)
         self._namespaces.add_handler(self.enqueue_object)
-        env.informer(core.ServiceAccount).add_handler(self._changed)
-        env.informer(core.ConfigMap).add_handler(self._changed)
+        env.informer(core.ServiceAccount).add_handler(self._on_change)
+        env.informer(core.ConfigMap).add_handler(self._on_change)
 
-    def _changed(self, old: Any, new: Any) -> None:
+    def _on_change(self, old: Any, new: Any) -> None:
         changed = (new if new is not None else old).metadata
         if changed.name in (ACCOUNT, ROOT_CA):
             self.queue.add(changed.namespace)

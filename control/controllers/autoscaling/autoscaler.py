@@ -112,9 +112,9 @@ class AutoscalerController(Controller):
         self.autoscalers = env.informer(autoscaling.HorizontalPodAutoscaler)
         env.informer(core.Pod)
         self._histories: dict[str, History] = {}
-        self.autoscalers.add_handler(self._changed)
+        self.autoscalers.add_handler(self._on_change)
 
-    def _changed(
+    def _on_change(
         self, old: autoscaling.HorizontalPodAutoscaler | None, new: autoscaling.HorizontalPodAutoscaler | None
     ) -> None:
         if old is None or new is None or old.spec != new.spec:  # ignore changes of the status, which is written here

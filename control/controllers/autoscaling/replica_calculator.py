@@ -109,7 +109,7 @@ def _loads(
             used, load = values.get(name), _amount(source.target)
         else:
             measured, load = usage.get(name), _load(pod, source.name, source.target, only)
-            used = None if measured is None else _used(measured, source.name, only)
+            used = None if measured is None else _resource_usage(measured, source.name, only)
             is_early = is_early or bool(measured and source.name == "cpu" and _is_starting(pod, measured, now))
         if is_early:
             starting.append(load)
@@ -130,7 +130,7 @@ def _amount(target: autoscaling.MetricTarget) -> Load:
     return Load(Fraction(0), parse(target.averageValue.string), Fraction(0))
 
 
-def _used(measured: PodMetrics, name: str, only: str) -> Fraction:
+def _resource_usage(measured: PodMetrics, name: str, only: str) -> Fraction:
     """A pod's usage of a resource, or that of the container ``only``."""
     counted = (container for container in measured.containers if only in ("", container.name))
     return sum((resource_value(container.usage, name) for container in counted), Fraction(0))

@@ -228,7 +228,7 @@ class GarbageCollector(Controller):
         return owner if owner.metadata.uid == reference.uid else None
 
     async def _delete_dependents_first(self, kind: Kind, owner: Any) -> None:
-        if can_finalize(owner, self._blocking):
+        if can_finalize(owner, self._blocking_dependents):
             await self._remove_finalizer(kind, owner, FOREGROUND)
             return
         for key in self._dependents.get(owner.metadata.uid, ()):
@@ -236,7 +236,7 @@ class GarbageCollector(Controller):
             if dependent is not None and not meta.is_deleting(dependent):  # otherwise its removal queues the owner
                 self.queue.add(key)
 
-    def _blocking(self, owner: Any) -> list[Any]:
+    def _blocking_dependents(self, owner: Any) -> list[Any]:
         known = (self._lookup(key)[1] for key in self._dependents.get(owner.metadata.uid, ()))
         return blocking(owner, [dependent for dependent in known if dependent is not None])
 

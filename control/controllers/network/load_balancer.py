@@ -72,12 +72,12 @@ class ServiceLBController(Controller):
         self.network = ipaddress.ip_network(cidr)
         self.services = env.informer(core.Service)
         self.services.add_index("balanced", _load_balancer_index)
-        self.services.add_handler(self._changed)
+        self.services.add_handler(self._on_change)
         # Addresses that were assigned and that the watch may not show yet.
         self._assigned: dict[str, str] = {}
         self._claims = AddressClaims(self.client)
 
-    def _changed(self, old: core.Service | None, new: core.Service | None) -> None:
+    def _on_change(self, old: core.Service | None, new: core.Service | None) -> None:
         if new is None and old is not None:
             self._assigned.pop(meta.key(old), None)
             if _load_balancer_index(old):
@@ -95,7 +95,7 @@ class ServiceLBController(Controller):
         service = self.services.get(key)
         if service is None or service.spec.loadBalancerClass or not _load_balancer_index(service):
             return
-        taken = self._taken(key)
+        taken = self._taken_addresses(key)
         plan = plan_address(service, taken, self.network)
         while plan.address and not await self._claims.take(service, plan.address):
             taken.add(plan.address)
@@ -109,7 +109,7 @@ class ServiceLBController(Controller):
                 if address != plan.address:
                     await self._claims.release(service, address)
 
-    def _taken(self, key: str) -> set[str]:
+    def _taken_addresses(self, key: str) -> set[str]:
         others = {meta.key(other): other for other in self.services.by_index("balanced", "") if meta.key(other) != key}
         seen = {entry.ip for other in others.values() for entry in other.status.loadBalancer.ingress}
         return seen | {address for other, address in self._assigned.items() if other in others}

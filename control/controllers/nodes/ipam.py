@@ -56,14 +56,14 @@ class NodeIPAMController(Controller):
         super().__init__(env)
         self._cluster = IPv4Network(cluster_cidr)
         self._nodes = env.informer(core.Node)
-        self._nodes.add_handler(self._changed)
+        self._nodes.add_handler(self._on_change)
         self._allocated: dict[str, str] = {}
         self._released: dict[str, None] = {}
         """The ranges of deleted nodes, the oldest first. A node gets one of them only if no other is left."""
         self._is_full = False
         """Whether the ranges are exhausted, and no node has been deleted since."""
 
-    def _changed(self, old: core.Node | None, new: core.Node | None) -> None:
+    def _on_change(self, old: core.Node | None, new: core.Node | None) -> None:
         if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
             if cidr := self._allocated.pop(old.metadata.name, old.spec.podCIDR):
                 self._released[cidr] = None

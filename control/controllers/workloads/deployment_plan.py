@@ -313,9 +313,9 @@ def _progress(
 
 def _has_progressed(old: apps.DeploymentStatus, new: apps.DeploymentStatus) -> bool:
     """Whether the rollout has progressed: more updated, ready or available pods, or fewer old ones."""
-    was = (old.updatedReplicas, old.readyReplicas, old.availableReplicas, old.updatedReplicas - old.replicas)
+    previous = (old.updatedReplicas, old.readyReplicas, old.availableReplicas, old.updatedReplicas - old.replicas)
     now = (new.updatedReplicas, new.readyReplicas, new.availableReplicas, new.updatedReplicas - new.replicas)
-    return any(after > before for before, after in zip(was, now, strict=True))
+    return any(after > before for before, after in zip(previous, now, strict=True))
 
 
 def _set_condition(

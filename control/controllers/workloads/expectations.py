@@ -41,7 +41,7 @@ class Expectations:
         if entry is not None:
             entry.deletions.discard(uid)
 
-    def met(self, key: str, now: float) -> bool:
+    def is_satisfied(self, key: str, now: float) -> bool:
         """Whether nothing is outstanding, so that the cache can be trusted."""
         entry = self._pending.get(key)
         return entry is None or (not entry.creations and not entry.deletions) or now - entry.since > TIMEOUT_S

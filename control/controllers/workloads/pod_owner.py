@@ -38,10 +38,10 @@ class PodOwner(Controller):
 
     def settled(self, key: str) -> bool:
         """Whether the cache shows everything that was requested. Until then, nothing may be created or deleted."""
-        met = self.expectations.met(key, self.env.now())
-        if not met:
+        is_satisfied = self.expectations.is_satisfied(key, self.env.now())
+        if not is_satisfied:
             self.queue.add_after(key, TIMEOUT_S)  # in case the event never comes
-        return met
+        return is_satisfied
 
     def pods_for(self, owner: Owner) -> list[core.Pod]:
         """The pods that ``owner`` controls, or may adopt."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from control.kubelet.cri.runtime import Runtime
 from control.kubelet.decisions.state import Container
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import node_pb2 as pb

@@ -118,7 +118,7 @@ class NodeApi:
         return response
 
     async def _exec(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        container = self._running(rest)
+        container = self._running_container_id(rest)
         command = request.query.getall("command", [])
         if not command:
             raise ValueError("you must specify at least one command")
@@ -126,7 +126,7 @@ class NodeApi:
         return await self._open(request, "Exec", cri_request)
 
     async def _attach(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        cri_request = cri.AttachRequest(container_id=self._running(rest), **_channels(request.query))
+        cri_request = cri.AttachRequest(container_id=self._running_container_id(rest), **_channels(request.query))
         return await self._open(request, "Attach", cri_request)
 
     async def _port_forward(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
@@ -146,7 +146,9 @@ class NodeApi:
         return await tunnel(request, response.url)
 
     async def _run(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        cri_request = cri.ExecSyncRequest(container_id=self._running(rest), cmd=request.query.get("cmd", "").split(" "))
+        cri_request = cri.ExecSyncRequest(
+            container_id=self._running_container_id(rest), cmd=request.query.get("cmd", "").split(" ")
+        )
         response = await self._runtime.call("ExecSync", cri_request, None)
         output = response.stdout + response.stderr
         if response.exit_code:
@@ -160,7 +162,7 @@ class NodeApi:
             raise TargetNotFound(f'container "{container}" not found in pod "{pod}"')
         return worker
 
-    def _running(self, rest: list[str]) -> str:
+    def _running_container_id(self, rest: list[str]) -> str:
         """The id of the running container at ``NAMESPACE/POD[/UID]/CONTAINER``. Raises NotHere, NotNow."""
         namespace, pod, *uid, container = _names(rest, len(rest) if len(rest) in (3, 4) else 3)
         worker = self._worker(namespace, pod, container)

@@ -69,7 +69,7 @@ class SummaryProvider:
         except RuntimeCallError:  # containerd 1.6 has no statistics of pods
             pods = ()
         volumes = await self.volumes.read(self._kubelet.workers.values())
-        measured = Measurements(self._machine(), containers, pods, self._started(), volumes)
+        measured = Measurements(self._machine(), containers, pods, self._start_times(), volumes)
         samples = samples_of(measured)
         summary = build(measured, {key: rate_nano_cores(self._before.get(key), now) for key, now in samples.items()})
         self._before = samples
@@ -83,7 +83,7 @@ class SummaryProvider:
             os.statvfs(root), read_devices(Path("/proc/net/dev").read_text()),
         )  # fmt: skip
 
-    def _started(self) -> dict[str, float]:
+    def _start_times(self) -> dict[str, float]:
         started: dict[str, float] = {}
         for uid, worker in self._kubelet.workers.items():
             if worker.subject.pod is not None:

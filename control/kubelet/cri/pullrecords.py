@@ -50,16 +50,16 @@ class PullRecords:
     def begin(self, name: str) -> None:
         """Record that ``name`` is about to be pulled with credentials."""
         make_directory(self._directory, 0o700)
-        replace_file(self._pulling(name), repository_of(name), 0o600, durable=True)
+        replace_file(self._pull_intent_path(name), repository_of(name), 0o600, durable=True)
 
     def is_pulling(self, name: str) -> bool:
         """Whether a pull of ``name`` has begun whose result is not recorded."""
-        return self._pulling(name).exists()
+        return self._pull_intent_path(name).exists()
 
     def end(self, name: str) -> None:
         """Undo ``begin``: the pull failed, or its result is recorded."""
         if self.is_pulling(name):
-            remove_durably(self._pulling(name))
+            remove_durably(self._pull_intent_path(name))
 
     def add(self, name: str, image_id: str, auth: cri.AuthConfig | None) -> None:
         """Record a successful pull, with ``auth`` or without credentials."""
@@ -89,7 +89,7 @@ class PullRecords:
     def _path(self, image_id: str, suffix: str) -> Path:
         return self._directory / f"{image_id.rpartition(':')[2]}{suffix}"
 
-    def _pulling(self, name: str) -> Path:
+    def _pull_intent_path(self, name: str) -> Path:
         return self._path(hashlib.sha256(name.encode()).hexdigest(), PULLING)
 
 

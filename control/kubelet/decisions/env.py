@@ -195,9 +195,11 @@ def resource_value(
 ) -> str:
     """The value of a resourceFieldRef: a request or limit of a container, rounded up to its divisor."""
     named = [c for c in (*pod.spec.initContainers, *pod.spec.containers) if c.name == ref.containerName]
-    chosen = named[0] if named else spec
+    selected = named[0] if named else spec
     kind, _, name = ref.resource.partition(".")
-    value = quantity.resource_value(chosen.resources.limits if kind == "limits" else chosen.resources.requests, name)
+    value = quantity.resource_value(
+        selected.resources.limits if kind == "limits" else selected.resources.requests, name
+    )
     if kind == "limits" and not value:  # the container is limited by its pod, or else by the node
         value = quantity.resource_value(pod.spec.resources.limits, name) or quantity.parse(allocatable.get(name, "0"))
     divisor = quantity.parse(ref.divisor.string or "0") or quantity.parse("1")

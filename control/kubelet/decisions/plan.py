@@ -84,8 +84,9 @@ class View:
     """What the kubelet knows about a pod in addition to the runtime's state.
 
     ``probes`` are by container id, ``failures`` by container name ("" is the sandbox). ``discard``: disk space is
-    low, so remove the logs and files of a finished pod. ``kept``: how many exited instances of a container are kept
-    besides the newest one, for their logs and lastState (-1: all); ``retention_s``: for how many seconds at least.
+    low, so remove the logs and files of a finished pod. ``dead_containers_max``: how many exited instances of a
+    container are kept besides the newest one, for their logs and lastState (-1: all); ``retention_s``: for how many
+    seconds at least.
     """
 
     probes: Mapping[str, ProbeState] = field(default_factory=dict)
@@ -102,10 +103,10 @@ class View:
     """The limits of the pod's cgroup, if they were set since the kubelet started."""
     replaced: Collection[str] = ()
     """The ids of containers that were stopped for a new image or new resources."""
-    kept: int = 1
+    dead_containers_max: int = 1
     retention_s: float = 0.0
 
-    def probed(self, container: Container) -> ProbeState:
+    def probe_state(self, container: Container) -> ProbeState:
         """The probe results of ``container``; a container without probes is started and ready."""
         return self.probes.get(container.id, ProbeState())
 
@@ -266,7 +267,7 @@ class _Planner:
             if container is not None and container.succeeded and not sidecar:
                 continue
             self._advance(spec, rerun=True)
-            up = sidecar and container is not None and container.running and self.view.probed(container).started
+            up = sidecar and container is not None and container.running and self.view.probe_state(container).started
             if not up and not started:
                 return False
         return True
@@ -292,12 +293,14 @@ class _Planner:
             self._restart(spec, last)
 
     def _check_running(self, spec: core.Container, container: Container) -> None:
-        probed = self.view.probed(container)
+        probe_state = self.view.probe_state(container)
         if container.spec_hash and container.spec_hash != spec_hash(spec):
             self._replace(container, f"Container {spec.name} definition changed, will be restarted")
-        elif probed.failed:
+        elif probe_state.failed:
             self._stop(
-                container, f"Container {spec.name} failed {probed.failed} probe, will be restarted", probed.grace_s
+                container,
+                f"Container {spec.name} failed {probe_state.failed} probe, will be restarted",
+                probe_state.grace_s,
             )
         elif self.view.refusal is None:
             self._resize(spec, container)
@@ -326,8 +329,8 @@ class _Planner:
         self.actions.append(StopContainer(container.id, container.name, grace_of(self.pod), reason, is_replaced=True))
 
     def _stop(self, container: Container, reason: str, grace_s: int | None = None) -> None:
-        chosen = grace_of(self.pod) if grace_s is None else grace_s
-        self.actions.append(StopContainer(container.id, container.name, chosen, reason))
+        selected = grace_of(self.pod) if grace_s is None else grace_s
+        self.actions.append(StopContainer(container.id, container.name, selected, reason))
 
     def _is_backing_off(self, name: str) -> bool:
         failure = self.view.failures.get(name)
@@ -338,8 +341,8 @@ class _Planner:
 
     def _remove_old_instances(self) -> None:
         names = {container.name for container in self.runtime.containers}
-        for name in sorted(names) if self.view.kept >= 0 else ():
-            stale = [c for c in self.runtime.instances(name)[1 + self.view.kept :] if not c.running]
+        for name in sorted(names) if self.view.dead_containers_max >= 0 else ():
+            stale = [c for c in self.runtime.instances(name)[1 + self.view.dead_containers_max :] if not c.running]
             self.wakes += [due for c in stale if (due := c.finished_s + self.view.retention_s) > self.now]
             self.actions += [RemoveContainer(c.id) for c in stale if c.finished_s + self.view.retention_s <= self.now]
         used = {container.sandbox_id for container in self.runtime.containers}

@@ -137,22 +137,22 @@ class _Status:
         if not instances:
             return self._absent_container(spec, old)
         newest, before = instances[0], instances[1] if len(instances) > 1 else None
-        probed = self.view.probed(newest)
+        probe_state = self.view.probe_state(newest)
         status = core.ContainerStatus(
             name=spec.name,
             restartCount=newest.attempt,
             image=newest.image or spec.image,
             imageID=newest.image_ref or newest.image_id,
             containerID=self._container_id(newest),
-            started=newest.running and probed.started,
+            started=newest.running and probe_state.started,
             ready=self._ready(spec, newest, init),
         )
         self._resources(spec, newest, old, status)
         status.state.CopyFrom(self._state(spec, newest))
         if status.state.HasField("waiting") and newest.over:
-            status.lastState.terminated.CopyFrom(self._terminated(newest))
+            status.lastState.terminated.CopyFrom(self._terminated_state(newest))
         elif before is not None:
-            status.lastState.terminated.CopyFrom(self._terminated(before))
+            status.lastState.terminated.CopyFrom(self._terminated_state(before))
         elif old is not None and old.HasField("lastState"):
             status.lastState.CopyFrom(old.lastState)
         return status
@@ -174,12 +174,12 @@ class _Status:
         return not container.running or in_effect(self.pod, spec, limits)
 
     def _ready(self, spec: core.Container, newest: Container, init: bool) -> bool:
-        probed = self.view.probed(newest)
+        probe_state = self.view.probe_state(newest)
         if self.restarts.is_superseded(newest):
             return False
         if init and not is_sidecar(spec):
             return newest.succeeded
-        return newest.running and probed.started and probed.ready
+        return newest.running and probe_state.started and probe_state.ready
 
     def _absent_container(self, spec: core.Container, old: core.ContainerStatus | None) -> core.ContainerStatus:
         """The status of a container that is not in the runtime: not created yet, or removed since the last report."""
@@ -199,14 +199,14 @@ class _Status:
             if spec.name in self.view.failures and not self.is_ending:  # as after a restore without the image
                 if status.state.HasField("terminated"):
                     status.lastState.CopyFrom(status.state)
-                status.state.CopyFrom(core.ContainerState(waiting=self._waiting(spec)))
+                status.state.CopyFrom(core.ContainerState(waiting=self._waiting_state(spec)))
             elif self.is_ending and status.state.HasField("waiting") and status.lastState.HasField("terminated"):
                 status.state.CopyFrom(status.lastState)
             return status
-        status.state.waiting.CopyFrom(self._waiting(spec))
+        status.state.waiting.CopyFrom(self._waiting_state(spec))
         return status
 
-    def _waiting(self, spec: core.Container) -> core.ContainerStateWaiting:
+    def _waiting_state(self, spec: core.Container) -> core.ContainerStateWaiting:
         failure = self.view.failures.get(spec.name)
         if failure is not None:
             return waiting_of(failure, spec.image, self.now)
@@ -219,7 +219,7 @@ class _Status:
         if newest.running:
             state.running.startedAt.CopyFrom(time_of(newest.started_s))
         elif self.is_ending or self.restarts.is_final(spec, newest):
-            state.terminated.CopyFrom(self._terminated(newest))
+            state.terminated.CopyFrom(self._terminated_state(newest))
         elif failure is not None:
             state.waiting.CopyFrom(waiting_of(failure, spec.image, self.now))
         elif self.restarts.is_superseded(newest):
@@ -230,10 +230,10 @@ class _Status:
         elif newest.id in self.view.replaced and not should_restart(spec, self.pod.spec, newest.exit_code):
             state.waiting.reason = "ContainerCreating"  # the API would not let it leave the terminated state
         else:
-            state.terminated.CopyFrom(self._terminated(newest))
+            state.terminated.CopyFrom(self._terminated_state(newest))
         return state
 
-    def _terminated(self, container: Container) -> core.ContainerStateTerminated:
+    def _terminated_state(self, container: Container) -> core.ContainerStateTerminated:
         reason = container.reason or ("Completed" if container.exit_code == 0 else "Error")
         terminated = core.ContainerStateTerminated(
             exitCode=container.exit_code, reason=reason, containerID=self._container_id(container)
@@ -254,7 +254,7 @@ class _Status:
             type="PodReadyToStartContainers",
             status=_bool(sandbox is not None and bool(sandbox.ips or self.pod.spec.hostNetwork)),
         )
-        initialized = self._initialized(status)
+        initialized = self._initialized_condition(status)
         ready = self._containers_ready(status)
         pod_ready = core.PodCondition()
         pod_ready.CopyFrom(ready)
@@ -265,7 +265,7 @@ class _Status:
         if (resize := self._resize()) is not None:
             status.conditions.append(self._stamp(resize))
         if can_restart_all(self.pod.spec):
-            status.conditions.append(self._stamp(self._restarting(status)))
+            status.conditions.append(self._stamp(self._restarting_condition(status)))
         others = [c for c in self.old.conditions if c.type not in OWNED_CONDITIONS]
         if self.view.eviction is not None and self.view.eviction.is_disruption:
             target = core.PodCondition(type="DisruptionTarget", status="True", reason="TerminationByKubelet")
@@ -279,7 +279,7 @@ class _Status:
             condition.observedGeneration = self.pod.metadata.generation
         return with_transition_time(condition, self.old.conditions, self.now)
 
-    def _restarting(self, status: core.PodStatus) -> core.PodCondition:
+    def _restarting_condition(self, status: core.PodStatus) -> core.PodCondition:
         condition = core.PodCondition(type="AllContainersRestarting", status="False")
         if status.phase in ("Succeeded", "Failed"):
             condition.reason = "PodCompleted" if status.phase == "Succeeded" else "PodFailed"
@@ -303,7 +303,7 @@ class _Status:
             condition.reason, condition.message = "Error", self.view.resize_error
         return condition
 
-    def _initialized(self, status: core.PodStatus) -> core.PodCondition:
+    def _initialized_condition(self, status: core.PodStatus) -> core.PodCondition:
         done = core.PodCondition(type="Initialized", status="True")
         if status.phase == "Succeeded":
             done.reason = "PodCompleted"

@@ -53,19 +53,19 @@ def applied_limits(
 
 def in_effect(pod: core.Pod, spec: core.Container, limits: Limits | None) -> bool:
     """Whether a running container with these limits has those of its spec. Unknown ones (None) count as such."""
-    return not _changed(pod, spec, limits)
+    return not _changed_resources(pod, spec, limits)
 
 
 def needs_restart(pod: core.Pod, spec: core.Container, limits: Limits | None) -> bool:
     """Whether the container's resizePolicy requires a restart for its new resources."""
-    return bool(_changed(pod, spec, limits) & _restarting_resources(spec))
+    return bool(_changed_resources(pod, spec, limits) & _restarting_resources(spec))
 
 
 def _restarting_resources(spec: core.Container) -> set[str]:
     return {policy.resourceName for policy in spec.resizePolicy if policy.restartPolicy == "RestartContainer"}
 
 
-def _changed(pod: core.Pod, spec: core.Container, limits: Limits | None) -> set[str]:
+def _changed_resources(pod: core.Pod, spec: core.Container, limits: Limits | None) -> set[str]:
     if limits is None:
         return set()
     fields = zip(FIELD_RESOURCES, qos.limits_of(spec, pod.spec.resources.limits), limits, strict=True)

@@ -109,7 +109,7 @@ class Evictor:
         await _wait_for_cleanup(terminated)
         await self._collector.remove_unused()
         levels = await asyncio.to_thread(self._gauge.read)
-        return not thresholds_met(self._policy.thresholds, levels, relieved=True)
+        return not thresholds_met(self._policy.thresholds, levels, with_minimum_reclaim=True)
 
     async def _evict(self, threshold: Threshold, levels: Levels) -> PodWorker | None:
         active = [worker for worker in self._workers.values() if worker.is_active]

@@ -17,11 +17,11 @@ def rotated_files(log: str, names: Iterable[str]) -> list[str]:
 
     Leaves out incomplete compressed copies, and files that have a complete one.
     """
-    rotated = _rotated(log, names)
+    rotated = _rotated_files(log, names)
     return sorted(name for name in rotated if not name.endswith(".tmp") and f"{name}.gz" not in rotated)
 
 
-def _rotated(log: str, names: Iterable[str]) -> set[str]:
+def _rotated_files(log: str, names: Iterable[str]) -> set[str]:
     return {name for name in names if name.startswith(log) and ROTATED.fullmatch(name, len(log))}
 
 
@@ -41,7 +41,7 @@ def plan_rotation(log: str, names: Iterable[str], files_max: int, now: float) ->
     The file that is rotated now is compressed only at the next rotation: a collector may still read it. None if the log
     was already rotated in this second, since the file name would be the same.
     """
-    rotated = _rotated(log, names)
+    rotated = _rotated_files(log, names)
     target = f"{log}.{time.strftime('%Y%m%d-%H%M%S', time.gmtime(now))}"
     if target in rotated or f"{target}.gz" in rotated:
         return None

@@ -28,7 +28,7 @@ from control.kubelet.storage.csi.ownership import group_of
 from control.kubelet.storage.mounts import mount_hugepages, mount_points_in, mount_tmpfs, unmount
 from control.kubelet.storage.subpaths import bind_subpath, release_subpaths
 from control.kubelet.userns import shift_of
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
 from protos.k8s import core_v1_pb2 as core
 
@@ -67,7 +67,7 @@ def files_of(pod: core.Pod, volume: core.Volume, sources: Sources) -> list[File]
     if source.HasField("downwardAPI"):
         return _downward(pod, source.downwardAPI.items, _mode(source.downwardAPI), sources)
     if source.HasField("projected"):
-        return _projected(pod, source.projected, sources)
+        return _projected_files(pod, source.projected, sources)
     return None
 
 
@@ -96,11 +96,11 @@ def _secret(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
 def _select_files(
     data: Mapping[str, bytes], items: Iterable[core.KeyToPath], mode: int, what: str, optional: bool
 ) -> list[File]:
-    chosen = list(items)
-    if not chosen:
+    selected = list(items)
+    if not selected:
         return [File(key, content, mode) for key, content in sorted(data.items())]
     files = []
-    for item in chosen:
+    for item in selected:
         if item.key in data:
             files.append(
                 File(_require_relative(item.path), data[item.key], item.mode if item.HasField("mode") else mode)
@@ -127,7 +127,7 @@ def _downward(pod: core.Pod, items: Iterable[core.DownwardAPIVolumeFile], mode: 
     return files
 
 
-def _projected(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: Sources) -> list[File]:
+def _projected_files(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: Sources) -> list[File]:
     mode = _mode(projected)
     files: list[File] = []
     for source in projected.sources:

@@ -74,7 +74,7 @@ def allocate(
     search = _Search(claims, requests, inventory, taken)
     if not search.solve(0):
         raise CannotAllocate("cannot allocate all claims")
-    return search.chosen
+    return search.selected
 
 
 def _alternatives(request: resource.DeviceRequest) -> Sequence[Any]:
@@ -115,7 +115,7 @@ class _Search:
         inventory: Inventory,
         taken: Collection[Key],
     ) -> None:
-        self.chosen: list[Choice] = []
+        self.selected: list[Choice] = []
         self._claims, self._requests, self._limits = claims, requests, inventory.counters
         self._taken = set(taken)
         self._used: Counters = {}
@@ -136,7 +136,7 @@ class _Search:
 
     def _choose(self, subrequest: Subrequest, number: int, first: int, left: int) -> bool:
         """Choose ``left`` more devices for a request, from index ``first`` on, and satisfy the requests after it."""
-        if not subrequest.devices or len(self.chosen) > DEVICES_MAX * len(self._claims):
+        if not subrequest.devices or len(self.selected) > DEVICES_MAX * len(self._claims):
             return False
         if not left:
             return self.solve(number + 1)
@@ -153,7 +153,7 @@ class _Search:
 
     def _take(self, choice: Choice) -> bool:
         offered = choice.offered
-        if any(other.offered is offered and other.claim == choice.claim for other in self.chosen):
+        if any(other.offered is offered and other.claim == choice.claim for other in self.selected):
             return False
         if not choice.is_admin and (offered.key in self._taken or not self._has_room(offered)):
             return False
@@ -162,11 +162,11 @@ class _Search:
         if not choice.is_admin:
             self._taken.add(offered.key)
             self._count(offered, 1)
-        self.chosen.append(choice)
+        self.selected.append(choice)
         return True
 
     def _backtrack(self) -> None:
-        choice = self.chosen.pop()
+        choice = self.selected.pop()
         if not choice.is_admin:
             self._taken.remove(choice.offered.key)
             self._count(choice.offered, -1)
@@ -190,9 +190,9 @@ class _Search:
         if value is None:
             return False
         others = [
-            attribute_of(chosen.offered, name)
-            for chosen in self.chosen
-            if chosen.claim == choice.claim and applies_to(constraint.requests, chosen.request)
+            attribute_of(selected.offered, name)
+            for selected in self.selected
+            if selected.claim == choice.claim and applies_to(constraint.requests, selected.request)
         ]
         return all(other == value for other in others) if constraint.matchAttribute else value not in others
 

@@ -101,9 +101,9 @@ def allocation_of(
             allocation.devices.config.add(
                 source="FromClass", requests=[name], deviceConfiguration=setting.deviceConfiguration
             )
-    chosen = {choice.request for choice in choices}
+    selected = {choice.request for choice in choices}
     for own in claim.spec.devices.config:
-        if any(applies_to(own.requests, name) for name in chosen):
+        if any(applies_to(own.requests, name) for name in selected):
             allocation.devices.config.add(
                 source="FromClaim", requests=own.requests, deviceConfiguration=own.deviceConfiguration
             )

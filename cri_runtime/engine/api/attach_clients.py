@@ -59,7 +59,7 @@ class HijackedClient:
                 poll.poll(0)
         self._is_head_read = True
 
-    async def gone(self) -> None:
+    async def wait_closed(self) -> None:
         """See :class:`Client`."""
         with select.epoll() as poll, suppress(ConnectionError):
             poll.register(self._fd(), 0)  # a hang-up is always reported
@@ -96,7 +96,7 @@ class WebSocketClient:
         """See :class:`Client`."""
         await self._socket.send_bytes(data)
 
-    async def gone(self) -> None:
+    async def wait_closed(self) -> None:
         """See :class:`Client`."""
         while await self.read():
             pass

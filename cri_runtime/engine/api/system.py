@@ -22,7 +22,7 @@ from cri_runtime.engine.images import listing
 from cri_runtime.engine.model import views
 from cri_runtime.engine.model.settings import LOG_DRIVERS
 from cri_runtime.images.oci.manifest import Platform
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from knarr.release import release
 from protos.cri import runtime_pb2 as cri
 

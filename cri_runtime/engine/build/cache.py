@@ -32,12 +32,12 @@ class PruneOptions:
         limits = [self.used_bytes_max] if self.used_bytes_max else []
         limits += [used + free_bytes - self.free_bytes_min] if self.free_bytes_min else []
         goal = max(min(limits, default=0), self.reserved_bytes) if limits or self.reserved_bytes else -1
-        chosen = []
+        selected = []
         for entry in sorted(filter(self.selects, entries), key=lambda entry: entry.used_s):
             if used > goal:
-                chosen.append(entry)
+                selected.append(entry)
                 used -= 0 if entry.is_shared else entry.size_bytes
-        return chosen
+        return selected
 
     def selects(self, entry: pb.CacheEntry) -> bool:
         """Pure: whether an entry matches the filters, regardless of the limits."""
@@ -61,8 +61,8 @@ async def entries(engine: Engine) -> Sequence[pb.CacheEntry]:
 
 async def prune(engine: Engine, pruning: PruneOptions) -> tuple[list[pb.CacheEntry], int]:
     """Remove entries; return them and the bytes freed. Raises CallFailed."""
-    chosen = pruning.choose(await entries(engine), shutil.disk_usage(engine.state_dir).free)
-    request = pb.PruneRequest(cache_entries=[entry.id for entry in chosen])
-    freed = (await engine.images.Prune(request)).freed_bytes if chosen else 0  # an empty request prunes images
+    selected = pruning.choose(await entries(engine), shutil.disk_usage(engine.state_dir).free)
+    request = pb.PruneRequest(cache_entries=[entry.id for entry in selected])
+    freed = (await engine.images.Prune(request)).freed_bytes if selected else 0  # an empty request prunes images
     engine.events.publish("builder", "prune", "", {"reclaimed": str(freed)})
-    return chosen, freed
+    return selected, freed

@@ -128,11 +128,11 @@ async def prune(engine: Engine, filters: Filters) -> dict[str, Any]:
     with_tags = filters.flag("dangling") is False
     used = {container.image_id for container in engine.containers.all()}
     unused = [image for image in await all_images(engine) if image.id not in used]
-    chosen = {image.id: image for image in await _filter_images(engine, unused, filters, ("label", "label!"))}
+    selected = {image.id: image for image in await _filter_images(engine, unused, filters, ("label", "label!"))}
     # Without ids the runtime would prune all images, and the build cache.
     response = (
-        await engine.images.Prune(pb.PruneRequest(all=with_tags, images=chosen)) if chosen else pb.PruneResponse()
+        await engine.images.Prune(pb.PruneRequest(all=with_tags, images=selected)) if selected else pb.PruneResponse()
     )
-    deleted = [row for text in response.deleted if text in chosen for row in report_removal(engine, chosen[text])]
+    deleted = [row for text in response.deleted if text in selected for row in report_removal(engine, selected[text])]
     engine.events.publish("image", "prune", "", {"reclaimed": str(response.freed_bytes)})
     return {"ImagesDeleted": deleted or None, "SpaceReclaimed": response.freed_bytes}

@@ -123,7 +123,7 @@ class Networks:
         if self._uses_cni and not network:
             self._choose_ports(container, None)
         return SandboxConnections(
-            network, ports.translated(container.state.ports), files=_etc_mounts(container), env=env
+            network, ports.nat_ports(container.state.ports), files=_etc_mounts(container), env=env
         )
 
     async def attach(self, container: Container) -> None:
@@ -197,7 +197,7 @@ class Networks:
             self._reserved.release(container.id)
         elif member.netns and not container.state.ports:
             self._choose_ports(container, member.gateway)
-        await member.publish(ports.translated(container.state.ports))
+        await member.publish(ports.nat_ports(container.state.ports))
         if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
             await self._serve_names(member, member.netns)
         for name, text in self._render_files(member).items():

@@ -93,7 +93,7 @@ def requested_ports(config: Config, host: HostConfig, default_ip: str = "") -> l
     return sorted(unique, key=lambda entry: len(entry[1]) != 1)
 
 
-def translated(ports: Iterable[Port]) -> list[Port]:
+def nat_ports(ports: Iterable[Port]) -> list[Port]:
     """The ports whose connections the kernel translates. Pure."""
     return [port for port in ports if port.host_ip != IPV6_LOOPBACK]
 
@@ -143,11 +143,11 @@ class Reservations:
         try:
             for port, choice in requests:
                 numbers = (shift_port(number, lowest) for number in choice or [0] * TRIES)
-                chosen, sockets = _first_free(port, numbers, taken, partial(self._reserve, owner))
-                if not _keeps_sockets(chosen, len(held)):
+                selected, sockets = _first_free(port, numbers, taken, partial(self._reserve, owner))
+                if not _keeps_sockets(selected, len(held)):
                     sockets.close()
-                held[chosen] = sockets
-                taken.setdefault(chosen.host_port, []).append(to_host_port(chosen))
+                held[selected] = sockets
+                taken.setdefault(selected.host_port, []).append(to_host_port(selected))
         except EngineError:
             self.release(owner)
             raise

@@ -23,7 +23,7 @@ class Client(Protocol):
     async def write(self, stream: int, data: bytes) -> None:
         """Send output of STDOUT or STDERR, waiting while the client is slow. Raises ConnectionError."""
 
-    async def gone(self) -> None:
+    async def wait_closed(self) -> None:
         """Wait until the client has closed both halves of the connection."""
 
 

@@ -188,7 +188,7 @@ class Execs:
     async def _listen(self, command: Exec, client: Client, delivery: asyncio.Task[bool]) -> None:
         if await asyncio.shield(delivery):
             return self.publish(command, "exec_detach")
-        return await client.gone()
+        return await client.wait_closed()
 
     async def _run(self, command: Exec, tap: OutputBuffer | None, stays: bool) -> None:
         code = LOST

@@ -98,7 +98,7 @@ class Streams:
                     return self._containers.announce(container, "detach")
                 if config["Tty"] or not config["StdinOnce"]:  # the container's stdin stays open, so disconnect
                     return None
-            return await client.gone()
+            return await client.wait_closed()
 
         if options.logs:
             async with aclosing(read_log(container.log_path, LogOptions(options.outputs))) as batches:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cri_runtime.images.errors import UnsafeLayer
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 Rel = tuple[str, ...]
 
@@ -85,7 +85,7 @@ class Tree:
         self.forget()
         os.close(self.fd)
 
-    def kept(self, rel: Rel) -> int:
+    def cached_fd(self, rel: Rel) -> int:
         """A cached descriptor of the directory ``rel``, which the tree owns. Raises OSError.
 
         The last few descriptors stay open. Callers must call :meth:`forget` when a directory is removed or replaced.

@@ -30,7 +30,7 @@ from cri_runtime.images.layers.upper import Below, Upper
 from cri_runtime.images.layers.validation import WHITEOUT_PREFIX, check_owner, names_of, target_of
 from cri_runtime.images.layers.xattrs import set_xattr, xattr_allowed
 from knarr.files import write_all
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 

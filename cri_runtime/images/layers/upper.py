@@ -104,11 +104,11 @@ class Upper:
 
     def at(self, rel: Rel) -> int:
         """A descriptor of the upper directory ``rel``. Its parents must exist and not be links."""
-        return self.tree.kept(rel)
+        return self.tree.cached_fd(rel)
 
     def _maybe_at(self, rel: Rel) -> int | None:
         try:
-            return self.tree.kept(rel)
+            return self.tree.cached_fd(rel)
         except OSError as err:
             if err.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP):
                 return None  # a later entry replaced it

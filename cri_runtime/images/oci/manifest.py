@@ -155,9 +155,9 @@ class Index:
         level is chosen only if there is no such entry. Raises InvalidManifest, which lists the available platforms.
         """
         entries = self.images
-        best = _best(entries, target)
+        best = _best_variant(entries, target)
         if best is None and target == Platform("linux", "amd64") and Platform.host() == target:
-            best = _best(entries, replace(target, variant=host_cpu_level()))
+            best = _best_variant(entries, replace(target, variant=host_cpu_level()))
         if best is None:  # old tools write entries without a platform: only the image config has it
             best = next((entry for entry in entries if entry.platform is None), None)
         if best is not None:
@@ -166,7 +166,7 @@ class Index:
         raise InvalidManifest(f"the image has no variant for {target}; it offers {offered}")
 
 
-def _best(entries: Sequence[Descriptor], target: Platform) -> Descriptor | None:
+def _best_variant(entries: Sequence[Descriptor], target: Platform) -> Descriptor | None:
     """The entry with the best variant that runs on ``target``; the first one if several are equal."""
     order = (*compatible_variants(target.architecture, target.variant), "")
     fitting = [(order.index(e.platform.variant), e) for e in entries if e.platform and e.platform.fits(target)]

@@ -67,21 +67,21 @@ def select_for_save(store: ImageStore, references: Sequence[str], referrers: boo
     An image chosen by name is saved under that name only; one chosen by id is saved without a name.
     ``referrers``: include the images' referrers, recursively.
     """
-    chosen: dict[Digest, _SaveEntry] = {}
+    selected: dict[Digest, _SaveEntry] = {}
     for reference in references:
         artifact = store.maybe_artifact(reference)
         item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
         known = artifact.names if artifact else store.get(reference).repo_tags
         names = tuple(name for name in known if "@" not in name and _resolves_to(reference, name))
-        existing = chosen.get(item.manifest.digest, item)
-        chosen[item.manifest.digest] = replace(item, names=tuple(sorted({*existing.names, *names})))
-    subjects = [*chosen]
+        existing = selected.get(item.manifest.digest, item)
+        selected[item.manifest.digest] = replace(item, names=tuple(sorted({*existing.names, *names})))
+    subjects = [*selected]
     for subject in subjects if referrers else ():
         for descriptor in store.referrers_of(subject):
-            if descriptor.digest not in chosen:
-                chosen[descriptor.digest] = _artifact(store, descriptor)
+            if descriptor.digest not in selected:
+                selected[descriptor.digest] = _artifact(store, descriptor)
                 subjects.append(descriptor.digest)
-    return [*chosen.values()]
+    return [*selected.values()]
 
 
 def _image(image: Image) -> _SaveEntry:

@@ -303,10 +303,10 @@ class Puller:
         self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
     ) -> Descriptor:
         """The entry of an index for a platform. For entries without a platform, read it from their image configs."""
-        chosen = index.choose(platform)
+        selected = index.choose(platform)
         without_platform = [entry for entry in index.images if entry.platform is None]
-        if chosen.platform is not None or len(index.images) == 1:
-            return chosen
+        if selected.platform is not None or len(index.images) == 1:
+            return selected
         offered = []
         for entry in without_platform[:_ENTRIES_MAX]:
             await hold([entry.digest])

@@ -104,18 +104,18 @@ class Connection:
                 await SpdyForwarder(SpdyLink(self._raw()), partial(relay_connection, forward.dial)).serve()
             return
         offered = self.request.values("sec-websocket-protocol")
-        chosen = channels.choose(offered, [TUNNEL, *channels.PROTOCOLS])
-        if offered and chosen is None:
+        selected = channels.choose(offered, [TUNNEL, *channels.PROTOCOLS])
+        if offered and selected is None:
             return self._refuse_protocols(offered, [TUNNEL, *channels.PROTOCOLS])
-        if chosen == TUNNEL:
-            websocket = self._upgrade_to_websocket(chosen)
+        if selected == TUNNEL:
+            websocket = self._upgrade_to_websocket(selected)
             return await SpdyForwarder(
                 SpdyLink(MessageStream(websocket)), partial(relay_connection, forward.dial)
             ).serve()
         if not forward.ports:
             return self.respond(400, body="a port-forward over WebSocket channels needs ports in its rpc\n")
-        protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
-        websocket = self._upgrade_to_websocket(chosen)
+        protocol = channels.PROTOCOLS.get(selected or "", ChannelProtocol(1))
+        websocket = self._upgrade_to_websocket(selected)
         return await ChannelForwarder(
             websocket, protocol, forward.ports, partial(relay_connection, forward.dial)
         ).serve()
@@ -123,19 +123,19 @@ class Connection:
     async def _command_channels(self, command: Command) -> Channels | None:
         if self._wants_websocket():
             offered = self.request.values("sec-websocket-protocol")
-            chosen = channels.choose(offered, list(channels.PROTOCOLS))
-            if offered and chosen is None:
+            selected = channels.choose(offered, list(channels.PROTOCOLS))
+            if offered and selected is None:
                 self._refuse_protocols(offered, list(channels.PROTOCOLS))
                 return None
-            protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
-            opened = WebSocketChannels(self._upgrade_to_websocket(chosen), protocol)
+            protocol = channels.PROTOCOLS.get(selected or "", ChannelProtocol(1))
+            opened = WebSocketChannels(self._upgrade_to_websocket(selected), protocol)
             with suppress(ConnectionError):  # the client may have sent its input and disconnected
                 await opened.send_ready()
             return opened
-        chosen = self._upgrade_to_spdy(list(SPDY_PROTOCOLS))
-        if chosen is None:
+        selected = self._upgrade_to_spdy(list(SPDY_PROTOCOLS))
+        if selected is None:
             return None
-        version = SPDY_PROTOCOLS[chosen]
+        version = SPDY_PROTOCOLS[selected]
         link = SpdyLink(self._raw())
         return await accept_channels(link, command.channels(version), version)
 
@@ -158,13 +158,13 @@ class Connection:
         if not offered:
             self.respond(400, body="the header X-Stream-Protocol-Version is missing\n")
             return None
-        chosen = channels.choose(offered, known)
-        if chosen is None:
+        selected = channels.choose(offered, known)
+        if selected is None:
             self._refuse_protocols(offered, known)
             return None
-        upgrade = [("Upgrade", "SPDY/3.1"), ("Connection", "Upgrade"), ("X-Stream-Protocol-Version", chosen)]
+        upgrade = [("Upgrade", "SPDY/3.1"), ("Connection", "Upgrade"), ("X-Stream-Protocol-Version", selected)]
         self.respond(101, upgrade)
-        return chosen
+        return selected
 
     def _refuse_protocols(self, offered: Sequence[str], known: Sequence[str]) -> None:
         accepted = [("X-Accepted-Stream-Protocol-Versions", name) for name in known]

@@ -29,7 +29,7 @@ class Support:
     def unsupported(self, section: str, item: Mapping[str, object]) -> list[str]:
         """The keys of a service, network, volume, secret or config that have no effect, each as short as possible."""
         supported = self.supported(section)
-        return sorted({*_unsupported(item, FILE[section]["*"], "", supported, groups_of(tuple(supported)))})
+        return sorted({*_find_unsupported(item, FILE[section]["*"], "", supported, groups_of(tuple(supported)))})
 
     def supported(self, section: str) -> dict[str, list[str]]:
         """The keys that cause no warning, as :func:`parse_table` returns them."""
@@ -66,7 +66,7 @@ def keys_of_section(section: str) -> dict[str, bool]:
     return walk(FILE[section], "")
 
 
-def _unsupported(
+def _find_unsupported(
     value: Any, shape: Any, path: str, supported: Mapping[str, list[str]], groups: set[str]
 ) -> Iterator[str]:
     if path in supported:
@@ -75,14 +75,14 @@ def _unsupported(
     elif path not in groups:
         yield path
     elif isinstance(shape, tuple):
-        yield from _unsupported(value, shape[1], path, supported, groups)
+        yield from _find_unsupported(value, shape[1], path, supported, groups)
     elif isinstance(shape, list) or "*" in shape:
         inner, items = (shape[0], value) if isinstance(shape, list) else (shape["*"], value.values())
         for item in items:
-            yield from _unsupported(item, inner, path, supported, groups)
+            yield from _find_unsupported(item, inner, path, supported, groups)
     else:
         for key in filter(shape.__contains__, value):  # the others are extensions
-            yield from _unsupported(value[key], shape[key], f"{path}.{key}".lstrip("."), supported, groups)
+            yield from _find_unsupported(value[key], shape[key], f"{path}.{key}".lstrip("."), supported, groups)
 
 
 def _nested_keys(parents: str, keys: str) -> str:

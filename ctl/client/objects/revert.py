@@ -46,8 +46,8 @@ def _revert(path: str, before: Any, after: Any, now: Any, conflicts: list[str]) 
     if all(isinstance(version, Mapping) for version in (before, after, now)):
         reverted = {}
         for key in [*now, *(key for key in before if key not in now)]:
-            was, became, is_now = (version.get(key, ABSENT) for version in (before, after, now))
-            value = _revert(f"{path}.{key}".lstrip("."), was, became, is_now, conflicts)
+            previous, updated, is_now = (version.get(key, ABSENT) for version in (before, after, now))
+            value = _revert(f"{path}.{key}".lstrip("."), previous, updated, is_now, conflicts)
             if value is not ABSENT:
                 reverted[key] = value
         return reverted

@@ -36,7 +36,7 @@ CHECKS = (
     Check("disk-overlay", disk.upper_layer, is_quick=True),
     Check("disk-options", disk.mount_options, is_quick=True),
     Check("clock-time", clock.time),
-    Check("clock-synchronised", clock.synchronised),
+    Check("clock-synchronised", clock.check_synchronization),
     Check("network-ports", network.ports),
     Check("network-services", network.service_ports),
     Check("network-ranges", network.ranges, is_quick=True),

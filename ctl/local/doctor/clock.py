@@ -24,7 +24,7 @@ def time(facts: Facts) -> Iterator[Finding]:
         yield ok("the clock is not behind the cluster's files")
 
 
-def synchronised(facts: Facts) -> Iterator[Finding]:
+def check_synchronization(facts: Facts) -> Iterator[Finding]:
     """Whether the clock is synchronized. Certificates and tokens of registries depend on it."""
     if facts.is_clock_synchronised:
         yield ok("the clock is synchronized")

@@ -157,7 +157,7 @@ async def _bring_up(
 async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, log: Path, since: int) -> None:
     """Wait until the component is healthy. Raises ComponentFailed as soon as its process exits, or on timeout."""
     healthy = asyncio.create_task(_wait_healthy(running.component, layout, log, since))
-    exited = asyncio.create_task(running.ended())
+    exited = asyncio.create_task(running.wait_for_exit_status())
     try:
         await asyncio.wait((healthy, exited), return_when=asyncio.FIRST_COMPLETED)
         if healthy.done():

@@ -127,7 +127,7 @@ class Running(Protocol):
     def process(self) -> Process:
         """Its process."""
 
-    async def ended(self) -> str:
+    async def wait_for_exit_status(self) -> str:
         """Wait for it to exit, and describe how it exited."""
 
     def release(self) -> None:
@@ -142,7 +142,7 @@ class Started:
     process: Process
     child: "subprocess.Popen[bytes]"
 
-    async def ended(self) -> str:
+    async def wait_for_exit_status(self) -> str:
         """Wait for it to exit, and describe how it exited."""
         await wait_for_exit(self.process.pid)
         code = self.child.wait()

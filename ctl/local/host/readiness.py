@@ -49,12 +49,12 @@ def waiting_for(what: str, log: Path | None = None) -> Iterator[None]:
     started, done = time.monotonic(), threading.Event()
     since = log_size(log) if log else 0
 
-    def remind() -> None:
+    def print_reminder() -> None:
         while not done.wait(REMINDER_S):
             last = "".join(f"; last log line: {line}" for line in (log_tail(log, since) if log else [])[-1:])
             echo(f"waiting for {what} ({time.monotonic() - started:.0f} s){last}", err=True)
 
-    threading.Thread(target=remind, name="reminder", daemon=True).start()
+    threading.Thread(target=print_reminder, name="reminder", daemon=True).start()
     try:
         yield
     finally:

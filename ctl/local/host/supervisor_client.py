@@ -180,7 +180,7 @@ class _Supervised:
     process: processes.Process
     connection: "_Connection"
 
-    async def ended(self) -> str:
+    async def wait_for_exit_status(self) -> str:
         """Wait for it to exit, and describe how it exited."""
         await processes.wait_for_exit(self.process.pid)
         with suppress(OSError, ValueError, KeyError):

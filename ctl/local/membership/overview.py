@@ -161,12 +161,12 @@ def _etcd_problems(planes: Sequence[Machine]) -> Iterator[str]:
             yield _unreachable_advice(plane)
 
 
-def _unreachable_advice(plane: Machine, afterwards: str = "") -> str:
+def _unreachable_advice(plane: Machine, next_step: str = "") -> str:
     """The advice for an unreachable control plane. It can only be deleted if its name is known."""
     start = f"{plane.name} does not respond: start it ('ctl up' there)"
     if plane.node is None and not plane.member_name:
         return start
-    return f"{start}. If the host is permanently lost, run 'ctl delete node {plane.name}'{afterwards}"
+    return f"{start}. If the host is permanently lost, run 'ctl delete node {plane.name}'{next_step}"
 
 
 def _member_problems(planes: Sequence[Machine]) -> Iterator[str]:

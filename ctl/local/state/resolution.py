@@ -16,7 +16,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import claim_network
 from ctl.local.state.reservations import is_reserved, offsets
 from ctl.local.state.settings import GRACE_S_MIN, HOLLOW_MAX, NETWORKS, NODES_MAX, PORTS, Settings, read_settings
-from knarr.linux.rights import NO_CONTAINERS, may_isolate
+from knarr.linux.privileges import NO_CONTAINERS, may_isolate
 
 
 def resolve_settings(layout: Layout, **requested: Any) -> Settings:

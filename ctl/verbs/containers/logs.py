@@ -41,7 +41,7 @@ async def logs(
     prefix: bool,
     all_pods: bool,
     ignore_errors: bool,
-    most: int | None,
+    limit: int | None,
     insecure_skip_tls_verify_backend: bool,
 ) -> None:
     """The full path of ``ctl.verbs.fastpath.logs``."""
@@ -53,7 +53,7 @@ async def logs(
         raise CtlError("only one of -c or an inline [CONTAINER] arg is allowed")
     if container or words[1:]:
         refuse_with("a container name", {"--all-containers": all_containers})
-    warn_ignored("without --follow", {"--max-log-requests": most is not None and not follow})
+    warn_ignored("without --follow", {"--max-log-requests": limit is not None and not follow})
     namespace = context.current_namespace()
     pods = await _pods(client, words, selector, namespace, all_pods)
     prefix = prefix or all_pods
@@ -70,10 +70,10 @@ async def logs(
         if lines >= 0:
             request.tail_lines = lines
     if follow:
-        if most is not None and len(requests) > most:
+        if limit is not None and len(requests) > limit:
             raise CtlError(
-                f"you are attempting to follow {len(requests)} log streams, but maximum allowed concurrency is {most}, "
-                "use --max-log-requests to increase the limit"
+                f"you are attempting to follow {len(requests)} log streams, but maximum allowed concurrency is "
+                f"{limit}, use --max-log-requests to increase the limit"
             )
         run_in_loop(context, lambda client: _follow(client, requests, prefix, ignore_errors))
         return

@@ -29,7 +29,7 @@ async def autoscale(
     saves: bool,
     words: Sequence[str] = cli.argument(nargs=-1, metavar="TYPE NAME"),
     least: int | None = cli.option("--min", metavar="N", help="Minimum number of replicas; default 1."),
-    most: int = cli.option("--max", required=True, metavar="N", help="Maximum number of replicas."),
+    max_replicas: int = cli.option("--max", required=True, metavar="N", help="Maximum number of replicas."),
     cpu: str = cli.option(
         "--cpu",
         default="",
@@ -59,7 +59,7 @@ async def autoscale(
     namespace = requests[0].within(context.current_namespace())
     await client.get_scale(kind.message, target, namespace)
     targets = {"cpu": cpu or (f"{cpu_percent}%" if cpu_percent is not None else ""), "memory": memory}
-    scaler = autoscaler(kind, target, name or target, least, most, targets)
+    scaler = autoscaler(kind, target, name or target, least, max_replicas, targets)
     if saves:
         set_last_applied(scaler)
     apply_namespace(scaler, namespace, False)

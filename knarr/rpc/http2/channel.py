@@ -74,7 +74,7 @@ class Channel:
             for _ in range(TRIES):
                 caller, reply = await self.start(head, message, timeout, wait_for_ready)
                 try:
-                    await reply.ended()
+                    await reply.wait_for_end()
                 finally:
                     caller.leave(reply)
                 if not reply.unprocessed:
@@ -195,7 +195,7 @@ class Stream:
         if reply.status is not None:
             raise failure(reply)
         caller.send(reply, self._encode(request))
-        await caller.drained(reply)
+        await caller.wait_drained(reply)
 
     async def done_writing(self) -> None:
         """Signal that no more requests follow."""

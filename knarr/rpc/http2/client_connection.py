@@ -76,9 +76,9 @@ class ClientConnection(asyncio.Protocol, Events):
         elif not self._writer.send_nowait(reply, message):
             self._writer.queue(reply, [message])
 
-    async def drained(self, reply: Reply) -> None:
+    async def wait_drained(self, reply: Reply) -> None:
         """Wait until the call's send queue is empty, so that a fast writer cannot exhaust memory."""
-        await self._writer.drained(reply)
+        await self._writer.wait_drained(reply)
 
     def flush(self) -> None:
         """Send now what would be sent at the end of this iteration of the event loop."""

@@ -244,8 +244,8 @@ class Core:
 
     def _on_data(self, flags: int, id: int, payload: bytes) -> None:
         self.received_bytes += len(payload)
-        if (owed := self.received_bytes - self._credited_bytes) >= self._own_window // 2:
-            self.send(frames.window_update(0, owed))
+        if (uncredited := self.received_bytes - self._credited_bytes) >= self._own_window // 2:
+            self.send(frames.window_update(0, uncredited))
             self._credited_bytes = self.received_bytes
         if (stream := self._stream_for(frames.DATA, id)) is None:
             return

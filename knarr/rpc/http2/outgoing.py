@@ -39,9 +39,9 @@ class OutgoingStream:
     def __init__(self, caller: ClientConnection, reply: Reply) -> None:
         self._caller, self._reply = caller, reply
 
-    async def ended(self) -> str:
+    async def wait_for_end(self) -> str:
         """Wait for the call to end, and return the server's status message. Only one may wait. Raises Broken."""
-        await self._reply.ended()
+        await self._reply.wait_for_end()
         assert self._reply.status is not None
         code, text, _ = self._reply.status
         if not self._reply.is_from_server:

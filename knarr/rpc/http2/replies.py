@@ -43,7 +43,7 @@ class Reply(Stream):
         """Whether the call has ended without an error."""
         return self.status is not None and self.status[0] is grpc.StatusCode.OK
 
-    async def ended(self) -> None:
+    async def wait_for_end(self) -> None:
         """Wait for the end."""
         while self.status is None:
             await self._wait()

@@ -63,7 +63,7 @@ class Sender(Writer):
         """Send one message of a stream; wait while it is queued or the client reads too slowly."""
         if not self.send_nowait(call, message):
             self.queue(call, [message])
-            await self.drained(call)
+            await self.wait_drained(call)
             if call.done:
                 raise asyncio.CancelledError
 

@@ -74,7 +74,7 @@ class Writer(Core):
     def send_headers(self, stream: Any) -> None:
         """Send what comes before the first message, unless it is sent."""
 
-    async def drained(self, call: Any) -> None:
+    async def wait_drained(self, call: Any) -> None:
         """Wait while messages are queued or the other end reads too slowly, but not longer than the call."""
         while (call.pending or self.is_paused) and not call.done:
             drained = self._loop.create_future()
@@ -82,7 +82,7 @@ class Writer(Core):
             await drained
 
     def wake_writers(self) -> None:
-        """Resume the tasks that wait in ``drained``."""
+        """Resume the tasks that wait in ``wait_drained``."""
         waiting, self._drained = self._drained, []
         for future in waiting:
             if not future.done():

@@ -110,7 +110,7 @@ class Session(asyncio.Protocol, Events):
             raise H2StreamError(ErrorCode.REFUSED_STREAM, "no more streams")
         stream = self.opened(id, head)
         if ends:
-            self._ended(stream)
+            self._end_stream(stream)
 
     def on_headers(self, stream: Stream | None, block: bytes, ends: bool) -> None:
         """See Events."""
@@ -118,18 +118,18 @@ class Session(asyncio.Protocol, Events):
         if stream is not None:
             stream.handler.on_head(head, ends)
             if ends:
-                self._ended(stream)
+                self._end_stream(stream)
 
     def on_data(self, stream: Stream, data: bytes, ends: bool) -> None:
         """See Events."""
         if data:
             stream.handler.on_data(data)
         if ends:
-            self._ended(stream)
+            self._end_stream(stream)
         elif not stream.is_held:
             stream.credit()
 
-    def _ended(self, stream: Stream) -> None:
+    def _end_stream(self, stream: Stream) -> None:
         stream.has_ended = True
         if stream.is_last and not stream.pending:
             self.forget(stream)

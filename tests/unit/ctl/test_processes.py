@@ -105,7 +105,7 @@ def test_a_corrupt_pid_file_is_ignored(layout: Layout, text: str) -> None:
 async def test_stop_lets_a_process_drain(layout: Layout) -> None:
     started = processes.start(sleeper(), layout)
     assert await processes.stop(started.process, 5.0)
-    assert await started.ended() == "was killed by signal 15"
+    assert await started.wait_for_exit_status() == "was killed by signal 15"
 
 
 async def test_stop_kills_a_process_that_ignores_the_signal(layout: Layout) -> None:
@@ -113,7 +113,7 @@ async def test_stop_kills_a_process_that_ignores_the_signal(layout: Layout) -> N
     started = processes.start(Component("deaf", [PYTHON, "-c", script], "", Probe.HTTP), layout)
     await until_async(lambda: processes.log_tail(layout.log("deaf")))
     assert not await processes.stop(started.process, 0.1)
-    assert await started.ended() == "was killed by signal 9"
+    assert await started.wait_for_exit_status() == "was killed by signal 9"
 
 
 async def test_stopping_an_exited_process_succeeds(layout: Layout) -> None:

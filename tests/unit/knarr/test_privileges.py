@@ -1,6 +1,6 @@
 """The privileges of root, derived from the ID maps of its user namespace."""
 
-from knarr.linux.rights import Privileges
+from knarr.linux.privileges import Privileges
 
 FULL_MAP = "         0          0 4294967295\n"
 

@@ -57,9 +57,9 @@ def test_compaction_keeps_a_tombstone_of_its_own_revision_for_watchers_that_star
     index = KeyIndex()
     index.add(b"a", pack(2))
     index.add(b"a", pack(3, tombstone=True))
-    assert index.compact(3, index.aged()) == [pack(2)]
+    assert index.compact(3, index.compactable_keys()) == [pack(2)]
     assert index.has(b"a", pack(3, tombstone=True))
-    assert index.compact(4, index.aged()) == [pack(3, tombstone=True)]
+    assert index.compact(4, index.compactable_keys()) == [pack(3, tombstone=True)]
     assert index.range(b"", None) == []
 
 

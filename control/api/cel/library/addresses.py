@@ -101,14 +101,14 @@ def _cidr(text: str) -> Cidr:
 
 
 @defines("net.CIDR:masked() net.CIDR")
-def _masked(network: Cidr) -> Cidr:
+def _apply_mask(network: Cidr) -> Cidr:
     return Cidr(ip_network((network.address, network.bits), strict=False).network_address, network.bits)
 
 
 @defines("net.CIDR:containsCIDR(net.CIDR) bool")
 def _contains(network: Cidr, other: Cidr) -> bool:
     is_comparable = other.address.version == network.address.version and other.bits >= network.bits
-    return is_comparable and _masked(Cidr(other.address, network.bits)) == _masked(network)
+    return is_comparable and _apply_mask(Cidr(other.address, network.bits)) == _apply_mask(network)
 
 
 @defines("net.CIDR:containsIP(net.IP) bool")

@@ -152,7 +152,7 @@ def _validate(format_: Format, text: str) -> Optional:
 
 
 @defines("format.named(string) optional_type<kubernetes.NamedFormat>")
-def _named(name: str) -> Optional:
+def _find_format(name: str) -> Optional:
     return Optional(FORMATS[name]) if name in FORMATS else NONE
 
 

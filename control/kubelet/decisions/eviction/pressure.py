@@ -48,7 +48,7 @@ class Evaluation:
 def evaluate(policy: EvictionPolicy, levels: Levels, state: State, now: float) -> Evaluation:
     """Evaluate ``levels`` at time ``now``."""
     crossed = dict.fromkeys(
-        [*thresholds_met(policy.thresholds, levels), *thresholds_met(state.acting, levels, relieved=True)]
+        [*thresholds_met(policy.thresholds, levels), *thresholds_met(state.acting, levels, with_minimum_reclaim=True)]
     )
     since = {threshold: state.since.get(threshold, now) for threshold in crossed}
     seen = {**state.seen, **{SIGNALS[threshold.signal].condition: now for threshold in crossed}}
@@ -58,17 +58,20 @@ def evaluate(policy: EvictionPolicy, levels: Levels, state: State, now: float) -
     return Evaluation(State(tuple(due), since, seen), frozenset(seen), tuple(urgent))
 
 
-def thresholds_met(thresholds: Iterable[Threshold], levels: Levels, relieved: bool = False) -> list[Threshold]:
-    """The thresholds that are met. With ``relieved`` one counts as met until its minimum reclaim is free as well."""
+def thresholds_met(
+    thresholds: Iterable[Threshold], levels: Levels, with_minimum_reclaim: bool = False
+) -> list[Threshold]:
+    """The thresholds that are met. With ``with_minimum_reclaim`` one counts as met until its minimum reclaim is free as
+    well."""
     return [
         threshold
         for threshold in thresholds
         if (level := levels.get(threshold.signal)) is not None
-        and level.available < required_available(threshold, level, relieved)
+        and level.available < required_available(threshold, level, with_minimum_reclaim)
     ]
 
 
-def required_available(threshold: Threshold, level: Level, relieved: bool = False) -> int:
+def required_available(threshold: Threshold, level: Level, with_minimum_reclaim: bool = False) -> int:
     """How much must be available for ``threshold`` not to be met."""
-    extra = threshold.reclaim.of(level.capacity) if relieved and threshold.reclaim is not None else 0
+    extra = threshold.reclaim.of(level.capacity) if with_minimum_reclaim and threshold.reclaim is not None else 0
     return threshold.amount.of(level.capacity) + extra

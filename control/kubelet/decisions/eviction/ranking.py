@@ -61,9 +61,9 @@ def _use(pod: core.Pod, usage: PodUsage, threshold: Threshold, disks: Disks) -> 
         return usage.processes, 0
     usage = _without_memory(pod, usage)
     if not disks.has_image_disk:
-        space = usage.layers + usage.kept
+        space = usage.layers + usage.kubelet_disk
     else:
-        space = usage.layers if threshold.signal.startswith("imagefs") else usage.kept
+        space = usage.layers if threshold.signal.startswith("imagefs") else usage.kubelet_disk
     if resource == "inodes":
         return space.inodes, 0
     return space.bytes, resources.pod_requests(pod).get(STORAGE, 0)
@@ -107,7 +107,7 @@ def exceeded_limit(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> st
         if limit and used is not None and 0 < quantity.parse(limit) < used.bytes:
             return f'Usage of EmptyDir volume "{volume.name}" exceeds the limit "{quantity.canonical(limit)}". '
     total = resources.pod_limits(pod).get(STORAGE)
-    if total is not None and (usage.layers + _without_memory(pod, usage).kept).bytes > total:
+    if total is not None and (usage.layers + _without_memory(pod, usage).kubelet_disk).bytes > total:
         return f"Pod ephemeral local storage usage exceeds the total limit of containers {_limit_text(pod, total)}. "
     for spec in pod.spec.containers:
         own = usage.containers.get(spec.name)

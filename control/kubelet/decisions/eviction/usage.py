@@ -43,6 +43,6 @@ class PodUsage:
         return sum((container.layer for container in self.containers.values()), Space())
 
     @property
-    def kept(self) -> Space:
+    def kubelet_disk(self) -> Space:
         """Logs and emptyDirs, which are on the kubelet's own disk."""
         return sum([container.logs for container in self.containers.values()] + list(self.volumes.values()), Space())

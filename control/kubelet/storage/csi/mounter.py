@@ -103,7 +103,7 @@ class Mounter:
             raise ConfigError(
                 f"volume {volume.name}: driver name {volume.driver} not found in the list of registered CSI drivers"
             )
-        csi_driver = await self._about(volume.driver)
+        csi_driver = await self._get_csi_driver(volume.driver)
         mode, modes = "Ephemeral" if volume.is_ephemeral else "Persistent", csi_driver.spec.volumeLifecycleModes
         if modes and mode not in modes:
             raise ConfigError(f"volume {volume.name}: volumeLifecycleModes of CSIDriver {volume.driver} lacks {mode}")
@@ -114,7 +114,7 @@ class Mounter:
         write_record(record, known)
         if is_attached:
             await self.in_use.report()  # before the mount: from now on, the volume must not be detached
-        attached = await self._attached(volume) if is_attached else {}
+        attached = await self._wait_for_attachment(volume) if is_attached else {}
         group = group_of(pod)
         try:
             async with _driver_stub(driver) as stub:
@@ -168,8 +168,8 @@ class Mounter:
     ) -> None:
         """Publish the volume again for a driver with ``requiresRepublish``, for example to pass fresh tokens."""
         try:
-            csi_driver = await self._about(volume.driver)
-            attached = await self._attached(volume) if known["attached"] else {}
+            csi_driver = await self._get_csi_driver(volume.driver)
+            attached = await self._wait_for_attachment(volume) if known["attached"] else {}
             async with _driver_stub(driver) as stub:
                 await self._publish(stub, pod, volume, driver, csi_driver, target, attached)
         except (DriverError, ConfigError, errors.ApiError) as err:
@@ -234,14 +234,14 @@ class Mounter:
     def _stage_of(self, driver: str, handle: str) -> Path:
         return self._stages / driver / hashlib.sha256(handle.encode()).hexdigest() / "globalmount"
 
-    async def _about(self, driver: str) -> CSIDriver:
+    async def _get_csi_driver(self, driver: str) -> CSIDriver:
         """The cluster's CSIDriver object of a driver."""
         try:
             return await self._client.get(CSIDriver, driver)
         except errors.NotFound:
             return CSIDriver()
 
-    async def _attached(self, volume: VolumeSpec) -> dict[str, str]:
+    async def _wait_for_attachment(self, volume: VolumeSpec) -> dict[str, str]:
         """Wait until the volume is attached to this node, and return the attachment's metadata.
 
         Raises ConfigError.

@@ -8,7 +8,7 @@ import stat
 from pathlib import Path
 
 from control.kubelet.storage.csi.requests import VolumeSpec
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, BinaryIO, cast
 
-from cri_runtime.build.kept_contexts import CONTEXT_LIMITS, KeptContext
+from cri_runtime.build.context_cache import CONTEXT_LIMITS, CachedContext
 from cri_runtime.engine.build.buildkit.filesync import is_directory, is_special, parse_entry
 from cri_runtime.images.layers.layer import LayerReader
 from cri_runtime.images.layers.tree import Tree
@@ -27,7 +27,7 @@ class ContextUpdate:
     Without ``trusts_listing`` all files are received again. The methods block, and raise OSError and UnsafeLayer.
     """
 
-    def __init__(self, context: KeptContext, trusts_listing: bool) -> None:
+    def __init__(self, context: CachedContext, trusts_listing: bool) -> None:
         self._context = context
         self._previous = context.listing() if trusts_listing else None
         self._listing, self._size_bytes = b"", 0
@@ -84,4 +84,4 @@ def _remove(root: Path, files: Sequence[bk.File]) -> None:
     with Tree(root) as tree:
         for file in reversed(files):
             *parents, name = names_of(os.fsdecode(file.path))
-            (os.rmdir if is_directory(file) else os.unlink)(name, dir_fd=tree.kept(tuple(parents)))
+            (os.rmdir if is_directory(file) else os.unlink)(name, dir_fd=tree.cached_fd(tuple(parents)))

@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 
 from cri_runtime.build import parser
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
+from cri_runtime.build.context_cache import CachedContext, ContextCache
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
-from cri_runtime.build.kept_contexts import KeptContext, KeptContexts
 from cri_runtime.build.plan import plan_build
 from cri_runtime.engine.build import builder
 from cri_runtime.engine.build.buildkit import filesync, session
@@ -39,7 +39,7 @@ _AT_LINE = re.compile(r"Dockerfile:(\d+): (.*)", re.DOTALL)
 _UPLOADS = "buildkit-session"
 """The host name in the URL of an archive that the client reads from its stdin."""
 
-Context = IO[bytes] | KeptContext
+Context = IO[bytes] | CachedContext
 """The files of a build: a tar archive, or a directory on the node."""
 
 
@@ -95,7 +95,7 @@ class Frontend:
         self, start: pb.BuildStart, context: Context | None, steps: InstructionProgress | None = None
     ) -> str:
         result, kept = "", None
-        if isinstance(context, KeptContext):
+        if isinstance(context, CachedContext):
             start.kept_context = context.name
             kept, context = context, None
         async with aclosing(builder.build(self._engine, start, builder.chunks_of(context))) as messages:
@@ -161,12 +161,12 @@ class Frontend:
         with self._feed.step(title) as step:
             only = [] if EVERYTHING in paths else sorted(paths)
             if root := self._engine.runtime.config.get("build_contexts"):  # an older runtime keeps none
-                return await self._update_context(KeptContexts(Path(root)), name, step, only, ignore.patterns)
+                return await self._update_context(ContextCache(Path(root)), name, step, only, ignore.patterns)
             return await self._receive(name, step, only, ignore.patterns)
 
     async def _update_context(
-        self, contexts: KeptContexts, name: str, step: Step, only: Sequence[str], without: Sequence[str]
-    ) -> KeptContext:
+        self, contexts: ContextCache, name: str, step: Step, only: Sequence[str], without: Sequence[str]
+    ) -> CachedContext:
         """Receive what has changed in a client directory since the last build. With ``--no-cache``, receive all."""
         key = json.dumps([(await self._session_of(name)).shared_key, name, only, without])
         context = self._open_files.enter_context(closing(contexts.acquire(key)))

@@ -14,7 +14,7 @@ from knarr.linux import constants as linux
 from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.nft import GETTABLE, dump
-from knarr.linux.rights import read_privileges
+from knarr.linux.privileges import read_privileges
 
 USER, NAMESPACES, NETWORK = "create a user namespace", "create namespaces", "change the network"
 MOUNT, SYSTEM, OVERLAY = "mount file systems", "use its own /proc and /sys", "mount overlayfs"
@@ -47,7 +47,7 @@ def steps() -> Iterator[str]:
     mount("trial", "/sys", "tmpfs", inert)
     for name in ("lower", "upper", "work"):
         Path("/sys", name).mkdir()
-    xattr_option = ",userxattr" if read_privileges().is_confined else ""  # RIGHTS describes the previous namespace
+    xattr_option = ",userxattr" if read_privileges().is_confined else ""  # PRIVILEGES is of the previous namespace
     mount(
         "trial", "/sys/lower", "overlay", 0, f"lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work{xattr_option}"
     )

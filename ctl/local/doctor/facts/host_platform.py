@@ -16,7 +16,7 @@ from ctl.local.doctor.facts.parsing import FactUnavailable
 from ctl.local.host.port_forwarder import start as outside
 from ctl.local.host.rootless import cgroup, id_mapping
 from knarr.linux.constants import CLONE_NEWUSER
-from knarr.linux.rights import PRIVILEGES
+from knarr.linux.privileges import PRIVILEGES
 
 CONTAINER, CHROOT, USER_NAMESPACE, WSL, PI = "a container", "a chroot", "a user namespace", "WSL", "a Raspberry Pi"
 USERNS_SYSCTLS = {

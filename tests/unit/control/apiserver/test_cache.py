@@ -83,7 +83,7 @@ async def test_watchers_see_changes_resets_and_shutdown() -> None:
 
 
 def test_old_changes_are_evicted_down_to_a_minimum(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("control.apiserver.store.cache.KEPT_S", 0.1)
+    monkeypatch.setattr("control.apiserver.store.cache.RETENTION_S", 0.1)
     cache = Cache()
     cache.reset([], 0)
     feed(cache, *range(1, 601))

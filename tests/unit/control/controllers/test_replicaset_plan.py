@@ -105,25 +105,25 @@ def test_slow_start() -> None:
 
 def test_expectations_are_satisfied_by_events_or_by_a_timeout() -> None:
     expectations = Expectations()
-    assert expectations.met("k", 0)
+    assert expectations.is_satisfied("k", 0)
     expectations.expect("k", 2, ["u"], 0)
     expectations.created("k")
     expectations.deleted("k", "u")
-    assert not expectations.met("k", 1)
+    assert not expectations.is_satisfied("k", 1)
     expectations.created("k")
-    assert expectations.met("k", 1)
+    assert expectations.is_satisfied("k", 1)
     expectations.expect("k", 1, (), 10)
-    assert not expectations.met("k", 10 + TIMEOUT_S)
-    assert expectations.met("k", 11 + TIMEOUT_S)
+    assert not expectations.is_satisfied("k", 10 + TIMEOUT_S)
+    assert expectations.is_satisfied("k", 11 + TIMEOUT_S)
 
 
 def test_a_missed_event_delays_a_controller_only_once() -> None:
     expectations = Expectations()
     expectations.expect("k", 1, (), now=0)
-    assert expectations.met("k", now=TIMEOUT_S + 1)
+    assert expectations.is_satisfied("k", now=TIMEOUT_S + 1)
     expectations.expect("k", 1, (), now=TIMEOUT_S + 1)
     expectations.created("k")
-    assert expectations.met("k", now=TIMEOUT_S + 2)
+    assert expectations.is_satisfied("k", now=TIMEOUT_S + 2)
 
 
 @given(st.integers(0, 12), st.lists(st.sampled_from(["ok", "gone", "over"]), max_size=12))

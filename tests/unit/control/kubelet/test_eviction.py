@@ -66,6 +66,6 @@ def test_exited_containers_are_retained_by_count_and_age(
         ]
 
     assert removed(View()) == ["main-1", "main-0"]
-    assert removed(View(kept=2)) == ["main-0"]
+    assert removed(View(dead_containers_max=2)) == ["main-0"]
     assert removed(View(retention_s=99.5)) == ["main-0"]
-    assert removed(View(kept=-1)) == []
+    assert removed(View(dead_containers_max=-1)) == []

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build import kept_contexts
+from cri_runtime.build import context_cache
+from cri_runtime.build.context_cache import CachedContext, ContextCache
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.execute import Builder
-from cri_runtime.build.kept_contexts import KeptContext, KeptContexts
 from cri_runtime.build.request import BuildRequest
 from cri_runtime.engine.build.buildkit import filesync
 from cri_runtime.engine.build.buildkit.context_update import ContextUpdate
@@ -58,7 +58,7 @@ class Client:
             yield packet
 
 
-async def update(context: KeptContext, entries: list[Entry], trusts_listing: bool = True) -> list[str]:
+async def update(context: CachedContext, entries: list[Entry], trusts_listing: bool = True) -> list[str]:
     client, change = Client(entries), ContextUpdate(context, trusts_listing)
     with tempfile.TemporaryFile() as spool:
         await filesync.receive(client, "context", spool, lambda *_, **__: None, select=change.select)
@@ -96,11 +96,11 @@ def random_tree(rng: random.Random, prefix: str = "") -> Iterator[Entry]:
 
 
 @pytest.fixture
-def contexts(tmp_path: Path) -> KeptContexts:
-    return KeptContexts(tmp_path / "contexts")
+def contexts(tmp_path: Path) -> ContextCache:
+    return ContextCache(tmp_path / "contexts")
 
 
-async def test_an_update_gives_the_same_files_as_a_full_transfer(contexts: KeptContexts) -> None:
+async def test_an_update_gives_the_same_files_as_a_full_transfer(contexts: ContextCache) -> None:
     rng = random.Random(0)
     with closing(contexts.acquire("updated")) as updated, closing(contexts.acquire("full")) as full:
         for _ in range(60):
@@ -110,7 +110,7 @@ async def test_an_update_gives_the_same_files_as_a_full_transfer(contexts: KeptC
             assert snapshot(updated.files) == snapshot(full.files)
 
 
-async def test_only_changed_files_are_requested(contexts: KeptContexts) -> None:
+async def test_only_changed_files_are_requested(contexts: ContextCache) -> None:
     entries = [file(f"{number:03}", b"old") for number in range(300)]
     with closing(contexts.acquire("key")) as context:
         assert len(await update(context, entries)) == 300
@@ -120,7 +120,7 @@ async def test_only_changed_files_are_requested(contexts: KeptContexts) -> None:
 
 
 async def test_an_interrupted_update_and_a_reboot_discard_the_files(
-    contexts: KeptContexts, monkeypatch: pytest.MonkeyPatch
+    contexts: ContextCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     entries = [file("a", b"a")]
     with closing(contexts.acquire("key")) as context:
@@ -133,11 +133,11 @@ async def test_an_interrupted_update_and_a_reboot_discard_the_files(
             contexts.open(context.name)
     with closing(contexts.acquire("key")) as context:
         assert (await update(context, entries), [*snapshot(context.files)]) == (["a"], ["a"])
-        monkeypatch.setattr(kept_contexts, "boot_id", lambda: "another")
+        monkeypatch.setattr(context_cache, "boot_id", lambda: "another")
         assert await update(context, entries) == ["a"]
 
 
-async def test_a_context_in_use_is_neither_updated_nor_removed(contexts: KeptContexts) -> None:
+async def test_a_context_in_use_is_neither_updated_nor_removed(contexts: ContextCache) -> None:
     with closing(contexts.acquire("key")) as first:
         await update(first, [file("a", b"a")])
         first.share()
@@ -156,7 +156,7 @@ async def test_builds_follow_the_context_until_the_size_limit_evicts_it(tmp_path
     async def layer_of(data: bytes, mtime_ns: int, instruction: str = "COPY a /") -> str:
         with closing(builder.contexts.acquire("key")) as context:
             await update(context, [file("a", data, mtime_ns)])
-        request = BuildRequest(f"FROM scratch\n{instruction}".encode(), None, kept_context=context.name)
+        request = BuildRequest(f"FROM scratch\n{instruction}".encode(), None, cached_context=context.name)
         return (await builder.build(request)).layers[0].diff_id
 
     first = await layer_of(b"one", 1)

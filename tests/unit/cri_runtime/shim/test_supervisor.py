@@ -54,10 +54,10 @@ def test_the_terminal_of_an_abandoned_exec_is_closed(supervisor: Supervisor) -> 
 def test_an_exit_reaches_every_container_that_claims_the_pid(supervisor: Supervisor) -> None:
     """Otherwise a container whose init process posed as another would never exit, and neither would its pod."""
     codes: list[int] = []
-    supervisor._execs.append(SimpleNamespace(ended=lambda pid, code: True))
+    supervisor._execs.append(SimpleNamespace(on_child_exit=lambda pid, code: True))
     for name in ("one", "other"):
-        supervisor._containers[name] = SimpleNamespace(pid=FIRST, waiting=False, reaped=codes.append)
-    supervisor._ended(FIRST, 137)
+        supervisor._containers[name] = SimpleNamespace(pid=FIRST, waiting=False, on_reaped=codes.append)
+    supervisor._on_child_exit(FIRST, 137)
     assert codes == [137, 137]
 
 
@@ -69,8 +69,8 @@ def test_an_exec_that_is_killed_before_it_reports_its_pid_counts_as_exited(writt
     peer.sendall(written)
     running = Exec(Loop(), {"exec": "x", "seq": 1}, (FIRST, local), lambda message, *_: reports.append(message), ())
     peer.close()
-    assert not running.ended(OTHER, 137)
-    assert running.ended(FIRST, 0)
+    assert not running.on_child_exit(OTHER, 137)
+    assert running.on_child_exit(FIRST, 0)
     assert reports[1:] == [{"event": "exec_exited", "exec": "x", "exit_code": 137}]
 
 

@@ -227,7 +227,13 @@ def disk_with(**changes: Any) -> Any:
             "60 minutes",
             "timedatectl",
         ),
-        (clock.synchronised, {"is_clock_synchronised": False}, NOTE, "not synchronized", "timedatectl set-ntp true"),
+        (
+            clock.check_synchronization,
+            {"is_clock_synchronised": False},
+            NOTE,
+            "not synchronized",
+            "timedatectl set-ntp true",
+        ),
         (network.ports, {"ports_taken": []}, OK, "free", ""),
         (
             network.ports,

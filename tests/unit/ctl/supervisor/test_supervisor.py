@@ -120,7 +120,7 @@ def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -
 
 async def test_an_exit_during_startup_is_reported_to_the_client_without_a_restart(layout: Layout) -> None:
     running = supervisor_client.launch_when_ready(sleeper("bad", "raise SystemExit(7)"), layout)
-    assert await running.ended() == "exited with code 7"
+    assert await running.wait_for_exit_status() == "exited with code 7"
     assert supervisor_client.history(layout)["bad"]["starts_in_s"] is None
     running.release()
 

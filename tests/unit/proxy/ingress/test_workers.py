@@ -33,7 +33,7 @@ async def test_more_processes_start_under_load_and_exit_when_idle(monkeypatch: p
     port, woken = free_port(), asyncio.Event()
     plan = http_plan(port, [])
     target = plan["targets"]["web"]
-    workers = Workers(lambda address: None, woken.set, most=2)
+    workers = Workers(lambda address: None, woken.set, max_workers=2)
     try:
         workers.send_plan(plan)
         await listeners(port, 1)

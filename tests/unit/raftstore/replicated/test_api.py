@@ -68,9 +68,9 @@ async def test_requests_go_to_the_leader_also_before_it_knows_that_it_may_lead(m
     follower = SimpleNamespace(address="a:1", leader="b:1")
     elected = SimpleNamespace(address="b:1", leader=None)
     monkeypatch.setattr(registry, "_replicas", [follower, elected])
-    assert await registry.acting_replica() is elected
+    assert await registry.active_replica() is elected
     follower.leader = "elsewhere:1"
-    assert await registry.acting_replica() is follower
+    assert await registry.active_replica() is follower
 
 
 async def test_dictionaries(node: str) -> None:

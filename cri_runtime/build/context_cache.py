@@ -38,7 +38,7 @@ CONTEXT_LIMITS = Limits(free_bytes=1 << 42)
 T = TypeVar("T")
 
 
-class KeptContext:
+class CachedContext:
     """A locked context. :meth:`close` releases the lock. The methods block, and raise OSError."""
 
     def __init__(self, path: Path, operation: int) -> None:
@@ -96,7 +96,7 @@ class KeptContext:
         return result
 
 
-class KeptContexts:
+class ContextCache:
     """The contexts below ``root``. The methods block, and raise OSError."""
 
     def __init__(self, root: Path) -> None:
@@ -108,19 +108,19 @@ class KeptContexts:
         """When a context was last added, updated or removed."""
         return self.root.stat().st_mtime_ns
 
-    def acquire(self, key: str) -> KeptContext:
+    def acquire(self, key: str) -> CachedContext:
         """Lock the first unused context with this key for an update. It is created if necessary."""
         paths = (self.root / Digest.of(f"{number} {key}".encode()).hex for number in itertools.count())
         while True:
             (path := next(paths)).mkdir(0o700, exist_ok=True)
             with suppress(BlockingIOError, FileNotFoundError):
-                return KeptContext(path, fcntl.LOCK_EX)
+                return CachedContext(path, fcntl.LOCK_EX)
 
-    def open(self, name: str) -> KeptContext:
+    def open(self, name: str) -> CachedContext:
         """Lock a complete context for a build. Raises BuildError."""
         if re.fullmatch(r"[0-9a-f]{64}", name):
             with suppress(BlockingIOError, FileNotFoundError):
-                context = KeptContext(self.root / name, fcntl.LOCK_SH)
+                context = CachedContext(self.root / name, fcntl.LOCK_SH)
                 if (self.root / name / "state.json").exists():
                     return context
                 context.close()
@@ -139,7 +139,7 @@ class KeptContexts:
         freed = 0
         for path in [*self.root.iterdir()]:
             if not among or path.name in among:
-                with suppress(BlockingIOError, FileNotFoundError), closing(KeptContext(path, fcntl.LOCK_EX)):
+                with suppress(BlockingIOError, FileNotFoundError), closing(CachedContext(path, fcntl.LOCK_EX)):
                     freed += _size_of(path)
                     (path / "state.json").unlink(missing_ok=True)
                     remove_tree(path)
