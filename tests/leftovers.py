@@ -6,7 +6,7 @@ from pathlib import Path
 from cri_runtime.shim.supervisor import SPARE
 
 
-def sandboxes_ahead(state: Path) -> set[str]:
+def pooled_sandboxes(state: Path) -> set[str]:
     """Return the IDs of the pooled sandboxes that are waiting for a pod, excluding any still being created."""
     ids = set()
     for identity in (state / "pods").glob("*/supervisor.pid"):

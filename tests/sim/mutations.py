@@ -145,7 +145,7 @@ def keep_old_members(follower: Follower, m: MsgSnap) -> None:
 _on_snapshot = Follower.on_snapshot
 
 
-def lease_for_ever(leader: Leader) -> bool:
+def lease_never_expires(leader: Leader) -> bool:
     """A leader lease that never expires."""
     return leader.core.config.read_option.value == "lease"
 
@@ -189,7 +189,7 @@ MUTATIONS: dict[str, tuple[Any, str, Callable[..., Any], str, int]] = {
         (JointQuorum, "committed_index", learners_count, "members", 0),
         (Leader, "_check_conf_change", changes_overlap, "members", 6),
         (Follower, "on_snapshot", keep_old_members, "members", 0),
-        (Leader, "_holds_lease", lease_for_ever, "leases", 71),
+        (Leader, "_holds_lease", lease_never_expires, "leases", 71),
         (Node, "_handle_higher_term", stay_leader_quietly, "members", 74),
         (Clock, "stop", keep_the_clock, "stalls", 0),
         (Clock, "tick", forward_revocations, "stalls", 0),

@@ -39,7 +39,7 @@ async def run(cluster: Cluster, seconds: float, seed: int, kinds: list[str]) -> 
         clients.create_task(growth.watch(cluster.layout, samples, end))
         start = time.monotonic()
         try:
-            injected = await faults.trouble(cluster, client, ledger, random.Random(seed), start + seconds, kinds)
+            injected = await faults.inject_faults(cluster, client, ledger, random.Random(seed), start + seconds, kinds)
         finally:
             end.set()
     _print(injected, ledger, samples, time.monotonic() - start)

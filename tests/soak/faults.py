@@ -101,7 +101,7 @@ def longest_gap(times: Times | Iterable[tuple[float, bool]], begin: float, end: 
     return max(gaps, default=0.0)
 
 
-async def trouble(
+async def inject_faults(
     cluster: Cluster, client: Client, ledger: Ledger, chance: random.Random, until: float, kinds: Sequence[str]
 ) -> list[Fault]:
     """Inject one fault after another, until the run ends or the cluster fails to recover."""

@@ -24,7 +24,7 @@ from typing import Any
 import grpc
 import pytest
 from claims import NetworkNumber
-from leftovers import sandboxes_ahead
+from leftovers import pooled_sandboxes
 from waiting import TIMEOUT_FACTOR, until
 
 from cri_runtime.pod.sandbox_pool import POOL_SIZE_MAX
@@ -262,7 +262,7 @@ class Runtime:
     def traces(self) -> dict[str, list[str]]:
         """Return the kernel and disk resources that running pods hold. Pooled sandboxes do not count."""
         until(lambda: not self._has_unnamed(), "a pod's process 1 of its own name")
-        ahead = sandboxes_ahead(self.base / "state")
+        ahead = pooled_sandboxes(self.base / "state")
         mounts = Path("/proc/self/mounts").read_text().splitlines()
         tops = {cgroup2(), *Path("/sys/fs/cgroup").iterdir()}
         cgroups = [str(top / self.tag) for top in tops if (top / self.tag).is_dir()]

@@ -17,7 +17,7 @@ from typing import Any
 
 import grpc
 import pytest
-from leftovers import sandboxes_ahead
+from leftovers import pooled_sandboxes
 from waiting import until
 
 from protos.cri import runtime_pb2 as cri
@@ -169,7 +169,7 @@ def stale_running_containers(runtime: Any) -> list[str]:
 
 def residue(runtime: Any) -> dict[str, object]:
     """Return the runtime's state on disk and in the packet filter, including addresses but not logs and images."""
-    ahead = sandboxes_ahead(runtime.base / "state")
+    ahead = pooled_sandboxes(runtime.base / "state")
     places = [path for top in ("root", "state") for path in (runtime.base / top).rglob("*")]
     files = {
         str(path.relative_to(runtime.base))

@@ -15,7 +15,7 @@ import claims
 import docker
 import preloaded
 import pytest
-from leftovers import sandboxes_ahead
+from leftovers import pooled_sandboxes
 from waiting import TIMEOUT_FACTOR, until
 
 IMAGE = "busybox"
@@ -110,7 +110,7 @@ class Node:
         assert "Traceback" not in log_text, log_text
 
     def _traces(self) -> list[str]:
-        ahead = sandboxes_ahead(self.base / "run")
+        ahead = pooled_sandboxes(self.base / "run")
         mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
         directories = ("root/containers", "run/pods", "x/containers", "x/volumes")
         paths = mounts + [str(path) for directory in directories for path in (self.base / directory).glob("*")]
@@ -161,7 +161,7 @@ def client(node: Node) -> Iterator[docker.DockerClient]:
 
 
 @pytest.fixture
-def only_busybox_stays(client: docker.DockerClient) -> Iterator[None]:
+def remove_added_images(client: docker.DockerClient) -> Iterator[None]:
     """After the test its images and the build cache are removed."""
     yield
     for container in client.api.containers(all=True):

@@ -18,7 +18,7 @@ import pytest
 
 from protos.buildkit import buildkit_pb2 as bk
 
-pytestmark = pytest.mark.usefixtures("only_busybox_stays")
+pytestmark = pytest.mark.usefixtures("remove_added_images")
 
 
 def archive(**files: str) -> bytes:

@@ -24,7 +24,7 @@ BUILDX = shutil.which(
 )
 pytestmark = [
     pytest.mark.skipif(BUILDX is None, reason="needs docker buildx; KNARR_TEST_PLUGINS names its directory"),
-    pytest.mark.usefixtures("only_busybox_stays"),
+    pytest.mark.usefixtures("remove_added_images"),
 ]
 Buildx = Callable[..., str]
 

@@ -102,7 +102,7 @@ def test_the_lifecycle_covers_nested_cgroups(client, pid_mode):
 
 
 @pytest.fixture
-def host_programs(client, only_busybox_stays):
+def host_programs(client, remove_added_images):
     """Options for a privileged container that runs the host's programs. The host's root cgroup must stay as it is."""
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:

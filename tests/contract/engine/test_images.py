@@ -16,7 +16,7 @@ from docker import DockerClient
 from docker.errors import APIError, ImageLoadError, ImageNotFound, NotFound
 from waiting import until
 
-pytestmark = pytest.mark.usefixtures("only_busybox_stays")
+pytestmark = pytest.mark.usefixtures("remove_added_images")
 LOGIN = {"username": "me", "password": "pass:word"}
 
 

@@ -44,7 +44,7 @@ def test_logs_are_rotated_by_the_nodes_settings_unless_the_container_has_options
     assert container.logs().startswith(b"1\n") is (files == 1)
 
 
-@pytest.mark.usefixtures("only_busybox_stays")
+@pytest.mark.usefixtures("remove_added_images")
 def test_the_build_cache_stays_within_its_limit(client: docker.DockerClient) -> None:
     for number in range(4):
         dockerfile = f"FROM busybox\nRUN head -c 200000 /dev/urandom > /{number}"

@@ -38,7 +38,7 @@ def test_a_private_ipc_namespace_cannot_be_joined(client):
         client.containers.create("busybox", "true", pid_mode="container:absent")
 
 
-def test_names_and_files_match_docker(client, only_busybox_stays):
+def test_names_and_files_match_docker(client, remove_added_images):
     names = {"hostname": "db.eu", "domainname": "corp.test", "dns_search": [""]}
     container = client.containers.run("busybox", SLEEP, detach=True, environment=["GONE=1", "KEPT=1"], **names)
     files = container.exec_run("cat /proc/self/mountinfo /etc/hosts /proc/sys/kernel/domainname").output.decode()

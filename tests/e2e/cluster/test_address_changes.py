@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from machines import NETWORK, Machine, Machines
-from traffic import begin_writing, end_writing, stored
+from traffic import start_writing, stop_writing, stored
 from waiting import until
 from webpods import start_web
 
@@ -135,10 +135,10 @@ def test_control_planes_get_new_addresses(machines: list[Machine]) -> None:
     a.move(60)  # the store needs both of its members to record the change
     wait_until_healthy(a, b, c)
     d.ctl(*join_args(c, "--control-plane"))
-    writer = begin_writing(a, "moving")
+    writer = start_writing(a, "moving")
     c.move(62)
     wait_until_healthy(c, a, b, d)
-    longest, written = end_writing(a, writer)
+    longest, written = stop_writing(a, writer)
     print("longest time without a write:", longest)
     for machine, host in ((a, 70), (c, 72), (d, 73)):
         restart(machine, host)

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 from machines import Machine, Machines
-from traffic import begin_writing, end_writing, stored
+from traffic import start_writing, stop_writing, stored
 from waiting import until
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
@@ -78,13 +78,13 @@ def test_undo_reverts_the_last_command_even_if_another_server_handled_it(machine
 def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list[Machine]) -> None:
     a, b, c = machines
     c.cut(a, b, one_way=True)  # c receives the leader's heartbeats, but nothing that c sends arrives
-    writer = begin_writing(a, "majority")
+    writer = start_writing(a, "majority")
     started = time.monotonic()
     assert "the store did not respond in time" in c.refused("create", "configmap", "minority")
     assert "no leader" in c.run("ctl", "status", check=False).stdout
     assert time.monotonic() - started < 60
     c.heal()
-    _, written = end_writing(a, writer)
+    _, written = stop_writing(a, writer)
     until(lambda: {*written} <= {*stored(c)})
     c.run("ctl", "create", "configmap", "minority", check=False)  # the failed write may still have been in flight
     for machine in machines:
@@ -99,13 +99,13 @@ def test_a_killed_leader_loses_no_acknowledged_write_and_its_pods_run_elsewhere(
     a.ctl("apply", "-f", str(a.state_dir / "web.yaml"))
     a.ctl("rollout", "status", "deployment/web", "--timeout=120s")
     assert " leader " in next(line for line in b.ctl("status").splitlines() if line.startswith(a.address))
-    writers = [(machine, begin_writing(machine, machine.name)) for machine in (b, c)]
+    writers = [(machine, start_writing(machine, machine.name)) for machine in (b, c)]
     a.cut(b, c)  # a host that loses power does not close its connections
     a.kill()
     ready = ("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName!=a", "--no-headers")
     until(lambda: b.ctl(*ready).count("1/1") == 3, timeout_s=120)
     for machine, writer in writers:
-        longest, written = end_writing(machine, writer)
+        longest, written = stop_writing(machine, writer)
         assert longest < 10, "3 s are the aim, on a machine that is not busy"
         assert {*written} <= {*stored(b)} and len(written) > 20
     print("longest time without a write:", longest)

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import releases
 from machines import Machine, Machines
-from traffic import begin_visits, begin_writing, end_visits, end_writing, stored
+from traffic import start_requests, start_writing, stop_requests, stop_writing, stored
 from waiting import until
 from webpods import start_web
 
@@ -40,8 +40,8 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine], old: Ct
     pods = ("get", "pods", "-l", "app=web", "-o", "jsonpath={.items[*].status.containerStatuses[0].containerID}")
     before = old(a, *pods)
     address = old(a, "get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
-    writers = [(machine, begin_writing(machine, machine.name)) for machine in machines[:3]]
-    visitors = [(machine, begin_visits(machine, address)) for machine in machines]
+    writers = [(machine, start_writing(machine, machine.name)) for machine in machines[:3]]
+    visitors = [(machine, start_requests(machine, address)) for machine in machines]
     old(a, "config", "add-user", "ann")
     old(a, "create", "rolebinding", "ann", "--clusterrole=view", "--user=ann")
     kubeconfig = a.state_dir / "kubeconfig.before"
@@ -57,11 +57,11 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine], old: Ct
         print(machine.name, machine.ctl("upgrade"))
     refused = 0
     for machine, visitor in visitors:
-        requests, failed, longest = end_visits(machine, visitor)
+        requests, failed, longest = stop_requests(machine, visitor)
         refused += len(failed)
         print(machine.name, "requests", requests, "failed", len(failed), {*failed}, "longest wait", longest)
     for machine, writer in writers:
-        longest, written = end_writing(machine, writer)
+        longest, written = stop_writing(machine, writer)
         print(machine.name, "writes", len(written), "longest time without one", longest)
         assert {*written} <= {*stored(machines[1])}
     assert not refused

@@ -21,7 +21,7 @@ import claims
 import grpc
 import preloaded
 import pytest
-from leftovers import sandboxes_ahead
+from leftovers import pooled_sandboxes
 from waiting import until
 
 from cri_runtime.network import BridgeNetwork
@@ -119,7 +119,7 @@ class Node:
 
     def traces(self) -> list[str]:
         """Return the mounts and directories of containers, ignoring the sandboxes in the pool."""
-        pooled = sandboxes_ahead(self.base / "run")
+        pooled = pooled_sandboxes(self.base / "run")
         mounts = [line for line in Path("/proc/self/mounts").read_text().splitlines() if str(self.base) in line]
         directories = ("root/containers", "run/pods", "x/containers")
         paths = mounts + [str(path) for directory in directories for path in (self.base / directory).glob("*")]

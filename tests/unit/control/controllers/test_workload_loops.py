@@ -196,7 +196,7 @@ def workload(make: Any, kind: str, **spec: Any) -> Any:
     )
 
 
-async def play_kubelet(client: Client) -> dict[str, str]:
+async def simulate_kubelet(client: Client) -> dict[str, str]:
     """Remove the terminating pods and run the others. Returns the images by pod."""
     listed = (await client.list(core.Pod, "default")).items
     for number, pod in enumerate(listed):
@@ -217,7 +217,7 @@ async def test_a_stateful_set_rolls_out_and_its_successor_adopts_its_orphans(
     await client.create(owner)
 
     async def rolled(image: str) -> bool:
-        images = await play_kubelet(client)
+        images = await simulate_kubelet(client)
         status = (await client.get(apps.StatefulSet, "s", "default")).status
         done = status.currentRevision == status.updateRevision and status.updatedReplicas == status.readyReplicas == 2
         return done and images == {"s-0": image, "s-1": image}
@@ -252,7 +252,7 @@ async def test_a_daemon_set_follows_the_nodes_and_its_template(
     await client.create(workload(make, "DaemonSet"))
 
     async def rolled(image: str, number: int) -> bool:
-        images = await play_kubelet(client)
+        images = await simulate_kubelet(client)
         status = (await client.get(apps.DaemonSet, "s", "default")).status
         return list(images.values()) == [image] * number and status.numberAvailable == number
 

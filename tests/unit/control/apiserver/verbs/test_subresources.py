@@ -111,7 +111,7 @@ async def test_scale_is_read_written_and_patched(client: Client) -> None:
         await client.get_scale(core.ConfigMap, "c", namespace="default")
 
 
-@pytest.mark.parametrize("way", ["raftstore"])
+@pytest.mark.parametrize("transport", ["raftstore"])
 async def test_a_binding_creates_the_scheduled_event(client: Client, store: Any) -> None:
     created = await client.create(pod())
     assert await client.bind("default", "web", "n1", with_event=True)
@@ -131,7 +131,7 @@ async def test_a_binding_creates_the_scheduled_event(client: Client, store: Any)
     assert len((await client.list(core.Event, namespace="default")).items) == 1
 
 
-@pytest.mark.parametrize("way", ["raftstore"])
+@pytest.mark.parametrize("transport", ["raftstore"])
 async def test_a_status_update_over_grpc_does_not_change_labels_or_annotations(client: Client) -> None:
     created = await client.create(pod())
     created.metadata.labels.clear()
