@@ -443,6 +443,45 @@ MISCONFIGURED = [
         shows="mountPath: /etc",
     ),
     Broken(
+        "deployment/unprivileged",
+        r"runs as user 1000, which may not create files in /etc \(owner 0:0, mode 0755\)",
+        [deployment("unprivileged", **python("open('/etc/cache', 'w')"), securityContext={"runAsUser": 1000})],
+        shows="runAsUser: 1000",
+    ),
+    Broken(
+        "deployment/private",
+        r"runs as user 1000, which may not read /data/key \(owner 0:0, mode 0400\)",
+        [
+            manifest("Secret", "private", stringData={"key": "value"}),
+            deployment(
+                "private",
+                **python("open('/data/key')"),
+                **mounting({"secret": {"secretName": "private", "defaultMode": 0o400}}),
+                securityContext={"runAsUser": 1000},
+            ),
+        ],
+    ),
+    Broken(
+        "deployment/elsewhere",
+        "etc/passwd is in /, not in its working directory /tmp",
+        [deployment("elsewhere", **python("open('etc/passwd')"), workingDir="/tmp")],
+    ),
+    Broken(
+        "deployment/patient",
+        "waiting for its init container wait, and its command uses postgres: namespace default has no Service postgres",
+        [
+            deployment(
+                "patient",
+                spec={
+                    "initContainers": [
+                        {"name": "wait", "image": IMAGE, "command": ["sh", "-c", f"nc postgres 5432 2>&- || {WAIT}"]}
+                    ]
+                },
+            )
+        ],
+        shows="kubernetes",
+    ),
+    Broken(
         "ingress/secure",
         "as HTTPS to port 8080 of pod web-.*, which speaks plain HTTP",
         [

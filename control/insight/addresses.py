@@ -45,6 +45,18 @@ SOCKETS = tuple(
     )
 )
 URL = re.compile(rf"\b(?P<scheme>[a-z]{{2,12}})://(?:[^/@\s]*@)?{HOST}(?::{PORT})?(?![^/\s]*@)", re.IGNORECASE)
+AWAITED = tuple(
+    re.compile(pattern)
+    for pattern in (
+        rf"\b(?:nc|ncat)(?: +-w *\d+| +-[a-vx-z]+)* +{HOST} +{PORT}",
+        rf"\b(?:nslookup|getent hosts) +{HOST}(?![^\s;])",
+        rf"\b(?:pg_isready|mysqladmin|redis-cli)\b[^;]*? (?:-h *|--host[ =]){HOST}(?![^\s;])",
+        rf"/dev/tcp/{HOST}/{PORT}",
+        rf"\b(?:curl|wget)\b[^;]*?https?://{HOST}(?::{PORT})?(?![^\s;/'\"])",
+        rf"\bwait-for[-\w.]* +{HOST}:{PORT}",
+    )
+)
+"""How shell commands that wait for a server name it."""
 ADDRESS_VARIABLE = re.compile(r"(?<!^)(HOST|HOSTNAME|ADDR|ADDRESS|SERVER|ENDPOINT)$")
 SCHEME_PORTS = {"http": 80, "https": 443, "postgres": 5432, "postgresql": 5432, "redis": 6379, "mysql": 3306}
 VALUE_MAX = 2000
@@ -72,6 +84,12 @@ def unresolved_in(line: str) -> list[Address]:
 def sockets_in(line: str) -> list[Address]:
     """Everything in a line that looks like an address. That includes ``main.go:42``."""
     return [_address(match) for pattern in SOCKETS for match in pattern.finditer(line)]
+
+
+def awaited(spec: core.Container) -> list[Address]:
+    """The servers that a container's command polls."""
+    command = " ".join((*spec.command, *spec.args))[:VALUE_MAX]
+    return [_address(match) for pattern in AWAITED for match in pattern.finditer(command)]
 
 
 def configured(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Address]:

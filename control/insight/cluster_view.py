@@ -29,6 +29,8 @@ TOPICS = {
     "listener": ("get", "services/proxy"),
 }
 """The topics of queries to the nodes, each with the permission that it requires."""
+CONNECTING_TOPICS = ("probe", "listener")
+"""The topics of queries that an application notices."""
 
 
 class NodeQuery(NamedTuple):
@@ -77,6 +79,8 @@ class ClusterView:
         self.responses: dict[NodeQuery, Any] = {}
         self.denied: set[str] = set()
         """The topics of queries that the caller is not permitted to make."""
+        self.is_passive = False
+        """Whether to omit the queries of ``CONNECTING_TOPICS``."""
         self._computed: dict[Any, Any] = {}
         self._groups: dict[tuple[str, str], dict[str, Any]] = {}
         self._known: dict[tuple[str, str], dict[str, Any] | None] = {}
@@ -161,6 +165,8 @@ class ClusterView:
 
     def why_unknown(self, topic: str) -> str:
         """Why a query has no result."""
+        if self.is_passive and topic in CONNECTING_TOPICS:
+            return "only 'ctl why' connects to the application"
         return (
             f"requires permission to {' '.join(TOPICS[topic])}" if topic in self.denied else "no result from the node"
         )
@@ -181,6 +187,8 @@ class ClusterView:
         return self._query("sockets", pod, name) if (name := next(running, "")) else None
 
     def _query(self, topic: str, obj: Any, container: str, **details: Any) -> Any:
+        if self.is_passive and topic in CONNECTING_TOPICS:
+            return None
         question = NodeQuery(topic, obj.metadata.namespace, obj.metadata.name, container, **details)
         if question not in self.responses:
             self.questions[question] = None

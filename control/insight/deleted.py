@@ -10,7 +10,7 @@ from protos.knarr import insight_pb2 as pb
 SYSTEM_USERS = {
     "system:kube-controller-manager": "the cluster's controllers",
     "system:kube-scheduler": "the scheduler, to make room for a pod with a higher priority",
-    "system:node": "the kubelet, after its containers had stopped",
+    "system:node:": "a kubelet, which also completes the deletions that others request",
     "system:local": "a user on this host, or the API server itself",
 }
 TERMINATION_REASONS = (
@@ -33,7 +33,9 @@ def why_deleted(last: Any, versions: Sequence[pb.Version], cluster: ClusterView)
     reasons = [because(f"It was deleted by {actor or 'an unknown user'}.")]
     owner = next((owner for owner in last.metadata.ownerReferences if owner.controller), None)
     if owner is not None:
-        reasons.append(because(f"It was owned by {owner.kind} {owner.name}, which creates a replacement if needed."))
+        reasons.append(
+            because(f"It was owned by {owner.kind} {owner.name}, which replaces it if it still exists and needs one.")
+        )
     target = (
         [c for c in getattr(last.status, "conditions", ()) if c.type == "DisruptionTarget"] if _has_status(last) else []
     )

@@ -48,6 +48,9 @@ def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], 
         ports = [
             item.port for item in configured if service is not None and _service_at(pod, item.host, cluster) is service
         ]
+        if address.host in LOOPBACK:  # a client may log the port on another line than the error
+            mentioned = (item for line in log if "connect" in line.lower() for item in addresses.sockets_in(line))
+            ports = [item.port for item in (*configured, *mentioned) if item.host in LOOPBACK and item.port]
         port = address.port or (ports[0] if len(set(ports)) == 1 else 0)
         target = f"{address.host}:{port}" if port else address.host
         start = (
@@ -62,6 +65,19 @@ def check(checks: Checklist, pod: core.Pod, container: str, log: Sequence[str], 
             finding = _check_service(pod, service, port, cluster) if service is not None else None
         if finding:
             checks.issues.append(Issue(f"{start}: {finding[0]}", finding[1]))
+
+
+def check_awaited(checks: Checklist, pod: core.Pod, container: str, cluster: ClusterView) -> None:
+    """Add an issue for each server that a container's command waits for in vain. Such loops often log nothing."""
+    if cluster.visible("services", pod.metadata.namespace) is None:
+        return
+    for host, port in [*dict.fromkeys(addresses.awaited(remedies.container_named(pod, container)))][:HOSTS_MAX]:
+        service = _service_at(pod, host, cluster)
+        finding = _check_name(checks, pod, host, cluster)
+        if finding is None and service is not None and port:
+            finding = _check_service(pod, service, port, cluster)
+        if finding:
+            checks.issues.append(Issue(f"its command uses {host}: {finding[0]}", finding[1]))
 
 
 def service_key(host: str, namespace: str) -> tuple[str, str] | None:

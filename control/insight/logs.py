@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from itertools import groupby
 
-from control.insight import addresses, configuration, dependencies, remedies, spec_mistakes
+from control.insight import addresses, configuration, dependencies, files, remedies, spec_mistakes
 from control.insight.checklist import Checklist, Issue
 from control.insight.cluster_view import ClusterView
 from control.insight.formatting import Finding, because, join_names
@@ -69,6 +69,7 @@ def check_log(checks: Checklist, pod: core.Pod, container: str, cluster: Cluster
     findings = [
         _id_limit(pod, container, recent, cluster),
         hidden_file(pod, container, [line for line in recent if MISSING_FILE.search(line)], cluster),
+        *files.find(pod, spec, recent, cluster),
         *spec_mistakes.find(pod, spec, recent, cluster),
     ]
     # A container that has become ready may well have coped with these.

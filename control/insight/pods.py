@@ -9,7 +9,7 @@ from control.api import meta
 from control.api.formats import times
 from control.api.pods import resources
 from control.api.pods.restarts import should_restart
-from control.insight import configuration, container_failures, logs, remedies
+from control.insight import configuration, container_failures, dependencies, logs, remedies
 from control.insight.checklist import Checklist, Issue, attach_log
 from control.insight.cluster_view import ClusterView
 from control.insight.endpoints import traffic
@@ -32,7 +32,9 @@ from protos.knarr import insight_pb2 as pb
 NORMAL_WAITING_REASONS = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
 """The reasons of a waiting container that do not indicate a failure to start."""
 STABLE_S = 10
-"""A container that has run this long after a restart no longer counts as crashing, in seconds."""
+"""By how much a container must outlive its last run to no longer count as crashing, in seconds."""
+SHUTDOWN_EXIT_CODES = (0, 137, 143, 255)
+"""These may come from a shutdown of the node, and are a failure only if the kubelet has backed off."""
 FAILING_RUN_S = 600
 """Failures after longer runs do not count as a crash loop, in seconds. The kubelet then resets its back-off, too."""
 
@@ -109,7 +111,7 @@ def _explain_not_running(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse 
             return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, cluster)
         if status.state.terminated.reason == "ContainerStatusUnknown":
             return _explain_missing_container(pod)
-        if _is_crashing(pod, status, cluster.now):
+        if _is_crashing(pod, status, cluster):
             return _explain_exit(pod, status, cluster)
     if pod.status.phase in ("", "Pending") or any(s.state.HasField("waiting") for s in pod.status.containerStatuses):
         return _explain_starting(pod, cluster)
@@ -124,18 +126,27 @@ def _explain_missing_container(pod: core.Pod) -> pb.WhyResponse:
     )
 
 
-def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
+def _is_crashing(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> bool:
     """Whether a container is waiting to be restarted, or has failed repeatedly and not yet outlived its last run."""
-    state, last = status.state, status.lastState.terminated
+    state = status.state
     if state.HasField("terminated"):
         spec = remedies.container_named(pod, status.name)
         restarts_on_success = should_restart(spec, pod.spec, 0) and not remedies.is_init(pod, status.name)
         return restarts_on_success or state.terminated.exitCode != 0
-    lasted_s, uptime_s = last.finishedAt.seconds - last.startedAt.seconds, now - state.running.startedAt.seconds
-    has_failed = last.reason == "OOMKilled" or 0 < last.exitCode < 128  # signals also come from a shutdown of the node
-    is_repeated = status.restartCount > 1 and lasted_s < (FAILING_RUN_S if has_failed else STABLE_S)
-    is_fresh = is_repeated and uptime_s < lasted_s * has_failed + STABLE_S
-    return is_fresh or state.waiting.reason == "CrashLoopBackOff"
+    is_repeated = status.restartCount > 1 and _may_fail_again(pod, status, cluster)
+    return is_repeated or state.waiting.reason == "CrashLoopBackOff"
+
+
+def _may_fail_again(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> bool:
+    """Whether a container's last run was short and failed, and the current one has not yet clearly outlived it."""
+    last = status.lastState.terminated
+    lasted_s = last.finishedAt.seconds - last.startedAt.seconds
+    uptime_s = cluster.now - status.state.running.startedAt.seconds
+    if last.reason != "OOMKilled" and last.exitCode in SHUTDOWN_EXIT_CODES:
+        back_off = cluster.last_event(pod, "BackOff")
+        if back_off is None or back_off.lastTimestamp.seconds < last.finishedAt.seconds:
+            return status.restartCount > 1 and max(lasted_s, uptime_s) < STABLE_S
+    return lasted_s < FAILING_RUN_S and uptime_s < 1.5 * lasted_s + STABLE_S
 
 
 def _explain_exit(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> pb.WhyResponse:
@@ -152,6 +163,7 @@ def _explain_starting(pod: core.Pod, cluster: ClusterView) -> pb.WhyResponse:
         text = f"{_name(pod)} is starting: its init container {name} is running, and the others are waiting for it."
         checks, steps = Checklist(), [remedies.logs(pod, name, "show its logs")]
         logs.check_log(checks, pod, name, cluster)
+        dependencies.check_awaited(checks, pod, name, cluster)
         for issue in checks.issues[:1]:
             text, steps = (
                 f"{_name(pod)} is waiting for its init container {name}, and {issue.text}.",
@@ -185,6 +197,10 @@ def _explain_running(pod: core.Pod, cluster: ClusterView, placement: Placement |
             text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
             text += f", most recently {ago(last.finishedAt, cluster.now)}."
             checks.reasons.append(because(text, [container_failures.describe_exit(last)]))
+            if status.state.HasField("running") and _may_fail_again(pod, status, cluster):
+                text = f"container {status.name} exited {ago(last.finishedAt, cluster.now)} with code {last.exitCode}"
+                checks.warnings.append(Issue(f"{text}, and may do so again"))
+                lines = lines or logs.last_lines(pod, status.name, cluster, previous=True)
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     exited = [status.name for status in pod.status.containerStatuses if status.state.HasField("terminated")]
     if exited and not checks.issues:

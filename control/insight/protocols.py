@@ -14,6 +14,7 @@ from protos.k8s import core_v1_pb2 as core
 
 NAMES = {"http": "plain HTTP", "https": "HTTPS", "h2c": "HTTP/2 without TLS (gRPC)", "h2": "HTTP/2 over TLS"}
 APP_PROTOCOLS = {"http": "http", "https": "https", "h2c": H2C, "h2": "https"}
+HTTP_PORTS = (80, 3000, 5000, 8000, 8080)
 EXPECTED_STATUSES = (
     HTTPStatus.UNAUTHORIZED,
     HTTPStatus.METHOD_NOT_ALLOWED,
@@ -64,12 +65,19 @@ def _mismatch(result: Any, expected: str) -> str:
 def check_declared(
     checks: Checklist, service: core.Service, port: core.ServicePort, pod: core.Pod, cluster: ClusterView
 ) -> None:
-    """Check the protocol that a port declares with ``appProtocol``, or suggests with its name or the number 443."""
+    """Check the protocol that a port declares with ``appProtocol``, or suggests with its name or its number."""
     declared = "h2c" if port.appProtocol == H2C else port.appProtocol.lower()
-    expected = declared or (port.name if port.name in NAMES else "https" if port.port == 443 else "")
+    suggested = declared or (port.name if port.name in NAMES else "https" if port.port == 443 else "")
+    expected = suggested or ("http" if port.port in HTTP_PORTS else "")
     number = target_port(port, pod) or 0
-    if expected not in NAMES or (result := cluster.probe(pod, number, expected, service.metadata.name, "/")) is None:
+    if (
+        expected not in NAMES
+        or not number
+        or (result := cluster.probe(pod, number, expected, service.metadata.name, "/")) is None
+    ):
         return
+    if not suggested and result.protocol != expected:
+        return  # any program may use such a port
     checks.checked.append("protocol")
     target, steps = f"port {number} of pod {pod.metadata.name}", [remedies.logs(pod, "", "show the container's logs")]
     if (failure := _mismatch(result, expected)) and declared:

@@ -272,7 +272,8 @@ class Placement:
             only = "It is the only node." if not rejected else "No other node was feasible."
             return [because(only, self.refusals())]
         if len({verdict.total for verdict in fitting}) == 1:
-            text = f"All {count(len(fitting), 'node')} that fit had the same score, and it had the fewest pods."
+            text = f"All {count(len(fitting), 'node')} that fit had the same score"
+            text += ", and it had the fewest pods." if self.decision.node == node else "."
             return [because(text), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
         best, reasons = fitting[0], []
         for verdict in fitting[:5]:
@@ -286,10 +287,10 @@ class Placement:
         if best.total == max(verdict.total for verdict in fitting):
             equal = sum(verdict.total == best.total for verdict in fitting) > 1
             text = f"It has the highest score of {count(len(fitting), 'node')} that fit" + (
-                ", and the fewest pods among those with that score." if equal else "."
+                ", and the fewest pods among those with that score." if equal and self.decision.node == node else "."
             )
         else:
-            text = "Other nodes now have a higher score: several pods were scheduled at the same time."
+            text = "Other nodes had a higher score in the stored state, as happens if pods are scheduled together."
         return [because(text, reasons), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
 
 

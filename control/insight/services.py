@@ -35,7 +35,7 @@ from control.insight.sockets import open_ports, port_problem
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
-EXAMINED_MAX = 3
+EXAMINED_MAX = 6
 """The maximum number of pods of a service that are checked."""
 BUILT_IN = {
     "default/kubernetes": "the API server",
@@ -74,7 +74,10 @@ def why_service(service: core.Service, cluster: ClusterView, port: core.ServiceP
         if reachable is not None and port is None:
             if service.spec.clusterIP != "None" and not checks.issues:
                 listeners.check_connection(checks, service, service_port.port, cluster, reachable.spec.nodeName)
-            protocols.check_declared(checks, service, service_port, reachable, cluster)
+            for pod in examined:
+                protocols.check_declared(checks, service, service_port, pod, cluster)
+    if len(ready) > len(examined) == EXAMINED_MAX:
+        checks.skip(count(len(ready) - len(examined), "more pod"), f"only {EXAMINED_MAX} are examined")
     if not ready:
         checks.issues.append(Issue("has no endpoints", cause=pods[0]))
     _check_workloads(checks, service, ready, cluster)
@@ -100,13 +103,17 @@ def check_backend(
 ) -> bool:
     """Follow a request of the HTTP proxy to a port of a Service. Returns False if the Service itself has a problem.
 
-    With ``send``, the request is also sent to one of the pods.
+    With ``send``, the request is also sent to the examined pods.
     """
     result = why_service(service, cluster, port)
     checks.include(result)
     checks.reasons.append(because(f"{request.label}: {result.summary}", about=service))
-    if send and port is not None and not result.is_problem and (pods := examined_pods(service, cluster)):
-        protocols.check_request(checks, request, port, pods[0], cluster)
+    if send and port is not None and not result.is_problem:
+        for index, pod in enumerate(examined_pods(service, cluster)):
+            own = Checklist() if index else checks
+            protocols.check_request(own, request, port, pod, cluster)
+            if index and not checks.issues:  # of the other replicas, only failures are of interest
+                checks.issues += own.issues
     return not result.is_problem
 
 

@@ -29,6 +29,9 @@ from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.knarr import insight_pb2 as pb
 
+EXAMINED_MAX = 6
+"""The maximum number of ready pods of a workload that are checked."""
+
 
 def pods_of(owner: Any, cluster: ClusterView) -> list[Any]:
     """The pods of a workload, including those of its ReplicaSets or Jobs."""
@@ -86,11 +89,15 @@ def why_workload(owner: Any, cluster: ClusterView) -> pb.WhyResponse:
         return build_response(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
     alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     checks = Checklist(reasons=reasons, checked=["replicas"])
-    oldest = min(alive, key=lambda pod: pod.metadata.creationTimestamp.seconds, default=None)
-    for sample in [max(alive, key=_restarts), oldest] if oldest is not None else ():  # these represent all pods
+    if len(alive) > EXAMINED_MAX:
+        checks.skip(count(len(alive) - EXAMINED_MAX, "more pod"), f"only {EXAMINED_MAX} are examined")
+    alive.sort(key=lambda pod: (-_last_restart(pod), pod.metadata.creationTimestamp.seconds))
+    for sample in alive[:EXAMINED_MAX]:
         result = why_pod(sample, cluster, None)
         if result.is_problem:
             return checks.record(build_response(owner, text, reasons, steps, cause=sample))
+        if checks.warnings:  # replicas tend to have the same ones
+            del result.observations[:]
         checks.include(result)
     if kind == "Deployment" and owner.spec.paused and alive and newest(owner, cluster.of(owner, "replicasets")) is None:
         checks.issues.append(Issue("runs an older template: its rollout is paused", steps))
@@ -111,8 +118,8 @@ def _check_service_name(checks: Checklist, owner: apps.StatefulSet, cluster: Clu
         checks.warnings.append(Issue(text, [step]))
 
 
-def _restarts(pod: Any) -> int:
-    return sum(status.restartCount for status in pod.status.containerStatuses)
+def _last_restart(pod: Any) -> int:
+    return max((status.lastState.terminated.finishedAt.seconds for status in pod.status.containerStatuses), default=0)
 
 
 def _least_healthy_pod(pods: Iterable[Any]) -> Any:
@@ -204,6 +211,9 @@ def why_job(job: Any, cluster: ClusterView) -> pb.WhyResponse:
     )
     if unready:
         return build_response(job, text, _unready_reasons(unready), cause=_least_healthy_pod(unready))
+    for pod in [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)][:EXAMINED_MAX]:
+        if _last_restart(pod) and why_pod(pod, cluster, None).is_problem:  # it is ready during its short runs
+            return build_response(job, text, cause=pod)
     return build_response(job, text, steps=logs, is_problem=False)
 
 
@@ -215,9 +225,17 @@ def why_cronjob(cronjob: Any, cluster: ClusterView) -> pb.WhyResponse:
         return build_response(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
     if job is not None and why_job(job, cluster).is_problem:
         return build_response(cronjob, f"The last job of {name} has not succeeded.", cause=job)
+    finished = (item for item in cluster.of(cronjob, "jobs") if _has_finished(item))
+    last = max(finished, key=lambda item: item.metadata.creationTimestamp.seconds, default=None)
+    if last is not None and meta.condition_is(last.status.conditions, "Failed"):  # a newer one may still be running
+        return build_response(cronjob, f"The last finished job of {name} has failed.", cause=last)
     if job is None and (warning := cluster.last_event(cronjob, "FailedCreate")):
         return build_response(cronjob, f"{name} cannot create jobs: {sentence(warning.message)}")
     return build_response(cronjob, f"{name} creates jobs on the schedule '{cronjob.spec.schedule}'.", is_problem=False)
+
+
+def _has_finished(job: Any) -> bool:
+    return any(meta.condition_is(job.status.conditions, condition) for condition in ("Complete", "Failed"))
 
 
 def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, cluster: ClusterView) -> pb.WhyResponse:

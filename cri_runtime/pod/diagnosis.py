@@ -1,4 +1,5 @@
-"""Facts about a container's files that explain failures: what its mounts hide, and which file it executes.
+"""Facts about a container's files that explain failures: what its mounts hide, which file it executes, and why
+the files in its error messages are denied or missing.
 
 The verbose ContainerStatus has them, with the field names of ``InspectResponse`` in protos/knarr/node.proto. They are
 read from the image's layers and the sources of the mounts, so the container need not run. No path leads out of either.
@@ -9,10 +10,12 @@ import stat
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from cri_runtime.pod import file_errors
 from cri_runtime.pod.users import exists_in_layers, open_in_layers
 from cri_runtime.shim.init import candidate_paths
 from cri_runtime.shim.spec import Mount, Spec
@@ -26,10 +29,11 @@ PT_INTERP = 3
 
 
 def diagnose(spec: Spec) -> dict[str, Any]:
-    """The ``hidden_files`` and the ``program`` of a container; nothing if its files cannot be read."""
+    """The facts about a container; nothing if its files cannot be read."""
     try:
         hidden = [{"mount_path": mount["target"], "names": _hidden_names(spec, mount)} for mount in spec["mounts"]]
-        return {"hidden_files": [entry for entry in hidden if entry["names"]], "program": _program(spec)}
+        facts = {"hidden_files": [entry for entry in hidden if entry["names"]], "program": _program(spec)}
+        return facts | file_errors.explain(spec, partial(_stat, spec))
     except OSError:
         return {}
 
@@ -102,6 +106,13 @@ def _printable(text: str) -> str:
 
 def _layers(spec: Spec) -> list[Path]:
     return [Path(layer) for layer in spec["lower"]]
+
+
+def _stat(spec: Spec, path: str) -> os.stat_result | None:
+    if (fd := _open(spec, path)) < 0:
+        return None
+    with Held(fd):
+        return os.fstat(fd)
 
 
 def _exists(spec: Spec, path: str) -> bool:

@@ -185,7 +185,7 @@ class Namespace:
         """Return a URL that works from this process, as soon as the pods behind it accept connections.
 
         For an Ingress or a route with a host name, send that name in the ``Host`` header. For a pod or a workload, and
-        for a Service that this process cannot reach, a local port is forwarded to one pod until the test ends.
+        for a headless Service, a local port is forwarded to one pod until the test ends.
 
         Args:
             target: a Service, an Ingress, a Gateway, a route, a pod or a workload.

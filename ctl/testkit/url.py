@@ -83,9 +83,8 @@ async def _serve(context: Context, target: str, requested: int | str, timeout_s:
 
 
 async def _service_url(context: Context, service: core.Service, port: int, timeout_s: float) -> str:
-    """The URL of a port at which the proxy serves the Service; "" if this process has no route to it."""
-    is_internal = service.spec.type == "ClusterIP" and not service.spec.externalIPs
-    if service.spec.clusterIP == "None" or (is_internal and os.geteuid() != 0):
+    """The URL of a port at which the proxy serves the Service; "" if it is headless."""
+    if service.spec.clusterIP == "None":
         return ""
     words, deadline = [f"service/{service.metadata.name}"], time.monotonic() + timeout_s
     while True:

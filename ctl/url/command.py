@@ -22,7 +22,8 @@ def url(
 
     TYPE is httproute, grpcroute, gateway, ingress, service or container. The command waits until the address accepts a
     connection and the backends have ready pods. If requests need a hostname or a header, it prints a complete curl
-    command on stderr.
+    command on stderr. Without root, it opens a port on 127.0.0.1 for a ClusterIP Service, which stays open after the
+    command exits.
     """
     timeout_s = parse_duration(timeout)
     kind, _, name = "/".join(words).partition("/")

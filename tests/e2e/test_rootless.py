@@ -151,8 +151,16 @@ def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
     assert re.fullmatch(r"http://127\.98\.\d+\.\d+:20080", url) and "You've hit web" in many.sh(f"curl -s {url}")
     assert many.ctl("url", "httproute/named") == "http://shop.localhost:20080\n"
     assert "is accepted by Gateway main" in many.ctl("why", "httproute/shop")
-    assert "ctl port-forward service/kubernetes" in many.run("ctl", "url", "service/kubernetes", check=False).stderr
     many.ctl("delete", "gateway/main")
+
+
+def test_the_url_of_a_cluster_ip_works_after_the_command_has_exited(many: User) -> None:
+    many.ctl("expose", "deployment/web", "--name=inner", "--port=80", "--target-port=8080")
+    assert "run 'ctl url service/inner'" in many.ctl("describe", "service/inner")
+    url = many.ctl("url", "service/inner", "--timeout=90s").strip()
+    assert re.fullmatch(r"http://127\.0\.0\.1:\d+", url) and "You've hit web" in many.sh(f"{CURL} {url}")
+    assert many.ctl("url", "service/inner").strip() == url and url in many.ctl("describe", "service/inner")
+    many.ctl("delete", "service/inner")
 
 
 def test_the_rootless_limitations_are_reported_once(many: User, one: User) -> None:

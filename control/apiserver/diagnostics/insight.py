@@ -52,7 +52,7 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
 
     namespace, name = request.object.namespace, request.object.name
     if not name:
-        return await _problems(registry, user, request.object)
+        return await _problems(registry, user, request.object, request.passive)
     kind = _require_readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
     try:
@@ -66,11 +66,11 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     )
     namespaced = [stored.resource for stored in registry.feed.kinds.stored() if stored.namespaced]
     return await explain_with_node_data(
-        registry, user, lambda cluster: explain(obj, cluster, at_scheduling, namespaced)
+        registry, user, lambda cluster: explain(obj, cluster, at_scheduling, namespaced), request.passive
     )
 
 
-async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.WhyResponse:
+async def _problems(registry: Registry, user: User, ref: pb.ObjectRef, passive: bool) -> pb.WhyResponse:
     """All problems in a namespace, which requires permission to list its pods; or all problems of one kind."""
     from control.apiserver.diagnostics.node_queries import explain_with_node_data
     from control.apiserver.objects.pods import PODS
@@ -82,7 +82,7 @@ async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.Why
     if stored_kind(kind) not in registry.feed.kinds.stored():
         raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
     await registry.feed.reach(await registry.revision(), FRESH_S)
-    return await explain_with_node_data(registry, user, lambda cluster: overview(cluster, namespace, plural))
+    return await explain_with_node_data(registry, user, lambda cluster: overview(cluster, namespace, plural), passive)
 
 
 async def _state_at_scheduling(registry: Registry, user: User, pod: Any) -> "ClusterView | None":

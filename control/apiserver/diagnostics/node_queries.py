@@ -34,12 +34,18 @@ QUERIES_MAX = 800
 HOSTS_MAX = 50
 
 
-async def explain_with_node_data(registry: Registry, user: User, explain: Callable[[ClusterView], T]) -> T:
-    """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes."""
+async def explain_with_node_data(
+    registry: Registry, user: User, explain: Callable[[ClusterView], T], passive: bool = False
+) -> T:
+    """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes.
+
+    With ``passive``, the nodes do not connect to applications.
+    """
     results, denied, cluster = dict[NodeQuery, Any](), set[str](), current_snapshot(registry, None)
 
     def run_explanation() -> tuple[T, list[NodeQuery]]:
         cluster = current_snapshot(registry, user)  # a new one: an interrupted explanation leaves the old one half read
+        cluster.is_passive = passive
         cluster.denied.update(denied)
         cluster.responses.update(results)
         return explain(cluster), list(cluster.questions)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from urllib.parse import quote, urlencode
 
 import grpc
+from grpc._cython import cygrpc
 
 from control import spdystreams
 from control.api import errors
@@ -126,10 +127,20 @@ async def _send(call: Any, first: Any, rest: AsyncIterator[Any]) -> None:
     try:
         await call.write(first)
         async for request in rest:
-            await call.write(request)
+            await _write(call, request)
         await call.done_writing()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+    except (grpc.aio.AioRpcError, asyncio.InvalidStateError, cygrpc.InternalError):
         return  # the reading side reports the cause
+
+
+async def _write(call: Any, request: Any) -> None:
+    """Like ``call.write``, but keeps the call's status. Raises InternalError or InvalidStateError if it has ended.
+
+    If the kubelet ends the call during a ``call.write``, grpc replaces its status with "Internal error from Core".
+    """
+    if call.done():
+        raise asyncio.InvalidStateError
+    await call._cython_call.send_serialized_message(request.SerializeToString())
 
 
 async def _responses(call: Any) -> AsyncIterator[Any]:

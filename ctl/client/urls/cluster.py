@@ -1,6 +1,7 @@
 """Read the objects that lead to a URL from the API server. Only the object itself and its Gateways must be readable."""
 
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 from control.api import meta
@@ -12,6 +13,7 @@ from control.client import Client, errors
 from control.insight import gatewayapi
 from ctl.client.urls import targets
 from ctl.client.urls.model import NotReady, Target
+from ctl.local.host.port_forwarder import service_ports
 from protos.k8s.core_v1_pb2 import Node, Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 
@@ -21,6 +23,16 @@ NODES_PAGE = 20
 def has_url(kind: Kind) -> bool:
     """Whether the objects of a kind have URLs."""
     return kind.native in ("Service", "Ingress") or kind.resource in (names.GATEWAYS, *names.ROUTES.values())
+
+
+async def withdraw_stale_requests(client: Client, report_dir: Path) -> None:
+    """Make the port forwarder forget the ports of Services that no longer exist."""
+    if requests := service_ports.requested(report_dir):  # before the list, which a later request may be missing from
+        with suppress(errors.Forbidden):
+            specs = [service.spec for service in (await client.list(Service, "")).items]
+            existing = {(address, port.port) for spec in specs for address in spec.clusterIPs for port in spec.ports}
+            for port in (port for port in requests if (port.address, port.number) not in existing):
+                service_ports.withdraw(report_dir, port)
 
 
 class ClusterObject:

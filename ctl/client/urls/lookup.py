@@ -65,10 +65,11 @@ async def _check(subject: Subject, shell: Shell, name: str, every: bool) -> Resu
         return Result([], str(err))
     urls, problems = [], []
     for target in targets:
+        shell.open(target)
         try:
             urls.append(shell.reach(target))
         except Unreachable as err:
-            if target.internal_remedy and not err.is_refused:
+            if target.internal_remedy and not (err.is_refused or shell.can_open(target)):
                 text = f"{name} has only a cluster IP, which this shell cannot reach. {target.internal_remedy}"
                 raise CtlError(text) from err
             if every or not urls:
@@ -95,7 +96,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
     """The URLs of the object that ``words`` name, such as ``["service/web"]``. Run it with ``run_blocking``."""
     from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
     from ctl.client.objects.resources import one_object
-    from ctl.client.urls.cluster import ClusterObject, has_url
+    from ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
 
     if len(words) == 1 and "/" not in words[0]:
         raise CtlError(f"name the object with its type, such as httproute/{words[0]} or service/{words[0]}")
@@ -111,6 +112,8 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
             remedy = f"'ctl expose {kind.singular}/{name} --type=LoadBalancer --port=PORT' creates a Service for it"
             text = "only routes, Gateways, Ingresses, Services and containers have a URL"
             raise CtlError(f"{text}; {remedy}" if kind.native in EXPOSABLE else text)
+        if report_dir and kind.native == "Service":
+            await withdraw_stale_requests(client, report_dir)
         subject = ClusterObject(client, kind, f"{namespace}/{name}", host)
         advice = (
             f"For details, run: ctl why {kind.singular}/{name}{'' if namespace == 'default' else f' -n {namespace}'}"

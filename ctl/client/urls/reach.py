@@ -6,8 +6,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from ctl.client.urls.model import Socket, Target, Url
-from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, is_loopback
-from ctl.local.host.port_forwarder.start import forwarded_ports
+from ctl.lib.errors import CtlError
+from ctl.local.host.port_forwarder import service_ports
+from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
+from ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
 from ctl.local.host.ports import find_node_port_rival, have_same_listener, is_shadowed
 from knarr.linux.addresses import source_address
 
@@ -36,8 +38,24 @@ class Shell:
         so an address that it has belongs to another cluster.
         """
         self._forwarded = forwarded_ports(report_dir) if report_dir else None
-        self._is_member, self._is_remote = is_member, is_remote
+        self._report_dir, self._is_member, self._is_remote = report_dir, is_member, is_remote
         self._failures: dict[Socket, Unreachable | None] = {}
+
+    def can_open(self, target: Target) -> bool:
+        """Whether a target is a cluster IP for which the port forwarder can open a port."""
+        return bool(self._report_dir and _cluster_port(target) and accepts_requests(self._report_dir))
+
+    def open(self, target: Target) -> None:
+        """Have the port forwarder open a port for a target, if ``can_open``. Raises CtlError, OSError."""
+        if self._report_dir is None or (port := _cluster_port(target)) is None or not self.can_open(target):
+            return
+        if not service_ports.request(self._report_dir, port):
+            raise CtlError(
+                f"ports are already open for {service_ports.REQUESTS_MAX} Service ports, which is the limit. Delete "
+                f"Services that you no longer need. {target.internal_remedy}"
+            )
+        wait_for_request(self._report_dir, str(port))
+        self._forwarded = forwarded_ports(self._report_dir)
 
     def reach(self, target: Target) -> Url:
         """The URL at the first socket that accepts a connection. Raises the first socket's Unreachable."""
@@ -108,6 +126,12 @@ class Shell:
             self._failures[place] = _connect(place)
         if failure := self._failures[place]:
             raise failure
+
+
+def _cluster_port(target: Target) -> Port | None:
+    """The IPv4 socket of a target that has only a cluster IP."""
+    places = (place for place in target.sockets if target.internal_remedy and ":" not in place.host)
+    return next((Port(socket.IPPROTO_TCP, *place) for place in places), None)
 
 
 def _connect(place: Socket) -> Unreachable | None:

@@ -33,7 +33,10 @@ async def url_text(context: Context, client: Client, kind: Kind, namespace: str,
         try:
             urls.append(shell.reach(target))
         except Unreachable as err:
-            if target.internal_remedy and not err.is_refused:
+            if shell.can_open(target) and not err.is_refused:
+                flag = "" if namespace == "default" else f" -n {namespace}"
+                failures.append(f"run 'ctl url service/{name}{flag}' to open a port on this host")
+            elif target.internal_remedy and not err.is_refused:
                 failures.append(f"none, it has only a cluster IP. {target.internal_remedy}")
             else:
                 failures.append(f"{_expected_url(target, report_dir is not None)} (not reachable now: {err})")

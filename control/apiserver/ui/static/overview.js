@@ -147,6 +147,7 @@ const namespaceFlag = ({ metadata }) => (metadata.namespace === "default" ? "" :
 /** The command that makes a service reachable. */
 function portForward(service) {
   const port = service.spec.ports?.find(({ protocol = "TCP" }) => protocol === "TCP")?.port;
+  if (port && service.spec.clusterIP !== "None") return command(`ctl url service/${service.metadata.name}${namespaceFlag(service)}`);
   return port && command(`ctl port-forward service/${service.metadata.name}${namespaceFlag(service)} ${port < 1024 ? 8080 : port}:${port}`);
 }
 

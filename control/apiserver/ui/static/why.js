@@ -11,7 +11,8 @@ import { moment, now } from "./timetravel.js";
 const PAUSE_MS = 2000;
 const STALE_MS = 10_000; // the reasons also depend on other objects, on logs and on traffic
 
-/** Refetches when the object has changed. `data` has those of {why, history, trace, tree} that are available.
+/** Sends no request to the application itself (`passive`). Refetches when the object has changed.
+ * `data` has those of {why, history, trace, tree} that are available.
  * The cluster explains only the present, so a moment of the past has just the history up to it. */
 export class Insight {
   data = {};
@@ -43,7 +44,7 @@ export class Insight {
 
   async #fetch(names) {
     const work = names.map(async (name) => {
-      const response = await getJson(`/knarr/v1/${name}?${this.query}${moment() ? "&limit=1000" : ""}`);
+      const response = await getJson(`/knarr/v1/${name}?${this.query}${moment() ? "&limit=1000" : ""}${name === "why" ? "&passive=true" : ""}`);
       if (response.versions) response.versions = response.versions.filter((version) => Number(version.resourceVersion) <= this.until).slice(0, 50);
       this.data = { ...this.data, [name]: response };
       this.changed();

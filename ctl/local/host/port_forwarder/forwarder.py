@@ -24,6 +24,7 @@ from ctl.local.host.port_forwarder.plan import (
     plan_ipv6_aliases,
     plan_outward,
 )
+from ctl.local.host.port_forwarder.service_ports import ServicePorts
 from ctl.local.host.port_forwarder.sockets import NETLINK_SOCK_DIAG, NetworkNamespace
 from ctl.local.state.addresses import interfaces, source_for
 from knarr.files import replace_file
@@ -109,6 +110,7 @@ class Forwarder:
         self._outgoing.plan = {port: port for port in gateway.RELAYS}
         self._seen: object = None
         self._published: dict[Port, Port] = {}  # the inward plan without its aliases on ::1
+        self._services = ServicePorts(report.parent)
         self._report = report
         self._reported: dict[str, object] = {}
         tasks.create_task(self._gateway.serve_uplink(), name="uplink")
@@ -128,20 +130,24 @@ class Forwarder:
             self._seen = host_ports, cluster_ports, lowest
             self._outward.plan = plan_outward(host_ports, self._shared)
             self._published = plan_inward(cluster_ports, {*self._shared} - {DUMMY_ADDRESS}, lowest)
-            self._inward.plan = plan_ipv6_aliases(self._published) | self._published
             with suppress(OSError):  # if /proc/sys is read-only, the engine shifts all ports below 1024
                 self._cluster.call(LOWEST_PORT.write_text, str(lowest))
+        services = self._services.plan(cluster_ports, {*host_ports, *self._published, *self._inward.refused})
+        self._inward.plan = plan_ipv6_aliases(self._published) | self._published | services
         for relays in (self._outward, self._inward, self._outgoing):
             relays.reconcile()
+        if services.keys() & self._inward.refused.keys():
+            return  # the next pass chooses another port
         ports = [
             {
                 "machine": str(port),
                 "cluster": str(target),
                 "problem": self._inward.refused.get(self._inward.socket_for(port), ""),
             }
-            for port, target in self._published.items()
+            for port, target in (self._published | services).items()
         ]
         report: dict[str, object] = {"program": self._gateway.program, "uplink": self._gateway.uplink, "ports": ports}
+        report["requests"] = [str(port) for port in self._services.numbers]
         if report != self._reported:
             with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")

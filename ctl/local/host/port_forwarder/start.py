@@ -71,6 +71,23 @@ def is_forwarded(directory: Path, endpoint: str) -> bool:
     return False
 
 
+def wait_for_request(directory: Path, endpoint: str) -> None:
+    """Wait until the forwarder has processed the request for a Service's ``ADDRESS:PORT``, or for TIMEOUT_S."""
+    deadline = time.monotonic() + TIMEOUT_S
+    with suppress(OSError, ValueError, KeyError):
+        while time.monotonic() < deadline:
+            if endpoint in json.loads((directory / REPORT).read_text())["requests"]:
+                return
+            time.sleep(0.02)
+
+
+def accepts_requests(directory: Path) -> bool:
+    """Whether the forwarder opens ports for Services on request. That of an older release does not."""
+    with suppress(OSError, ValueError):
+        return "requests" in json.loads((directory / REPORT).read_text())
+    return False
+
+
 def history(keeper_pid: int, directory: Path) -> dict[str, Any]:
     """How often the forwarder was restarted, and why and when it last exited; empty if it never did."""
     with suppress(OSError, ValueError):

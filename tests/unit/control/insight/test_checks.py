@@ -109,6 +109,72 @@ def test_a_service_reports_the_hop_that_fails(explain: Explain, results: Any, wo
     assert response.is_problem and words in response.summary
 
 
+def test_a_passive_view_does_not_connect_to_the_application(make_world: Callable[..., ClusterView]) -> None:
+    view = make_world("\n---\n".join(map(json.dumps, (*BASE, served("shop")))), ())
+    view.is_passive = True
+    for plural, name in (("services", "web"), ("ingresses", "shop")):
+        assert "only 'ctl why' connects" in why(view.get(plural, f"default/{name}"), view).not_checked[0]
+    assert view.questions and not {query.topic for query in view.questions} & {"probe", "listener"}
+
+
+@pytest.mark.parametrize("name", ["services/web", "ingresses/shop"])
+def test_one_failing_replica_is_found(explain: Explain, name: str) -> None:
+    def probe(query: NodeQuery) -> ProbeResponse:
+        return ProbeResponse(protocol=query.protocol, status=500 if query.name == "web-3" else 200)
+
+    replicas = [pod(f"web-{index}", f"10.0.1.{index}") for index in range(1, 5)]
+    for replica in replicas:
+        replica["metadata"]["labels"] = {"app": "web"}
+    summary = explain(name, served("shop"), *replicas, probe=probe).summary
+    assert "web-3" in summary and "500" in summary
+
+
+def test_port_80_need_not_speak_http(explain: Explain) -> None:
+    response = explain("services/web", probe=ProbeResponse())
+    assert not (response.is_problem or response.observations)
+
+
+@pytest.mark.parametrize(
+    ("restarts", "code", "uptime", "words"),
+    [
+        (3, 1, 45, "is crash-looping"),
+        (3, 139, 20, "is crash-looping"),
+        (1, 1, 20, "may do so again"),
+        (3, 1, 60, "is running and ready."),
+        (3, 143, 20, "is running and ready."),
+    ],
+)
+def test_a_restarted_container_must_outlive_its_last_run(
+    explain: Explain, restarts: int, code: int, uptime: int, words: str
+) -> None:
+    app, start, end = pod("app", "10.0.0.2"), "1970-01-01T00:01:00Z", "1970-01-01T00:01:30Z"
+    app["status"]["containerStatuses"][0] |= {
+        "restartCount": restarts,
+        "state": {"running": {"startedAt": end}},
+        "lastState": {"terminated": {"exitCode": code, "startedAt": start, "finishedAt": end}},
+    }
+    assert words in explain("pods/app", app, now=90 + uptime).summary
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [
+        ("until nc -z -w 2 db 5432; do sleep 1; done", "use db.data"),
+        ("until pg_isready -U app -h postgres; do sleep 1; done", "has no Service postgres"),
+        ("until curl -sf http://web:8080/up; do sleep 1; done", "has no port 8080, only 80"),
+        ("until nc -z web 80; do sleep 1; done", ""),
+        ("until nslookup db.$(cat namespace).svc; do sleep 1; done", ""),
+        ("wget -O out https://example.com/data", ""),
+    ],
+)
+def test_the_server_that_an_init_container_waits_for_is_checked(explain: Explain, command: str, words: str) -> None:
+    app = pod("app", "10.0.0.2")
+    app["spec"]["initContainers"] = [{"name": "wait", "image": "app:1", "command": ["sh", "-c", command]}]
+    app["status"] = {"phase": "Pending", "initContainerStatuses": [{"name": "wait", "state": {"running": {}}}]}
+    response = explain("pods/app", app)
+    assert response.is_problem == bool(words) and words in response.summary
+
+
 def test_a_port_in_use_is_shown_until_it_is_open(explain: Explain) -> None:
     def event(reason: str, message: str, second: int) -> Any:
         at = f"2023-11-14T22:13:{second}Z"
@@ -278,6 +344,8 @@ def test_services_that_the_caller_may_not_list_are_not_reported_missing(explain:
     assert "no Service" not in response.summary and response.not_checked
 
 
+DENIED = {"path": "/data", "action": "create files in", "user": 1000, "mode": 0o755}
+MISPLACED = {"name": "main.py", "working_dir": "/srv", "directory": "/app"}
 HIDDEN = InspectResponse(has_files=True, hidden_files=[{"mount_path": "/app", "names": ["main.py"]}])
 
 
@@ -288,6 +356,9 @@ HIDDEN = InspectResponse(has_files=True, hidden_files=[{"mount_path": "/app", "n
         ("ModuleNotFoundError: No module named 'main'", HIDDEN, "hides /app/main.py"),
         ("can't open file '/etc/main.py': No such file", HIDDEN, ""),
         ("entrypoint: info: /app/main.py does not exist", HIDDEN, ""),
+        ("/data/db: Permission denied", InspectResponse(denied_files=[DENIED]), "may not create files in /data (owner"),
+        ("/data/db: Permission denied", InspectResponse(), ""),
+        ("/srv/main.py: No such file", InspectResponse(misplaced_files=[MISPLACED]), "main.py is in /app, not in"),
         ("chown: /data: Invalid argument", InspectResponse(user_ids=1), "/etc/subuid"),
         ("chown: /data: Operation not permitted", InspectResponse(user_ids=65537), ""),
     ],

@@ -52,3 +52,38 @@ def test_the_program_is_found_as_the_container_sees_it(spec: Any, name: str, exp
 def test_a_missing_dynamic_loader_is_named(spec: Any) -> None:
     program = diagnose(spec)["program"]
     assert program["format"] == "elf" and "/ld-" in program["missing_interpreter"]
+
+
+def logged(spec: Any, tmp_path: Path, line: str) -> Any:
+    (tmp_path / "log").write_text(f"2026-01-01T00:00:00.1Z stderr F {line}\n")
+    spec["process"] |= {"uid": 54321, "gid": 54321, "groups": []}
+    for directory in ("volume", "top/srv", "top", "base"):
+        (tmp_path / directory).chmod(0o755)
+    return diagnose(spec | {"log_path": str(tmp_path / "log")})
+
+
+@pytest.mark.parametrize(
+    ("line", "mode", "expected"),
+    [
+        ("cat: can't open '/app/kept': Permission denied", 0o600, [("/app/kept", "read")]),
+        ("open /app/kept: permission denied", 0o644, [("/app/kept", "write")]),
+        ("open /app/kept: permission denied", 0o666, []),
+        ("PermissionError: [Errno 13] Permission denied: 'cache/db'", 0o644, [("/srv", "create files in")]),
+        ("listen tcp 0.0.0.0:80: bind: permission denied", 0o644, []),
+        ("db.py: ERROR: permission denied for table users", 0o644, []),
+        ('ERROR: permission denied for database "shop"', 0o644, []),
+        ("read /app/kept", 0o600, []),
+    ],
+)
+def test_a_denied_file_is_confirmed_by_its_mode(spec: Any, tmp_path: Path, line: str, mode: int, expected: Any) -> None:
+    (tmp_path / "volume/kept").chmod(mode)
+    assert [(file["path"], file["action"]) for file in logged(spec, tmp_path, line)["denied_files"]] == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "directories"),
+    [("/srv/kept", ["/app"]), ("kept", ["/app"]), ("crlf", []), ("/etc/kept", []), ("link", [])],
+)
+def test_a_missing_file_is_found_in_another_directory(spec: Any, tmp_path: Path, name: str, directories: Any) -> None:
+    facts = logged(spec, tmp_path, f"python3: can't open file '{name}': No such file or directory")
+    assert [file["directory"] for file in facts["misplaced_files"]] == directories

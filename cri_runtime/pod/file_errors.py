@@ -1,0 +1,93 @@
+"""Looks up the files that the last error messages of a container name: their permissions, or where else they are.
+
+The log is untrusted, so each path is resolved as the container would resolve it. The writable layer is not considered.
+"""
+
+import os
+import posixpath
+import re
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from cri_runtime.shim.spec import Process, Spec
+
+Stat = Callable[[str], os.stat_result | None]
+"""The status of the file at an absolute path of the container; None if there is none."""
+
+TAIL_BYTES = 8192
+PATHS_MAX = 8
+DENIED = re.compile(
+    r"^(?!.*\b(bind|listen|connect|dial)\b).*(permission denied(?! (for|to) )|EACCES|AccessDenied)", re.I
+)
+"""Sockets and databases deny permissions, too."""
+MISSING = re.compile(r"no such file|ENOENT|cannot find|not found|unable to access", re.IGNORECASE)
+PATH = re.compile(r"""(?:(?<=['"])|(?<=\s)(?=[\w.-]*[./]\w))[\w./-]{1,200}(?![\w./-])""", re.ASCII)
+"""A word in quotes, or one with a slash or an extension."""
+APP_DIRECTORIES = ("/", "/app", "/code", "/src", "/srv", "/usr/src/app", "/opt/app", "/workspace", "/home/node/app")
+"""Where images usually have the application's files."""
+UNKNOWN_CONTENT = ("/proc/", "/sys/", "/dev/")
+READ, WRITE, SEARCH = 4, 2, 1
+
+
+def explain(spec: Spec, stat_of: Stat) -> dict[str, Any]:
+    """The ``denied_files`` and the ``misplaced_files`` of ``InspectResponse`` in protos/knarr/node.proto."""
+    lines, process = _last_lines(spec.get("log_path", "")), spec["process"]
+    denied = [] if spec.get("userns") else [_denied(process, path, stat_of) for path in _paths(lines, DENIED)]
+    misplaced = [_misplaced(process["cwd"], path, stat_of) for path in _paths(lines, MISSING)]
+    return {"denied_files": [*filter(None, denied)], "misplaced_files": [*filter(None, misplaced)]}
+
+
+def _last_lines(log_path: str) -> list[str]:
+    """The last messages of a CRI log, the newest first."""
+    with suppress(OSError), Path(log_path).open("rb") as log:
+        log.seek(max(log.seek(0, os.SEEK_END) - TAIL_BYTES, 0))
+        return [f" {line.split(' ', 3)[-1]}" for line in log.read(TAIL_BYTES).decode(errors="replace").splitlines()][
+            ::-1
+        ]
+    return []
+
+
+def _paths(lines: list[str], error: re.Pattern[str]) -> list[str]:
+    """The last path of each line with the error. Those before it name the program or a source file."""
+    paths = (words[-1].rstrip(".") for line in lines if error.search(line) and (words := PATH.findall(line)))
+    return [*dict.fromkeys(filter(None, paths))][:PATHS_MAX]
+
+
+def _denied(process: Process, name: str, stat_of: Stat) -> dict[str, Any] | None:
+    """The first permission that the process lacks on the way to a file."""
+    path = posixpath.normpath(posixpath.join(process["cwd"], name))
+    if process["uid"] == 0 or path.startswith(UNKNOWN_CONTENT):
+        return None
+    for where, status, permission, action in _requirements(path, stat_of):
+        is_member = status.st_gid in (process["gid"], *process["groups"])
+        granted = status.st_mode >> (6 if status.st_uid == process["uid"] else 3 if is_member else 0)
+        if not granted & permission:
+            facts = {"owner": status.st_uid, "group": status.st_gid, "mode": stat.S_IMODE(status.st_mode)}
+            return {"path": where, "action": action, "user": process["uid"], **facts}
+    return None
+
+
+def _requirements(path: str, stat_of: Stat) -> Iterator[tuple[str, os.stat_result, int, str]]:
+    """The files on the way to a path, each with a permission that is needed, and its name in ``DeniedFile``."""
+    parts = [*map(str, reversed(PurePosixPath(path).parents)), path]
+    if not (existing := [(part, found) for part in parts if (found := stat_of(part)) is not None]):
+        return
+    *parents, (last, status) = existing
+    yield from ((part, parent, SEARCH, "enter") for part, parent in parents if part != "/")
+    if last == path:
+        yield last, status, READ, "read"
+    yield last, status, WRITE, "create files in" if stat.S_ISDIR(status.st_mode) else "write"
+
+
+def _misplaced(working_dir: str, path: str, stat_of: Stat) -> dict[str, Any] | None:
+    """The directory that has a file which is missing from the working directory."""
+    name = posixpath.relpath(posixpath.join(working_dir, path), working_dir)
+    if name.startswith("..") or stat_of(posixpath.join(working_dir, name)) is not None:
+        return None
+    for directory in APP_DIRECTORIES:
+        if (status := stat_of(posixpath.join(directory, name))) is not None and stat.S_ISREG(status.st_mode):
+            return {"name": name, "working_dir": working_dir, "directory": directory}
+    return None
