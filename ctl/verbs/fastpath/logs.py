@@ -33,7 +33,7 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 @cli.option("--prefix", is_flag=True, help="Prefix each line with pod and container.")
 @cli.option("--all-pods", is_flag=True, help="Print the logs of all pods of TYPE/NAME, with --prefix.")
 @cli.option("--ignore-errors", is_flag=True, help="Continue with the other containers if one has no log.")
-@cli.option("--max-log-requests", "most", type=int, metavar="N", help="With -f: maximum number of logs to follow.")
+@cli.option("--max-log-requests", "limit", type=int, metavar="N", help="With -f: maximum number of logs to follow.")
 @cli.Ignored("--insecure-skip-tls-verify-backend", is_flag=True)
 def logs(context: Context, **values: Any) -> None:
     """Print a container's log: 'ctl logs POD', 'ctl logs -f rc/kubia', 'ctl logs -l run=kubia --prefix'."""
