@@ -1,9 +1,10 @@
-"""Detects failed hosts on the link within seconds: every second, each host broadcasts the peers that it hears.
+"""Detects failed hosts on the link within seconds: every second, each host broadcasts a list of its live peers.
 
-A host is *lost* when no peer hears it any more. So one broken path between two hosts does not matter, and a host that
-hears its peers but is not heard by them knows that it is the lost one. A host that hears no peer is *deaf*, and counts
-as lost for those that hear it. The heartbeats are Ethernet frames of a type for private use (IEEE 802, local
-experimental EtherType 1): no firewall blocks them, and no router forwards them.
+A peer is live while its heartbeats arrive. A host is *lost* when no peer lists it any more. So one broken path between
+two hosts does not matter, and a host that is missing from the lists of its peers knows that it is the lost one. A host
+that lists no peer is *isolated*, and counts as lost for the hosts that receive its heartbeats. The heartbeats are
+Ethernet frames of a type for private use (IEEE 802, local experimental EtherType 1): no firewall blocks them, and no
+router forwards them.
 """
 
 import asyncio
@@ -21,14 +22,14 @@ log = logging.getLogger(__name__)
 
 INTERVAL_S = 1.0
 SILENCE_S = 3.0
-"""How long a host must go unheard by all peers to count as lost, in seconds."""
+"""How long a host must be unreachable for all peers to count as lost, in seconds."""
 
 LEFT = float("-inf")
-"""The last-heard time of a host that has announced that it is leaving."""
+"""The last-seen time of a host that has announced that it is leaving."""
 
 ETHERTYPE = 0x88B5
 HEAD = struct.Struct("!5sBI4sH")
-"""Magic, version, cluster, sender, and how many addresses follow: those that the sender hears."""
+"""Magic, version, cluster, sender, and how many addresses follow: the sender's live peers."""
 MAGIC, VERSION = b"knarr", 1
 LEAVING = 0xFFFF
 """In place of the number of addresses: the sender is leaving."""
@@ -42,15 +43,15 @@ class View(NamedTuple):
     lost: frozenset[str] = frozenset()
     """The hosts that must not own service addresses."""
     silent: frozenset[str] = frozenset()
-    """The hosts whose pods are unreachable from here. One that was never heard, or has left, may be reachable."""
+    """The hosts whose pods are unreachable from here. One that was never seen, or has left, may be reachable."""
     isolated: frozenset[str] = frozenset()
-    """The hosts that hear no peer, and so may assume that they are the last."""
+    """The hosts that receive no heartbeats, and so may assume that they are the last."""
     is_cut_off: bool = False
     """Several hosts went silent at once, and none is left: a partition of this host is the more likely cause."""
 
 
 class FailureDetector:
-    """Tracks the hosts that this one hears, and those that they hear. Pure: the caller passes the time."""
+    """Tracks this host's live peers, and the peers that they list. Pure: the caller passes the time."""
 
     def __init__(self) -> None:
         self._received: dict[str, tuple[float, frozenset[str]]] = {}
@@ -74,11 +75,11 @@ class FailureDetector:
             self._received[host] = (now if at > LEFT else at, reachable)
 
     def fresh(self, now: float) -> set[str]:
-        """The hosts that this one currently hears."""
+        """The hosts whose heartbeats currently arrive."""
         return {host for host, (at, _) in self._received.items() if now - at <= SILENCE_S}
 
     def view(self, local_host: str, now: float, others: Collection[str] = ()) -> View:
-        """Evaluate the state of all hosts that were ever heard, of ``others``, and of this host."""
+        """Evaluate the state of all hosts that were ever seen, of ``others``, and of this host."""
         fresh = self.fresh(now)
         isolated = {host for host in fresh if not self._received[host][1]}
         known = {host for peer in fresh for host in self._received[peer][1]}
@@ -86,9 +87,8 @@ class FailureDetector:
         lost = ((self._received.keys() | set(expected)) - fresh - known | isolated) - {local_host}
         last_seen = {host: at for host, (at, _) in self._received.items() if at > LEFT and host not in fresh}
         latest = max(last_seen.values(), default=LEFT)
-        long_isolated = {
-            host for host in isolated if self._isolated_beats[host] * INTERVAL_S >= SILENCE_S
-        }  # each begins deaf
+        # Every host is isolated for a moment after it starts.
+        long_isolated = {host for host in isolated if self._isolated_beats[host] * INTERVAL_S >= SILENCE_S}
         return View(
             lost=frozenset(lost | {local_host} if fresh - isolated and local_host not in known else lost),
             silent=frozenset((last_seen.keys() | long_isolated) - {local_host}),
@@ -105,7 +105,7 @@ class Heartbeats:
         self._cluster = zlib.crc32(cluster.encode())
         self._find_devices, self._changed = devices, changed
         self._devices: set[str] = set()
-        self._indirect_detector = FailureDetector()
+        self._detector = FailureDetector()
         self._socket: socket.socket | None = None
         self.local_host = ""
         """The address of this host; empty while it is unknown."""
@@ -113,7 +113,7 @@ class Heartbeats:
         self.view = View()
 
     def expect(self, machines: Iterable[str]) -> None:
-        """Also count as lost those ``machines`` that were never heard: they are on another link, or have no proxy.
+        """Also count as lost those ``machines`` that were never seen: they are on another link, or have no proxy.
 
         Heartbeats cannot carry IPv6 addresses, so hosts with one are not evaluated.
         """
@@ -123,7 +123,7 @@ class Heartbeats:
     async def run(self) -> None:
         """Send and receive heartbeats until cancelled, then announce that this host is leaving."""
         loop = asyncio.get_running_loop()
-        self._indirect_detector.reset_after_pause(loop.time())
+        self._detector.reset_after_pause(loop.time())
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE)) as self._socket:
             self._socket.setblocking(False)
             loop.add_reader(self._socket, self._listen)
@@ -132,10 +132,10 @@ class Heartbeats:
                     started_at = loop.time()
                     self._devices = set(self._find_devices())
                     self._update_view()
-                    self._broadcast(sorted(self._indirect_detector.fresh(started_at)))
+                    self._broadcast(sorted(self._detector.fresh(started_at)))
                     await asyncio.sleep(INTERVAL_S)
                     if loop.time() - started_at > SILENCE_S:
-                        self._indirect_detector.reset_after_pause(loop.time())
+                        self._detector.reset_after_pause(loop.time())
             finally:
                 loop.remove_reader(self._socket)
                 self._broadcast(None)
@@ -150,13 +150,13 @@ class Heartbeats:
             if device in self._devices and (message := decode(frame, self._cluster)) and message[0] != self.local_host:
                 sender, reachable = message
                 if reachable is None:
-                    self._indirect_detector.leave(sender)
+                    self._detector.leave(sender)
                 else:
-                    self._indirect_detector.on_heartbeat(sender, reachable, asyncio.get_running_loop().time())
+                    self._detector.on_heartbeat(sender, reachable, asyncio.get_running_loop().time())
         self._update_view()
 
     def _update_view(self) -> None:
-        view = self._indirect_detector.view(self.local_host, asyncio.get_running_loop().time(), self._others)
+        view = self._detector.view(self.local_host, asyncio.get_running_loop().time(), self._others)
         if view != self.view:
             log.info("peers on the link changed", extra={"lost": sorted(view.lost), "silent": sorted(view.silent)})
             self.view = view
@@ -176,14 +176,14 @@ class Heartbeats:
 
 
 def encode(cluster: int, sender: str, reachable: Collection[str] | None) -> bytes:
-    """Encode a heartbeat: ``sender`` hears these hosts, or is leaving (None). Raises OSError for IPv6. Pure."""
+    """Encode a heartbeat: the live peers of ``sender``, or None if it leaves. Raises OSError for IPv6. Pure."""
     packed = [socket.inet_aton(address) for address in list(reachable or ())[:REPORTED_PEERS_MAX]]
     count = LEAVING if reachable is None else len(packed)
     return HEAD.pack(MAGIC, VERSION, cluster, socket.inet_aton(sender), count) + b"".join(packed)
 
 
 def decode(frame: bytes, cluster: int) -> tuple[str, list[str] | None] | None:
-    """The sender of a heartbeat, and the hosts that it hears. None for any other frame. Pure."""
+    """The sender of a heartbeat, and its live peers. None for any other frame. Pure."""
     if len(frame) < HEAD.size:
         return None
     magic, version, frame_cluster, sender, count = HEAD.unpack_from(frame)

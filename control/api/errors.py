@@ -190,18 +190,18 @@ def already_exists(kind: Kind, name: str) -> AlreadyExists:
     return AlreadyExists(f'{kind.resource} "{name}" already exists', about(kind, name))
 
 
-def conflict(kind: Kind, name: str, reason: str) -> Conflict:
+def conflict(kind: Kind, name: str, why: str) -> Conflict:
     """``Operation cannot be fulfilled on pods "x": why``."""
-    return Conflict(f'Operation cannot be fulfilled on {kind.resource} "{name}": {reason}', about(kind, name))
+    return Conflict(f'Operation cannot be fulfilled on {kind.resource} "{name}": {why}', about(kind, name))
 
 
 MODIFIED = "the object has been modified; please apply your changes to the latest version and try again"
 """Why a stale write is refused. Clients match on it."""
 
 
-def forbidden(kind: Kind, name: str, reason: str, causes: Sequence[Cause] = ()) -> Forbidden:
+def forbidden(kind: Kind, name: str, why: str, causes: Sequence[Cause] = ()) -> Forbidden:
     """``pods "x" is forbidden: why``."""
-    return Forbidden(f'{kind.resource} "{name}" is forbidden: {reason}', about(kind, name, causes))
+    return Forbidden(f'{kind.resource} "{name}" is forbidden: {why}', about(kind, name, causes))
 
 
 NAMESPACE_TERMINATING = "NamespaceTerminating"

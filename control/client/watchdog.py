@@ -2,8 +2,8 @@
 
 A coroutine returns control to the event loop only where it awaits, so an endless loop in it would stop everything in
 the process. ``Steps`` awaits a coroutine and measures how long it blocks the event loop. If a step (the code between
-two awaits) uses too much CPU time, ``Steps`` interrupts it by raising ``HeldLoop`` in the running code. ``Turn`` does
-the same for a plain call.
+two awaits) uses too much CPU time, ``Steps`` interrupts it by raising ``EventLoopBlocked`` in the running code.
+``CpuTimeLimit`` does the same for a plain call.
 """
 
 import atexit
@@ -24,7 +24,7 @@ TICKS = 4
 an idle process gets no signals."""
 
 
-class HeldLoop(Exception):
+class EventLoopBlocked(Exception):
     """A step used too much CPU time and was interrupted."""
 
     def __init__(self) -> None:
@@ -55,14 +55,14 @@ class _Watchdog:
         self.ticks += 1
         if self.ticks >= TICKS:
             self.ticks = 0
-            raise HeldLoop
+            raise EventLoopBlocked
 
 
 _watchdog = _Watchdog()
 
 
-class Turn:
-    """``with Turn():`` limits the CPU time of its block, which must not await. Raises HeldLoop in the block.
+class CpuTimeLimit:
+    """Limits the CPU time of a ``with`` block, which must not await. Raises EventLoopBlocked in the block.
 
     Python handles signals in the main thread only, so there is no limit in other threads.
     """
@@ -97,7 +97,7 @@ class Steps(Generic[R]):
             while True:
                 started_at = time.perf_counter()
                 try:
-                    with Turn():
+                    with CpuTimeLimit():
                         awaited = resume(value)
                 except StopIteration as end:
                     result: R = end.value

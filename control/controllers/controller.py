@@ -23,7 +23,7 @@ from control.api.formats.selectors import from_labels
 from control.api.serialization.encode import encode
 from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder
-from control.client.shared import SharedInformer
+from control.client.shared_informer import SharedInformer
 from control.client.watchdog import Steps
 from control.controllers.indexers import SelectorIndex
 from knarr import clock

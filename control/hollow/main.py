@@ -14,7 +14,7 @@ from control.hollow.runtime import HollowRuntime, addresses_in
 from control.kubelet.decisions.cri_config import Node
 from control.kubelet.node.machine import Machine
 from control.kubelet.node.nodestatus import Identity
-from control.kubelet.services import Services
+from control.kubelet.shared_state import Services
 from knarr.rpc.serving import new_server, running
 from protos.k8s import core_v1_pb2 as core
 

@@ -15,7 +15,7 @@ from control.kubelet.decisions.plan import View
 from control.kubelet.decisions.state import PodRuntime
 from control.kubelet.node.machine import Machine
 from control.kubelet.node.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, node_allocatable
-from control.kubelet.services import Services
+from control.kubelet.shared_state import Services
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core
 

@@ -26,7 +26,7 @@ from control.kubelet.decisions.restart import is_sidecar
 from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
 from control.kubelet.execute import Executor
 from control.kubelet.probing.probes import Prober, ProbeResult
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

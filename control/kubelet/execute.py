@@ -45,7 +45,7 @@ from control.kubelet.decisions.resize import with_actual_pod_resources, with_act
 from control.kubelet.logs.paths import link_log, link_name, remove_log
 from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.resizing import limit_pod, resize_container, resize_pod
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from control.kubelet.storage import exclusive, nfs
 from control.kubelet.storage.envfiles import read_env_files
 from control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes

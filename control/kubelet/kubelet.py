@@ -18,7 +18,7 @@ from control.kubelet.decisions.eviction.ranking import pressure_rejection
 from control.kubelet.decisions.resize import PendingResize
 from control.kubelet.housekeeping.housekeeper import Housekeeper
 from control.kubelet.node.nodestatus import NodeReporter, node_allocatable
-from control.kubelet.services import Services
+from control.kubelet.shared_state import Services
 from control.kubelet.staticpods import StaticPods
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.worker import PodWorker

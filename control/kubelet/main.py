@@ -36,7 +36,7 @@ from control.kubelet.node.certificate_rotation import NodeCertificate, run_rotat
 from control.kubelet.node.machine import read_machine
 from control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
 from control.kubelet.probing.http import Http
-from control.kubelet.services import Services
+from control.kubelet.shared_state import Services
 from control.kubelet.storage.csi.mounter import Mounter
 from control.kubelet.storage.csi.plugins import Plugins
 from control.kubelet.storage.provisioner import Provisioner

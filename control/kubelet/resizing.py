@@ -6,7 +6,7 @@ from control.kubelet.cri.runtime import RuntimeCallUnimplemented
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.actions import ResizeContainer, ResizePod
 from control.kubelet.decisions.state import Limits
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr.pods_pb2 import SetLimitsRequest

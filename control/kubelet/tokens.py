@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 
 from control.kubelet.decisions.env import TokenKey
-from control.kubelet.services import Services
+from control.kubelet.shared_state import Services
 from control.kubelet.storage.tokenrequests import request_token
 from protos.k8s import core_v1_pb2 as core
 

@@ -48,7 +48,7 @@ from control.kubelet.execute import Executor
 from control.kubelet.logs.paths import remove_logs
 from control.kubelet.logs.reader import last_output
 from control.kubelet.probing.probes import Prober
-from control.kubelet.services import PodState, Services
+from control.kubelet.shared_state import PodState, Services
 from control.kubelet.storage.csi.mounter import DriverError
 from control.kubelet.storage.volumes import referenced_objects
 from control.kubelet.tokens import required_tokens

@@ -33,7 +33,7 @@ class Preemptor:
         self._victims.pop(key, None)
         return self._reservations.pop(key, None) is not None
 
-    def seen_by(self, record: PodRecord, nodes: Sequence[NodeInfo]) -> Sequence[NodeInfo]:
+    def with_reservations(self, record: PodRecord, nodes: Sequence[NodeInfo]) -> Sequence[NodeInfo]:
         """``nodes`` as a pod sees them: reservations for other pods of equal or higher priority count as used."""
         others = [
             other

@@ -16,7 +16,7 @@ from control.api.cluster import events
 from control.api.pods import devices
 from control.client import Client, Informer, errors
 from control.client.events import EventRecorder
-from control.client.shared import SharedInformer
+from control.client.shared_informer import SharedInformer
 from control.client.watchdog import Steps
 from control.scheduler.cache import Cache, is_finished, record_of
 from control.scheduler.decision import Decision, decide, inter_pod_constraints
@@ -127,7 +127,7 @@ class Scheduler:
         claimed = await self.devices.claimed(pod, tasks) if pod.spec.resourceClaims else None
         bare = record_of(pod)
         record = replace(bare, storage=self.binder.storage(pod), neighbours=neighbours, claimed=claimed)
-        seen = self.preemptor.seen_by(record, nodes)
+        seen = self.preemptor.with_reservations(record, nodes)
         decision = decide(pod, record, seen, self._first)
         self._first = (self._first + decision.evaluated) % max(len(nodes), 1)
         self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)

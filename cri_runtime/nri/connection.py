@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
-from cri_runtime.nri.errors import CallFailed, PluginGone
+from cri_runtime.nri.errors import CallFailed, PluginDisconnected
 from cri_runtime.nri.frames import PLUGIN, REQUEST, RESPONSE, RUNTIME, Decoder, FrameError, Message, encode
 from protos.cri import ttrpc_pb2 as ttrpc
 
@@ -27,9 +27,10 @@ class Connection:
         self._closed = False
 
     async def call(self, service: str, method: str, payload: bytes, timeout_s: float) -> bytes:
-        """Call the plugin, and return the payload of its response. Raises CallFailed, PluginGone, TimeoutError."""
+        """Call the plugin, and return the payload of its response. Raises CallFailed, PluginDisconnected,
+        TimeoutError."""
         if self._closed:
-            raise PluginGone("the plugin closed its connection")
+            raise PluginDisconnected("the plugin closed its connection")
         self._stream += 2
         stream = self._stream
         request = ttrpc.Request(service=service, method=method, payload=payload, timeout_nano=int(timeout_s * 1e9))
@@ -39,7 +40,7 @@ class Connection:
                 await self._send(Message(PLUGIN, stream, REQUEST, request.SerializeToString()))
                 response = await waiting
         except (OSError, FrameError) as err:
-            raise PluginGone(str(err)) from err
+            raise PluginDisconnected(str(err)) from err
         finally:
             self._waiting.pop(stream, None)
         if response.status.code:
@@ -48,7 +49,7 @@ class Connection:
 
     async def run(self) -> None:
         """Serve until the plugin closes the connection. Raises FrameError, DecodeError, OSError; every waiting call
-        fails with PluginGone."""
+        fails with PluginDisconnected."""
         decoder, limit = Decoder(), asyncio.Semaphore(CALLS_MAX)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -69,7 +70,7 @@ class Connection:
         self._writer.close()
         for waiting in self._waiting.values():
             if not waiting.done():
-                waiting.set_exception(PluginGone("the plugin closed its connection"))
+                waiting.set_exception(PluginDisconnected("the plugin closed its connection"))
 
     def _on_response(self, message: Message) -> None:
         waiting = self._waiting.get(message.stream)

@@ -9,5 +9,5 @@ class CallFailed(Exception):
         self.code = code
 
 
-class PluginGone(Exception):
+class PluginDisconnected(Exception):
     """A plugin closed its connection, violated the protocol, or did not respond in time."""

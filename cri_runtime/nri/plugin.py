@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cri_runtime.nri.connection import UNIMPLEMENTED, Connection
-from cri_runtime.nri.errors import CallFailed, PluginGone
+from cri_runtime.nri.errors import CallFailed, PluginDisconnected
 from cri_runtime.pod.errors import PluginRefused
 from protos.cri import nri_pb2 as nri
 
@@ -45,7 +45,7 @@ class Plugin:
         return bool(self.events & 1 << (event - 1))
 
     async def send_event(self, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
-        """Send an event to the plugin, and return its response. Raises PluginRefused, PluginGone."""
+        """Send an event to the plugin, and return its response. Raises PluginRefused, PluginDisconnected."""
         try:
             return await self._call(METHODS[event], request)
         except CallFailed as err:
@@ -60,14 +60,14 @@ class Plugin:
             raise PluginRefused(f"NRI plugin {self.name} rejected {METHODS[event]}: {err}") from err
 
     async def configure(self, request: nri.ConfigureRequest) -> None:
-        """Configure the plugin, and record which events it subscribes to. Raises CallFailed, PluginGone."""
+        """Configure the plugin, and record which events it subscribes to. Raises CallFailed, PluginDisconnected."""
         self.events = nri.ConfigureResponse.FromString(await self._call("Configure", request)).events
 
     async def synchronize(
         self, pods: list[nri.PodSandbox], containers: list[nri.Container]
     ) -> list[nri.ContainerUpdate]:
         """Send the existing pods and containers to the plugin, and return the updates that it requests. Raises
-        CallFailed, PluginGone."""
+        CallFailed, PluginDisconnected."""
         pages = range(0, max(len(pods), len(containers), 1), PAGE)
         updates: list[nri.ContainerUpdate] = []
         for start in pages:
@@ -81,4 +81,4 @@ class Plugin:
         try:
             return await self.connection.call(SERVICE, method, request.SerializeToString(), self.timeout_s)
         except TimeoutError as err:
-            raise PluginGone(f"the plugin did not respond to {method} within {self.timeout_s:g} s") from err
+            raise PluginDisconnected(f"the plugin did not respond to {method} within {self.timeout_s:g} s") from err

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from cri_runtime.nri.adjust import Adjuster, change_resources
 from cri_runtime.nri.connection import INVALID_ARGUMENT, Connection
-from cri_runtime.nri.errors import CallFailed, PluginGone
+from cri_runtime.nri.errors import CallFailed, PluginDisconnected
 from cri_runtime.nri.frames import FrameError
 from cri_runtime.nri.gate import Gate
 from cri_runtime.nri.messages import container_of, new_container, pod_of, resources_of
@@ -69,7 +69,7 @@ class Plugins(Hooks):
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._connected >= PLUGINS_MAX:
-            log.warning("too many NRI plugins: connection refused", extra={"most": PLUGINS_MAX})
+            log.warning("too many NRI plugins: connection refused", extra={"limit": PLUGINS_MAX})
             writer.close()
             return
         self._runtime.spawn(self._serve_connection(reader, writer))
@@ -96,7 +96,7 @@ class Plugins(Hooks):
                 admission = tasks.create_task(self._admit(plugin, registered))
                 await plugin.connection.run()
                 admission.cancel()
-        except* (FrameError, DecodeError, OSError, CallFailed, PluginGone, TimeoutError) as group:
+        except* (FrameError, DecodeError, OSError, CallFailed, PluginDisconnected, TimeoutError) as group:
             causes = "; ".join(str(err) or type(err).__name__ for err in group.exceptions)
             log.warning("dropped an NRI plugin", extra={"plugin": plugin.name, "cause": causes})
         finally:
@@ -153,7 +153,7 @@ class Plugins(Hooks):
         """The plugin's response; empty if the plugin is gone. Raises PluginRefused."""
         try:
             return await plugin.send_event(event, request)
-        except PluginGone as err:
+        except PluginDisconnected as err:
             log.warning("dropped an NRI plugin", extra={"plugin": plugin.name, "cause": str(err)})
             self._drop(plugin)
             return b""

@@ -9,7 +9,7 @@ from typing import Any
 
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.pod import lifecycle
-from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorGone
+from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorExited
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.reports import apply
 from cri_runtime.pod.shim_client import Supervisor
@@ -51,7 +51,7 @@ class Containers:
         )  # close_early() must not close them during the start
         try:
             report = await self._run(container, sandbox.require_supervisor(), early_pipes, size)
-        except SupervisorGone as err:
+        except SupervisorExited as err:
             raise StartFailed(f'cannot start container "{record.id[:13]}": {err}') from err
         except ShimFailed as err:
             raise self._start_failed(container, err) from err
@@ -114,7 +114,7 @@ class Containers:
                     )
             if not container.exited.is_set():
                 await supervisor.request("kill", container=container.record.id)
-        except SupervisorGone:
+        except SupervisorExited:
             pass  # then the kernel kills all processes of the pod
         await container.exited.wait()
 

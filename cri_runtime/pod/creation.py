@@ -14,7 +14,7 @@ from cri_runtime.linux.process import start_ticks
 from cri_runtime.pod import cdi, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import IPC, LATE, is_restartable, trusted_annotation
+from cri_runtime.pod.extensions import DEFERRED_ROOTFS, IPC, is_restartable, trusted_annotation
 from cri_runtime.pod.id_shifting import copy_with_shifted_ids
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
@@ -133,7 +133,12 @@ async def _create(
         write_spec(home, document)
     # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they
     # would run twice.
-    if sandbox.supervisor and sandbox.supervisor.forks and config.annotations.get(LATE) != "true" and not device_hooks:
+    if (
+        sandbox.supervisor
+        and sandbox.supervisor.forks
+        and config.annotations.get(DEFERRED_ROOTFS) != "true"
+        and not device_hooks
+    ):
         await sandbox.supervisor.connection.notify("prepare", container=container_id, directory=str(home))
     await durable
     return Container(record)

@@ -1,7 +1,7 @@
 """Starts the container engine on demand: when a client has connected, or a container has exited.
 
 CRI leaves it to the client what happens after a container exits, and an idle engine has exited by then. So the engine
-registers its own command when it creates a pod (``extensions.AFTERCARE``). The daemon activates that program when a
+registers its own command when it creates a pod (``extensions.EXIT_HANDLER``). The daemon activates that program when a
 container of such a pod has exited and the pod has not been stopped since, and after every start of the daemon. The
 daemon also holds the sockets of the node's engine, and activates it when a connection is pending (socket activation).
 

@@ -85,7 +85,7 @@ class ShimFailed(PodError):
         self.step, self.errno, self.path, self.text = step, errno, path, text
 
 
-class SupervisorGone(ShimFailed):
+class SupervisorExited(ShimFailed):
     """The supervisor exited before it responded; its pod is dead."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from cri_runtime.pod import lifecycle
-from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorGone, WrongState
+from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorExited, WrongState
 from cri_runtime.pod.extensions import ExecOptions
 from cri_runtime.pod.shim_client import Supervisor
 from cri_runtime.pod.state import Container, RuntimeState, Sandbox
@@ -308,7 +308,7 @@ class Process:
         try:
             await self._supervisor.request("signal", target=self._name, signal=int(signal.SIGKILL))
             await self._exit
-        except (SupervisorGone, ShimFailed):
+        except (SupervisorExited, ShimFailed):
             pass
 
     def forget(self) -> None:

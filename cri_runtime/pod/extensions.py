@@ -35,7 +35,7 @@ LOG_LIMITS = "dev.knarr/log-limits"
 """Container annotation: ``BYTES:FILES``, the size at which its log is rotated and the number of files that are kept."""
 EXACT_LOG = "dev.knarr/exact-log"
 """Container annotation: ``true`` keeps a carriage return at the end of a line in its log. CRI's runtimes drop it."""
-LATE = "dev.knarr/late"
+DEFERRED_ROOTFS = "dev.knarr/late"
 """Container annotation: ``true`` if its writable layer or its mounts may still change before its start. The runtime
 then creates the root file system only at the start."""
 CGROUPNS = "dev.knarr/cgroupns"
@@ -49,14 +49,14 @@ CONTAINER = "dev.knarr/container-spec"
 """Sandbox annotation: the settings of a container of the engine. Its user may start the container again
 and then expects its files, so a teardown only stops such a pod, while it removes others."""
 
-AFTERCARE = "knarr-aftercare"
+EXIT_HANDLER = "knarr-aftercare"
 """Metadata of RunPodSandbox: the program to run when a container of the pod has exited, as a JSON list of arguments for
 the Python that runs the daemon. It is not an annotation, since users of a cluster control their pods' annotations."""
 KUBELET_LABEL = "io.kubernetes.pod.uid"
 """A label that every kubelet sets on its pods. Users of the cluster write the annotations of these: ignore them."""
 EXEC = "knarr-exec"
 """Metadata of Exec and ExecSync: an ExecOptions as JSON."""
-AT_ONCE = "knarr-at-once"
+OPEN_IMMEDIATELY = "knarr-at-once"
 """Metadata of Exec and Attach: ``true`` opens the streams during the call, not when a client connects to the URL. The
 call then reports a failure, the fragment of an exec's URL is its pid, and a container waits for a slow client."""
 TERMINAL_SIZE = "knarr-terminal-size"
@@ -175,9 +175,9 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
     return replace(options, size=terminal_size(metadata))
 
 
-def is_at_once(metadata: Iterable[tuple[str, Any]]) -> bool:
-    """True if a call's metadata has AT_ONCE."""
-    return bool(dict(metadata).get(AT_ONCE) == "true")
+def opens_immediately(metadata: Iterable[tuple[str, Any]]) -> bool:
+    """True if a call's metadata has OPEN_IMMEDIATELY."""
+    return bool(dict(metadata).get(OPEN_IMMEDIATELY) == "true")
 
 
 def is_restartable(config: cri.PodSandboxConfig | cri.PodSandbox) -> bool:
@@ -187,13 +187,13 @@ def is_restartable(config: cri.PodSandboxConfig | cri.PodSandbox) -> bool:
 
 def exit_handler_args(metadata: Iterable[tuple[str, Any]]) -> tuple[str, ...]:
     """The arguments of the pod's program from the call's metadata, empty for none. Raises InvalidConfig."""
-    text = dict(metadata).get(AFTERCARE, "[]")
+    text = dict(metadata).get(EXIT_HANDLER, "[]")
     try:
         args = json.loads(text)
     except ValueError:
         args = None
     if not isinstance(args, list) or not all(isinstance(word, str) and "\0" not in word for word in args):
-        raise InvalidConfig(AFTERCARE, f"must be a JSON list of strings, not {text!r}")
+        raise InvalidConfig(EXIT_HANDLER, f"must be a JSON list of strings, not {text!r}")
     return tuple(args)
 
 

@@ -16,7 +16,7 @@ from cri_runtime.network.types import HostNetwork, PodIdentity
 from cri_runtime.pod import extensions, files, lifecycle, spec
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.creation import ipc_donor
-from cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorGone
+from cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorExited
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.records import SandboxRecord
 from cri_runtime.pod.reports import finalize_containers, on_event
@@ -74,7 +74,7 @@ class Sandboxes:
                 raise _sysctl_error(err) from err
             await self._runtime.hooks.run_pod(sandbox.record)
             if sandbox.require_supervisor().connection.closed:  # from here on _on_supervisor_exit handles it
-                raise SupervisorGone
+                raise SupervisorExited
         except BaseException:
             try:
                 if sandbox is not None:

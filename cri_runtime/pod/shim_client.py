@@ -13,7 +13,7 @@ from typing import Any
 
 from cri_runtime.linux.sockets import bind_unix, connect_unix
 from cri_runtime.pod import interpreter
-from cri_runtime.pod.errors import ShimFailed, SupervisorGone
+from cri_runtime.pod.errors import ShimFailed, SupervisorExited
 from cri_runtime.shim import messages
 from cri_runtime.shim.pod_setup import name_of
 from cri_runtime.shim.supervisor import SOCKET, SPARE
@@ -54,7 +54,7 @@ class Connection:
         self._loop.add_reader(sock.fileno(), self._readable)
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Response:
-        """Send a request and wait for its response. The caller keeps ``fds``. Raises ShimFailed, SupervisorGone."""
+        """Send a request and wait for its response. The caller keeps ``fds``. Raises ShimFailed, SupervisorExited."""
         self._sequence += 1
         sequence = self._sequence  # concurrent requests change self._sequence
         response: asyncio.Future[Response] = self._loop.create_future()
@@ -66,7 +66,7 @@ class Connection:
             self._waiting.pop(sequence, None)
 
     async def notify(self, op: str, fds: Sequence[int] = (), **fields: Any) -> None:
-        """Send a request that has no response. The caller keeps ``fds``. Raises SupervisorGone."""
+        """Send a request that has no response. The caller keeps ``fds``. Raises SupervisorExited."""
         await self._send({"op": op, "seq": 0, **fields}, fds)
 
     async def _send(self, message: dict[str, Any], fds: Sequence[int]) -> None:
@@ -78,7 +78,7 @@ class Connection:
                     await self._loop.sock_sendall(self._socket, data[sent:])
             except OSError as err:
                 self.close()
-                raise SupervisorGone from err
+                raise SupervisorExited from err
 
     @property
     def closed(self) -> bool:
@@ -86,7 +86,7 @@ class Connection:
         return self._socket.fileno() < 0
 
     def close(self) -> None:
-        """Close the connection. Pending requests raise SupervisorGone. Idempotent."""
+        """Close the connection. Pending requests raise SupervisorExited. Idempotent."""
         if self.closed:
             return
         self._loop.remove_reader(self._socket.fileno())
@@ -94,7 +94,7 @@ class Connection:
         self._reader.close()
         for future in self._waiting.values():
             if not future.done():
-                future.set_exception(SupervisorGone())
+                future.set_exception(SupervisorExited())
                 future.exception()  # mark as retrieved: a cancelled request never does
 
     def _readable(self) -> None:

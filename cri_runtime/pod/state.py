@@ -16,7 +16,7 @@ from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import HostNetwork, Network
 from cri_runtime.pod.apparmor import AppArmor
 from cri_runtime.pod.cgroup_parents import CgroupParents
-from cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorGone
+from cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorExited
 from cri_runtime.pod.events import Events
 from cri_runtime.pod.hooks import Hooks
 from cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
@@ -105,9 +105,9 @@ class Sandbox:
     """The last CPU usage of each container, removed ones included, so that the sum never decreases."""
 
     def require_supervisor(self) -> Supervisor:
-        """Raises SupervisorGone."""
+        """Raises SupervisorExited."""
         if self.supervisor is None:
-            raise SupervisorGone
+            raise SupervisorExited
         return self.supervisor
 
 

@@ -30,7 +30,7 @@ STATUS_CODES: dict[type[Exception], grpc.StatusCode] = {
     errors.StartFailed: grpc.StatusCode.UNKNOWN,
     errors.ResourcesRefused: grpc.StatusCode.INVALID_ARGUMENT,
     errors.PluginRefused: grpc.StatusCode.UNKNOWN,
-    errors.SupervisorGone: grpc.StatusCode.UNAVAILABLE,
+    errors.SupervisorExited: grpc.StatusCode.UNAVAILABLE,
     errors.ShimFailed: grpc.StatusCode.INTERNAL,
     ImageNotFound: grpc.StatusCode.NOT_FOUND,
     AmbiguousImageId: grpc.StatusCode.INVALID_ARGUMENT,

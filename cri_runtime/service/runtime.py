@@ -18,7 +18,7 @@ from cri_runtime.pod.diagnosis import diagnose
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs, ExecSession
-from cri_runtime.pod.extensions import exec_options, exit_handler_args, is_at_once, terminal_size
+from cri_runtime.pod.extensions import exec_options, exit_handler_args, opens_immediately, terminal_size
 from cri_runtime.pod.layer_usage import LayerUsage
 from cri_runtime.pod.lifecycle import require_ready
 from cri_runtime.pod.resources import update_resources
@@ -297,7 +297,7 @@ class RuntimeService(RuntimeServiceServicer):
         async def opener() -> ExecSession:
             return await self._execs.open(container_id, list(request.cmd), tty=request.tty, options=options, **streams)
 
-        if is_at_once(context.invocation_metadata() or ()):
+        if opens_immediately(context.invocation_metadata() or ()):
             session = await opener()
             url = self._streaming.exec_url(_opener_for(session), tty=request.tty, **streams)
             return cri.ExecResponse(url=f"{url}#{session.pid}")
@@ -310,7 +310,7 @@ class RuntimeService(RuntimeServiceServicer):
         container = self._runtime.container(_require(request.container_id, "container_id"))
         if container.record.status.state == "created" and not request.stdin:
             opener = _opener_for(self._execs.attach_early(container, stdout=request.stdout, stderr=request.stderr))
-        elif is_at_once(context.invocation_metadata() or ()):
+        elif opens_immediately(context.invocation_metadata() or ()):
             opener = _opener_for(await self._execs.attach(container.record.id, patient=True, **streams))
         else:
             opener = functools.partial(

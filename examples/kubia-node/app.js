@@ -1,4 +1,4 @@
-// Answers every request on port 8080 with the name of the host it runs on, and logs who asked.
+// Responds to every request on port 8080 with the name of the host it runs on, and logs the client.
 const http = require('http');
 const os = require('os');
 

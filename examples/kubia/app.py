@@ -1,4 +1,4 @@
-"""Answers every GET on port 8080 with the name of the host it runs on, and logs who asked."""
+"""Responds to every GET on port 8080 with the name of the host it runs on, and logs the client."""
 
 import os
 import signal
@@ -14,7 +14,7 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        """Answer any path."""
+        """Respond to any path."""
         body = f"You've hit {socket.gethostname()}\n".encode()
         self.send_response(200)
         self.send_header("Content-Type", "text/plain; charset=utf-8")

@@ -128,9 +128,9 @@ def _remove_field(data: JSON, path: str) -> None:
                     _remove_field(item, path.removeprefix(step))
 
 
-def from_yaml_documents(text: str, ambiguous: list[str] | None = None) -> list[Any]:
+def from_yaml_documents(text: str, doubtful: list[str] | None = None) -> list[Any]:
     """The decoded objects of ``parse_manifests``."""
-    return [manifest.obj for manifest in parse_manifests(text, ambiguous)]
+    return [manifest.obj for manifest in parse_manifests(text, doubtful)]
 
 
 def parse_manifests(text: str, ambiguous: list[str] | None = None) -> list[Manifest]:

@@ -17,7 +17,7 @@ from control.api.serialization.scalars import TOO_DEEP
 from control.apiserver.objects.registry import Registry
 from control.apiserver.requests.audit import run_with_seat, wait_for_seat
 from control.apiserver.requests.flow_control import Busy
-from control.client.watchdog import HeldLoop, Steps
+from control.client.watchdog import EventLoopBlocked, Steps
 from knarr.offload import TooLong, limit
 
 T = TypeVar("T")
@@ -53,7 +53,7 @@ def _limits() -> Iterator[None]:
         raise errors.BadRequest(TOO_DEEP) from err
     except (DecodeError, ProtobufError, OverflowError) as err:
         raise errors.BadRequest(f"the object cannot be read: {err}") from err
-    except (TooLong, HeldLoop) as err:
+    except (TooLong, EventLoopBlocked) as err:
         raise errors.Timeout(f"the request is too costly: {err}; send or request less data at once") from err
 
 

@@ -12,7 +12,7 @@ from control.kubelet.housekeeping.signals import SignalReader
 from control.kubelet.housekeeping.usage_meter import UsageMeter
 from control.kubelet.logs.paths import link_log, link_name
 from control.kubelet.logs.rotator import Rotator, RunningLog
-from control.kubelet.services import Services
+from control.kubelet.shared_state import Services
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core
 

@@ -17,7 +17,7 @@ from control.kubelet.cri.runtime import Runtime
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.eviction.usage import ContainerUsage, PodUsage, Space
 from control.kubelet.decisions.state import CONTAINER_NAME, POD_UID
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

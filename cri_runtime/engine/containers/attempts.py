@@ -42,7 +42,7 @@ class Attempts:
     ) -> None:
         self._engine_socket = engine_socket
         self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
-        self._activation_metadata = [(extensions.AFTERCARE, json.dumps(program))]
+        self._activation_metadata = [(extensions.EXIT_HANDLER, json.dumps(program))]
 
     async def create_first(self, container: Container) -> None:
         """Create the first attempt of a new container, which holds its image and its files.

@@ -147,7 +147,7 @@ def _annotations(host: HostConfig, mounts: Sequence[Mount], unset: Sequence[str]
             f"{limit['Name']}={limit['Soft']}:{limit['Hard']}" for limit in host["Ulimits"] or ()
         ),
         extensions.INIT: "true" if host["Init"] else "",
-        extensions.LATE: "true",  # the last attempt's layer, a tmpfs and copied files arrive before the start
+        extensions.DEFERRED_ROOTFS: "true",  # the previous layer, a tmpfs and copied files arrive before the start
         extensions.EXACT_LOG: "true",
         extensions.MTAB: "true",
         extensions.UNSET_ENV: "=".join(unset),

@@ -13,7 +13,7 @@ from cri_runtime.engine.errors import EXPECTED_ERRORS
 from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input
-from cri_runtime.engine.streams.connection import AT_ONCE, open_connection
+from cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, open_connection
 from knarr.streams.transport import in_background
 from knarr.tasks import race
 from protos.cri import runtime_pb2 as cri
@@ -134,7 +134,7 @@ class Console:
         """Copy the output to the buffers. This task always connects, because an unused URL blocks the container."""
         request = cri.AttachRequest(container_id=self._cri_id, stdout=True, stderr=not self._tty, tty=self._tty)
         try:
-            url = (await self._runtime.cri.Attach(request, metadata=[AT_ONCE])).url
+            url = (await self._runtime.cri.Attach(request, metadata=[OPEN_IMMEDIATELY])).url
             opened.set()
             async with open_connection(url) as link:
                 await race(self._copy(link.output(), unused), unused.wait())

@@ -9,7 +9,7 @@ from knarr.streams.client import PROTOCOLS, CommandClient, unverified_tls
 from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.handshake import UpgradeRefused, connect
 
-AT_ONCE = ("knarr-at-once", "true")
+OPEN_IMMEDIATELY = ("knarr-at-once", "true")
 """Metadata that makes knarr's runtime open the streams during the call (``pod/extensions.py``)."""
 KEEP_ALIVE_S = 3600.0
 """Runtimes close a stream that has been idle for four hours."""

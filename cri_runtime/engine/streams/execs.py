@@ -18,7 +18,7 @@ from cri_runtime.engine.model.record import Container
 from cri_runtime.engine.model.start_errors import exec_error
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.client_io import Client, OutputBuffer, forward_input, parse_keys
-from cri_runtime.engine.streams.connection import AT_ONCE, StreamConnection, open_connection
+from cri_runtime.engine.streams.connection import OPEN_IMMEDIATELY, StreamConnection, open_connection
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
 from knarr.tasks import race
@@ -215,7 +215,7 @@ class Execs:
         request = cri.ExecRequest(container_id=command.container.cri_id, cmd=[*_env(config), *config["Cmd"]], tty=tty)
         request.stdout, request.stderr = tty or STDOUT in streams, not tty and STDERR in streams
         request.stdin = has_input or not (request.stdout or request.stderr)  # CRI requires at least one stream
-        metadata = [AT_ONCE, ("knarr-exec", json.dumps({**_overrides(config), "stays": stays}))]
+        metadata = [OPEN_IMMEDIATELY, ("knarr-exec", json.dumps({**_overrides(config), "stays": stays}))]
         if tty and len(size := config["ConsoleSize"] or []) == 2:
             metadata.append(("knarr-terminal-size", f"{size[1]}x{size[0]}"))
         url, _, pid = (await self._runtime.cri.Exec(request, metadata=metadata)).url.partition("#")

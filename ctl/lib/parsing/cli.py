@@ -210,17 +210,17 @@ class Group:
         commands: dict[str, Any],
         aliases: Mapping[str, str] | None = None,
         parameters: Sequence[Parameter] = (),
-        alone: Command | None = None,
+        default_command: Command | None = None,
         begin: Function | None = None,
     ) -> None:
         """``text`` is the group's help; ``aliases`` are other names of its commands.
 
-        ``alone`` runs if the command line names none of the commands. The group has the options of ``alone``.
-        Otherwise ``begin`` gets the values of its own options, before a command runs.
+        ``default_command`` runs if the command line names none of the commands. The group has the options of
+        ``default_command``. Otherwise ``begin`` gets the values of its own options, before a command runs.
         """
         self.text, self.commands, self.aliases = text, commands, aliases or {}
-        self.alone, self.begin = alone, begin
-        self.parameters = alone.parameters if alone else parameters
+        self.default_command, self.begin = default_command, begin
+        self.parameters = default_command.parameters if default_command else parameters
 
     def find(self, name: str) -> Any:
         """The command with this name or alias, imported; None if there is none."""

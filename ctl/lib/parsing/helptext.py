@@ -23,7 +23,7 @@ def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
         command = context.command.get_command(context, name)  # type: ignore[attr-defined]
         context, declared = click.Context(command, info_name=name, parent=context), declared.find(name)
     if isinstance(declared, Group):
-        examples = examples_of(path, [*declared.commands], is_command=declared.alone is not None)
+        examples = examples_of(path, [*declared.commands], is_command=declared.default_command is not None)
     else:
         examples = examples_of(path)
     return context.get_help() + ("\n  ".join(["\n\nExamples:", *examples]) if examples else "")
@@ -42,7 +42,7 @@ class _Page(click.Group):
     """The help page of a group. Its commands are imported, unless ``sections`` describe them."""
 
     def __init__(self, declared: Group, name: str, sections: Sections | None = None) -> None:
-        parameters, may_be_alone = _parameters(declared.parameters), declared.alone is not None
+        parameters, may_be_alone = _parameters(declared.parameters), declared.default_command is not None
         super().__init__(name, help=declared.text, params=parameters, invoke_without_command=may_be_alone)
         self._declared, self._sections = declared, sections
 

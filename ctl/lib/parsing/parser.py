@@ -63,8 +63,8 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
         raw, rest = _split(root.parameters, words, options_first=True)
         context = context_of(**_values(root.parameters, raw, ()))
         while isinstance(command, Group):
-            if command.alone and not rest:
-                return command.alone, context, _values(command.parameters, raw, ())
+            if command.default_command and not rest:
+                return command.default_command, context, _values(command.parameters, raw, ())
             if not rest:
                 raise HelpRequested
             _enter(command, root, context, raw, rest[0])

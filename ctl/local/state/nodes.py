@@ -45,7 +45,7 @@ class Node:
 
 def nodes(settings: Settings) -> list[Node]:
     """All nodes in order."""
-    cidr = settings.far_cidr if settings.runtime else settings.pod_cidr
+    cidr = settings.external_runtime_cidr if settings.runtime else settings.pod_cidr
     cidr = cidr if settings.is_founding_host and not settings.restored else ""
     first = Node(settings.node_name, settings.node_ip, "", settings.bridge, cidr)
     return [first, *(_additional_node(settings, number) for number in range(2, settings.nodes + 1))]

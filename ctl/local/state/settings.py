@@ -242,7 +242,7 @@ class Settings:
 
     @property
     def is_founding_host(self) -> bool:
-        """Whether the cluster was created on this host. Only there ``ctl up`` chooses the pods' addresses, and starts a
+        """Whether the cluster was created on this host. Only then does ``ctl up`` choose the pod CIDR and start a
         registry."""
         return not self.joined and "," not in self.members
 
@@ -279,7 +279,7 @@ class Settings:
         return self.pod_cidr.replace(".0/24", ".1") if has_bridge_only else self.node_ip
 
     @property
-    def far_cidr(self) -> str:
+    def external_runtime_cidr(self) -> str:
         """Addresses for pods of a node with an external runtime. They are separate from those of the built-in runtime,
         which ``ctl image`` and ``ctl container`` start alongside it."""
         return self.pod_cidr.replace(".0.0/24", ".255.0/24")

@@ -86,5 +86,5 @@ create = cli.Group(
         "sa": "serviceaccount",
         "svc": "service",
     },
-    alone=from_files,
+    default_command=from_files,
 )

@@ -47,7 +47,7 @@ apply = cli.Group(
         "set-last-applied": "ctl.verbs.manifests.last_applied:set_",
         "view-last-applied": "ctl.verbs.manifests.last_applied:view",
     },
-    alone=from_files,
+    default_command=from_files,
 )
 
 FAST_OPTIONS = ("files",)

@@ -172,8 +172,8 @@ def strings_in(module):
 
 def entry_points(group, path=()):
     """The path, the function and the parameters of each command, and of each group that has options."""
-    if group.alone or group.begin:
-        yield path, group.begin or group.alone.run, group.parameters
+    if group.default_command or group.begin:
+        yield path, group.begin or group.default_command.run, group.parameters
     for name in group.commands:
         if isinstance(command := group.find(name), cli.Group):
             yield from entry_points(command, (*path, name))

@@ -129,7 +129,7 @@ def walk_commands(group: Group) -> Iterator[Command]:
     for name in group.commands:
         command = group.find(name)
         if isinstance(command, Group):
-            yield from [command.alone] if command.alone else []
+            yield from [command.default_command] if command.default_command else []
             yield from walk_commands(command)
         else:
             yield command

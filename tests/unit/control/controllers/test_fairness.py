@@ -10,7 +10,7 @@ import pytest
 
 from control.client import Client, WorkQueue, watchdog
 from control.client.rate_limiter import CREDIT_S, VISIT_S, KeyRateLimiter
-from control.client.shared import SharedInformer
+from control.client.shared_informer import SharedInformer
 from control.controllers.controller import Controller, Environment
 from protos.k8s import core_v1_pb2 as core
 
@@ -111,8 +111,8 @@ async def _sleep() -> None:
 
 def test_a_nested_turn_keeps_the_limit_of_the_outer_one(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watchdog, "STEP_CPU_S", 0.05)
-    with pytest.raises(watchdog.HeldLoop), watchdog.Turn():
-        with watchdog.Turn():
+    with pytest.raises(watchdog.EventLoopBlocked), watchdog.CpuTimeLimit():
+        with watchdog.CpuTimeLimit():
             pass
         while True:
             pass

@@ -14,7 +14,7 @@ from control.kubelet.decisions.podstatus import pod_status
 from control.kubelet.decisions.resize import requests_more, with_actual_resources
 from control.kubelet.decisions.state import Limits
 from control.kubelet.execute import Executor
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 

@@ -9,7 +9,7 @@ import pytest
 
 from control.kubelet.decisions.plan import Eviction, View, plan_pod
 from control.kubelet.execute import Executor
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from protos.cri import runtime_pb2 as cri
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from control.kubelet.decisions.actions import RemoveContainer, StartContainer
 from control.kubelet.decisions.cri_config import Node
 from control.kubelet.execute import Executor
-from control.kubelet.services import PodState
+from control.kubelet.shared_state import PodState
 from control.kubelet.storage.volumes import Volumes
 from control.kubelet.worker import PodWorker
 

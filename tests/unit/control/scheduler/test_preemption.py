@@ -81,9 +81,9 @@ def test_freed_capacity_is_reserved_against_lower_priority_pods(node: Any, pod: 
     free = infos([node("a")])
     for other, expected in ((pod("again", cpu="3"), None), (pod("king", cpu="3", priority=10), "a"), (important, "a")):
         record = record_of(other)
-        assert decide(other, record, preemptor.seen_by(record, free)).node == expected
+        assert decide(other, record, preemptor.with_reservations(record, free)).node == expected
     assert preemptor.forget("default/important")
-    assert preemptor.seen_by(record_of(victim), free) is free
+    assert preemptor.with_reservations(record_of(victim), free) is free
 
 
 def test_a_pod_with_preemption_policy_never_waits(node: Any, pod: Any, preemptor: Preemptor) -> None:

@@ -7,7 +7,7 @@ import pytest
 import uvloop
 
 from cri_runtime.nri.connection import Connection
-from cri_runtime.nri.errors import PluginGone
+from cri_runtime.nri.errors import PluginDisconnected
 
 
 async def call_after_the_loss() -> None:
@@ -18,7 +18,7 @@ async def call_after_the_loss() -> None:
     await reader.read()
     writer.transport.abort()
     await asyncio.sleep(0)  # the transport is closed, but the connection has not been notified
-    with pytest.raises(PluginGone, match="closed its connection"):
+    with pytest.raises(PluginDisconnected, match="closed its connection"):
         await connection.call("service", "method", b"", 10)
 
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from cri_runtime.pod.errors import SupervisorGone
+from cri_runtime.pod.errors import SupervisorExited
 from cri_runtime.pod.shim_client import Connection, Zygote
 from cri_runtime.shim import messages
 
@@ -67,7 +67,7 @@ async def test_a_pending_call_fails_when_the_peer_disconnects(ends: tuple[Connec
     request = asyncio.create_task(connection.request("state"))
     await receive(peer, 1)
     peer.close()
-    with pytest.raises(SupervisorGone):
+    with pytest.raises(SupervisorExited):
         await request
 
 

@@ -2,7 +2,7 @@
 
 import grpc
 
-from cri_runtime.pod.errors import SupervisorGone
+from cri_runtime.pod.errors import SupervisorExited
 from cri_runtime.pod.records import SandboxRecord
 from cri_runtime.pod.state import Sandbox
 from cri_runtime.service.errors import code_of
@@ -13,7 +13,7 @@ def test_a_call_to_a_pod_that_has_just_died_may_be_retried() -> None:
     dead = Sandbox(SandboxRecord("0", b"", "", 0, ready=True, host_network=False))
     try:
         dead.require_supervisor()
-    except SupervisorGone as err:
+    except SupervisorExited as err:
         assert code_of(err) is grpc.StatusCode.UNAVAILABLE
     else:
         raise AssertionError("it has none")

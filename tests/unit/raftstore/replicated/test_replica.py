@@ -73,7 +73,7 @@ async def test_values_survive_a_restart_of_all(cluster: Any) -> None:
 
 async def test_a_node_that_is_far_behind_gets_a_snapshot(cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CHECKPOINT_BYTES", 10_000)
-    monkeypatch.setattr(module, "KEPT_ENTRIES", 5)
+    monkeypatch.setattr(module, "RETAINED_ENTRIES", 5)
     follower = await a_follower(cluster)
     away = follower.address
     await cluster.stop(away)

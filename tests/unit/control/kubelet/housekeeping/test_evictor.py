@@ -39,7 +39,7 @@ def evictor(workers: dict[str, PodWorker], while_measuring: Callable[[], None]) 
     async def find_images() -> None:
         pass
 
-    async def measure(subjects: Any, alone: bool = False) -> dict[str, PodUsage]:
+    async def measure(subjects: Any, per_pod: bool = False) -> dict[str, PodUsage]:
         usage = {subject.uid: FULL for subject in subjects}
         while_measuring()
         return usage

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 
 from control.api import meta
 from control.client.informer import Handler, Informer
-from control.client.watchdog import Turn
+from control.client.watchdog import CpuTimeLimit
 
 log = logging.getLogger(__name__)
 
@@ -19,7 +19,7 @@ class SharedInformer(Informer[T]):
 
     def _call_handler(self, handler: Handler, old: Any | None, new: Any | None) -> None:
         try:
-            with Turn():
+            with CpuTimeLimit():
                 handler(old, new)
         except Exception:  # any exception: a failure in one controller must not stop the others
             name = getattr(handler, "__qualname__", repr(handler))
