@@ -111,6 +111,7 @@ class Forwarder:
         self._seen: object = None
         self._published: dict[Port, Port] = {}  # the inward plan without its aliases on ::1
         self._services = ServicePorts(report.parent)
+        self._requests: set[Port] = set()  # those that the report acknowledges
         self._report = report
         self._reported: dict[str, object] = {}
         tasks.create_task(self._gateway.serve_uplink(), name="uplink")
@@ -147,7 +148,10 @@ class Forwarder:
             for port, target in (self._published | services).items()
         ]
         report: dict[str, object] = {"program": self._gateway.program, "uplink": self._gateway.uplink, "ports": ports}
-        report["requests"] = [str(port) for port in self._services.numbers]
+        # Removing a request must not cause a write: 'ctl down --purge' may be emptying the directory.
+        if not self._services.numbers.keys() <= self._requests:
+            self._requests = set(self._services.numbers)
+        report["requests"] = sorted(map(str, self._requests))
         if report != self._reported:
             with suppress(OSError):  # the disk is full, or 'ctl down --purge' has removed the directory
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")
