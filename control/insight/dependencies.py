@@ -124,19 +124,19 @@ def missing_service(obj: Any, host: str, cluster: ClusterView) -> Finding | None
     ):
         return None
     (namespace, name), services = key, cluster.nearby("services", own)
-    namesakes = [service.metadata.namespace for service in services if service.metadata.name == name]
+    same_name = [service.metadata.namespace for service in services if service.metadata.name == name]
     if (
         host.count(".") == 1
         and not cluster.peek("namespaces", namespace)
-        and not get_close_matches(namespace, namesakes)
+        and not get_close_matches(namespace, same_name)
     ):
         return None  # such as example.com
     neighbors = sorted(service.metadata.name for service in services if service.metadata.namespace == namespace)
     similar = [*get_close_matches(name, neighbors, 1), *(other for other in neighbors if name in other.split("-"))]
     text, steps = f"namespace {namespace} has no Service {name}", [("ctl get services -A", "list the Services")]
-    if namesakes or similar:
-        other, where = (name, namesakes[0]) if namesakes else (similar[0], namespace)
-        text += f", but namespace {where} has one" if namesakes else f", but it has {other}"
+    if same_name or similar:
+        other, where = (name, same_name[0]) if same_name else (similar[0], namespace)
+        text += f", but namespace {where} has one" if same_name else f", but it has {other}"
         correct = other if where == own else f"{other}.{where}"
         steps.insert(0, remedies.manifest(obj, cluster, f"replace {host} with {correct} in its configuration"))
         text += f" (use {correct})"

@@ -41,7 +41,7 @@ class Placement:
     """The scheduler's decision for a pod in a given cluster state, and the inputs of that decision."""
 
     def __init__(self, pod: core.Pod, cluster: ClusterView) -> None:
-        self.world = cluster
+        self.cluster = cluster
         self.pod = pod
         if pod.spec.nodeName:  # evaluate the pod as it was before it was scheduled
             self.pod = meta.copy_of(pod)
@@ -53,35 +53,35 @@ class Placement:
 
     def _nodes(self) -> Iterable[NodeInfo]:
         cache, own = Cache(), meta.key(self.pod)
-        for node in self.world.list("nodes"):
+        for node in self.cluster.list("nodes"):
             cache.set_node(node)
-        for other in self.world.list("pods"):
+        for other in self.cluster.list("pods"):
             if meta.key(other) != own:
                 cache.set_pod(other)
         return cache.nodes()
 
     def _record(self) -> PodRecord:
         def labels_of(namespace: str) -> dict[str, str]:
-            obj = self.world.get("namespaces", namespace)
+            obj = self.cluster.get("namespaces", namespace)
             return dict(obj.metadata.labels) if obj is not None else {}
 
         def claim_of(name: str) -> core.PersistentVolumeClaim | None:
-            return self.world.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
+            return self.cluster.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
 
         neighbours = inter_pod_constraints(
-            self.pod, list(self.infos.values()), lambda key: self.world.get("pods", key), labels_of
+            self.pod, list(self.infos.values()), lambda key: self.cluster.get("pods", key), labels_of
         )
         storage, names = NO_STORAGE, claims.used_by(self.pod)
         if names:
-            volumes = {volume.metadata.name: volume for volume in self.world.list("persistentvolumes")}
+            volumes = {volume.metadata.name: volume for volume in self.cluster.list("persistentvolumes")}
             storage = storage_of(
                 names,
                 claim_of,
                 volumes,
-                lambda name: self.world.get("storageclasses", name),
+                lambda name: self.cluster.get("storageclasses", name),
                 lambda claim: claim.metadata.annotations.get(claims.SELECTED_NODE, ""),
-                lambda name: self.world.get("csidrivers", name),
-                lambda: self.world.list("csistoragecapacities"),
+                lambda name: self.cluster.get("csidrivers", name),
+                lambda: self.cluster.list("csistoragecapacities"),
             )
         claimed = self._device_claims() if self.pod.spec.resourceClaims else None
         return replace(record_of(self.pod), storage=storage, neighbours=neighbours, claimed=claimed)
@@ -93,10 +93,10 @@ class Placement:
         key = f"{self.pod.metadata.namespace}/"
         return pod_claims_of(
             self.pod,
-            lambda name: self.world.get("resourceclaims", key + name),
-            inventory_of(self.world.list("resourceslices")),
-            lambda name: self.world.get("deviceclasses", name),
-            taken_by(claim.status.allocation for claim in self.world.list("resourceclaims")),
+            lambda name: self.cluster.get("resourceclaims", key + name),
+            inventory_of(self.cluster.list("resourceslices")),
+            lambda name: self.cluster.get("deviceclasses", name),
+            taken_by(claim.status.allocation for claim in self.cluster.list("resourceclaims")),
         )
 
     # -- as data -------------------------------------------------------------------------------------------------
@@ -146,9 +146,9 @@ class Placement:
                 return f"accepts no new pods while its state is {taint.removeprefix(CONDITION_TAINT_PREFIX)}."
             return f"has the taint {taint}, which the pod does not tolerate."
         if filter_ == "affinity" and (selector := dict(self.pod.spec.nodeSelector)):
-            lacks = [f"{key}={value}" for key, value in selector.items() if info.labels.get(key) != value]
-            if lacks:
-                return f"lacks the label {join_names(lacks)}, which the pod's nodeSelector requires."
+            missing = [f"{key}={value}" for key, value in selector.items() if info.labels.get(key) != value]
+            if missing:
+                return f"lacks the label {join_names(missing)}, which the pod's nodeSelector requires."
         if not reasons[0].startswith("node(s) "):
             return sentence(f"was rejected: {reasons[0]}")
         return sentence(reasons[0].removeprefix("node(s) ").replace("were ", "is ").replace("didn't", "does not"))
@@ -178,7 +178,7 @@ class Placement:
         if mismatch := affinity(self.pod, self.record, info):  # no node matches the pod's selector and affinity
             filter_, reasons = "affinity", tuple(mismatch)
         if filter_ == "ready" or (filter_ == "taints" and _taint(reasons[0]).startswith(CONDITION_TAINT_PREFIX)):
-            return "", [], self.world.get("nodes", info.name)
+            return "", [], self.cluster.get("nodes", info.name)
         if filter_ == "volumes" and (claim := self._claim_obstacle()):
             return claim
         return (
@@ -190,8 +190,8 @@ class Placement:
     def _claim_obstacle(self) -> tuple[str, list[Step], Any | None] | None:
         for name in claims.used_by(self.pod):
             key = f"{self.pod.metadata.namespace}/{name}"
-            claim = self.world.get("persistentvolumeclaims", key)
-            if self.world.lacks("persistentvolumeclaims", key):
+            claim = self.cluster.get("persistentvolumeclaims", key)
+            if self.cluster.lacks("persistentvolumeclaims", key):
                 spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}"
                 text = f"{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}"
                 step = (
@@ -204,8 +204,8 @@ class Placement:
         return None
 
     def _steps(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
-        pod, cluster = self.pod, self.world
-        lacks = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
+        pod, cluster = self.pod, self.cluster
+        missing = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
         if filter_ == "unschedulable":
             yield f"ctl uncordon {info.name}", "make the node schedulable"
         elif filter_ == "taints":
@@ -218,8 +218,8 @@ class Placement:
             yield remedies.patch(pod, cluster, {"tolerations": tolerations}, "tolerate the taint")
             yield f"ctl taint node {info.name} {key}-", "or remove the taint for all pods"
         elif filter_ == "affinity":
-            if lacks and not any(label.partition("=")[0] in info.labels for label in lacks):
-                yield f"ctl label node {info.name} {' '.join(lacks)}", "add the label, if it applies to the node"
+            if missing and not any(label.partition("=")[0] in info.labels for label in missing):
+                yield f"ctl label node {info.name} {' '.join(missing)}", "add the label, if it applies to the node"
             yield "ctl get nodes --show-labels", "compare the labels with the pod's requirements"
         elif filter_ == "fit":
             yield from self._reduce_requests(reasons, info)
@@ -244,13 +244,13 @@ class Placement:
             if f"Insufficient {name}" in reasons
         }
         if reduced.keys() & self.pod.spec.resources.requests.keys():
-            yield remedies.manifest(self.pod, self.world, "lower the pod's resources.requests, if it needs less")
+            yield remedies.manifest(self.pod, self.cluster, "lower the pod's resources.requests, if it needs less")
         elif reduced and min(reduced.values()) > 0:
             first = next(iter(reduced))
             largest = max(self.pod.spec.containers, key=lambda c: resources.amounts(c.resources.requests).get(first, 0))
             requests = ",".join(f"{name}={resources.text_of(name, value)}" for name, value in reduced.items())
             arguments = f"-c {largest.name} --requests={requests}"
-            yield remedies.change(self.pod, self.world, "set resources", arguments, "request less, if it needs less")
+            yield remedies.change(self.pod, self.cluster, "set resources", arguments, "request less, if it needs less")
 
     def preemption(self) -> str:
         """Describe which pods this pod could preempt; "" if preemption does not help."""

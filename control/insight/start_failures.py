@@ -29,15 +29,15 @@ class StuckContainer:
 
     pod: core.Pod
     container: core.Container
-    world: ClusterView
+    cluster: ClusterView
 
     def set_image(self, purpose: str) -> Step:
         """The step that changes the container's image."""
-        return remedies.change(self.pod, self.world, "set image", f"{self.container.name}=IMAGE", purpose)
+        return remedies.change(self.pod, self.cluster, "set image", f"{self.container.name}=IMAGE", purpose)
 
     def patch(self, fields: dict[str, object], purpose: str) -> Step:
         """The step that changes fields of the container."""
-        return remedies.patch_container(self.pod, self.world, self.container.name, fields, purpose)
+        return remedies.patch_container(self.pod, self.cluster, self.container.name, fields, purpose)
 
     def build(self, purpose: str, flags: str = "") -> Step:
         """The step that builds the container's image."""
@@ -80,7 +80,7 @@ def _absent_image(stuck: StuckContainer) -> Finding:
 def _denied_pull(stuck: StuckContainer) -> Finding:
     pod, image = stuck.pod, stuck.container.image
     names = [secret.name for secret in pod.spec.imagePullSecrets]
-    missing = [name for name in names if stuck.world.lacks("secrets", f"{pod.metadata.namespace}/{name}")]
+    missing = [name for name in names if stuck.cluster.lacks("secrets", f"{pod.metadata.namespace}/{name}")]
     if not names and not stuck.registry:  # Docker Hub also requires authentication for names that do not exist
         return _failed_pull(stuck)
     server = f" --docker-server={quote(stuck.registry)}" if stuck.registry else ""
@@ -97,7 +97,7 @@ def _denied_pull(stuck: StuckContainer) -> Finding:
     if names:
         renew = f"{create} --dry-run=client -o yaml | ctl apply -f -", "replace the credentials"
         return f"the registry denies access to {image} with the pull secret {join_names(names)}", [renew]
-    use = remedies.patch(pod, stuck.world, {"imagePullSecrets": [{"name": "login"}]}, "add the secret to the pod")
+    use = remedies.patch(pod, stuck.cluster, {"imagePullSecrets": [{"name": "login"}]}, "add the secret to the pod")
     return f"the registry denies access to {image}, and the pod has no pull secret", [
         (create, "store your credentials"),
         use,
@@ -125,7 +125,7 @@ def _failed_pull(stuck: StuckContainer) -> Finding:
 
 
 def _wrong_architecture(stuck: StuckContainer) -> Finding:
-    node = stuck.world.get("nodes", stuck.pod.spec.nodeName)
+    node = stuck.cluster.get("nodes", stuck.pod.spec.nodeName)
     architecture = node.status.nodeInfo.architecture if node is not None else ""
     text = f"image {stuck.container.image} does not match the architecture of node {stuck.pod.spec.nodeName}"
     build = stuck.build("build it for the node", " --platform " + quote(f"linux/{architecture or 'ARCHITECTURE'}"))
@@ -134,7 +134,7 @@ def _wrong_architecture(stuck: StuckContainer) -> Finding:
 
 def _program(stuck: StuckContainer) -> Any | None:
     """The file that the container executes (``Program`` of node.proto); None if not known."""
-    facts = stuck.world.container(stuck.pod, stuck.container.name)
+    facts = stuck.cluster.container(stuck.pod, stuck.container.name)
     return facts.program if facts is not None and facts.has_files else None
 
 
@@ -168,7 +168,7 @@ def _missing_executable(stuck: StuckContainer) -> Finding:
         text = f"{program.path} exists, but its {role} {interpreter!r} does not"
         return text, [stuck.build(f"use a base image that has this {role}")]
     errors = [f"'{name}'", name]
-    if hidden := logs.hidden_file(stuck.pod, stuck.container.name, errors, stuck.world):
+    if hidden := logs.hidden_file(stuck.pod, stuck.container.name, errors, stuck.cluster):
         return hidden
     step = (
         stuck.patch({"command": ["PROGRAM", *command[1:]]}, "use an executable that exists in the image")
@@ -198,7 +198,9 @@ def _denied_executable(stuck: StuckContainer) -> Finding:
     ]
     step = (
         remedies.manifest(
-            stuck.pod, stuck.world, f"make it executable in volume {mounts[0].name}, for example with defaultMode: 0755"
+            stuck.pod,
+            stuck.cluster,
+            f"make it executable in volume {mounts[0].name}, for example with defaultMode: 0755",
         )
         if mounts
         else stuck.build("make it executable, for example with COPY --chmod=755")
@@ -217,7 +219,7 @@ def _runs_as_root(stuck: StuckContainer) -> Finding:
 def _missing_config(stuck: StuckContainer, word: str, name: str) -> Finding:
     kind, create = KINDS[word.lower()]
     spec, flag = stuck.pod.spec, namespace_flag(stuck.pod)
-    if stuck.world.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}") is not None:
+    if stuck.cluster.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}") is not None:
         return f"{kind} {name} did not exist at the kubelet's last attempt, but exists now", [_check_again(stuck)]
     sources = [
         variable.valueFrom for container in (*spec.initContainers, *spec.containers) for variable in container.env
@@ -242,7 +244,7 @@ def _check_again(stuck: StuckContainer) -> Step:
 def _similar_config(stuck: StuckContainer, kind: str, name: str) -> str:
     """A hint at the object that the pod may mean, in parentheses."""
     namespace = stuck.pod.metadata.namespace
-    others = [obj.metadata for obj in stuck.world.nearby(f"{kind.lower()}s", namespace)]
+    others = [obj.metadata for obj in stuck.cluster.nearby(f"{kind.lower()}s", namespace)]
     for other in get_close_matches(name, [item.name for item in others if item.namespace == namespace], 1, 0.8):
         return f" ({other} does)"
     return next(
@@ -251,7 +253,7 @@ def _similar_config(stuck: StuckContainer, kind: str, name: str) -> str:
 
 
 def _missing_key(stuck: StuckContainer, key: str, word: str, name: str) -> Finding:
-    kind, obj = KINDS[word.lower()][0], stuck.world.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}")
+    kind, obj = KINDS[word.lower()][0], stuck.cluster.peek(f"{word.lower()}s", f"{stuck.pod.metadata.namespace}/{name}")
     if obj is not None and key in obj.data:
         return f"{kind} {name} had no key {key} at the kubelet's last attempt, but has it now", [_check_again(stuck)]
     existing = f" (it has {join_names(sorted(obj.data))})" if obj is not None and obj.data else ""

@@ -102,8 +102,8 @@ class ClusterObject:
         self, gateway: Any, listeners: list[gatewayapi.Listener], nodes: list[str]
     ) -> list[tuple[gatewayapi.Listener, Target]]:
         service = await self._find_service(gatewayapi.service_key(gateway))
-        is_ours = service is not None and meta.is_controlled_by(service, gateway)
-        return targets.listener_targets(gateway, listeners, service if is_ours else None, nodes)
+        is_owned = service is not None and meta.is_controlled_by(service, gateway)
+        return targets.listener_targets(gateway, listeners, service if is_owned else None, nodes)
 
     async def _get(self, message: type[Any], key: str) -> Any:
         namespace, name = meta.split_key(key)

@@ -10,7 +10,7 @@ from ctl.lib.errors import CtlError
 from ctl.local.host.port_forwarder import service_ports
 from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
 from ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
-from ctl.local.host.ports import find_node_port_rival, have_same_listener, is_shadowed
+from ctl.local.host.ports import find_node_port_conflict, have_same_listener, is_shadowed
 from knarr.linux.addresses import source_address
 
 CONNECT_S = 1.0
@@ -93,8 +93,8 @@ class Shell:
     def _check_owner(self, inside: Socket, is_node_port: bool) -> None:
         """A program such as nginx, on all addresses, gets the connections that the proxy does not redirect."""
         is_proxied = self._is_member and self._forwarded is None and ":" not in inside.host and is_local(inside.host)
-        if is_proxied and is_node_port and (rival := find_node_port_rival(inside.port)):
-            raise Unreachable(f"{rival} listens on the node port {inside.port}", is_refused=True)
+        if is_proxied and is_node_port and (conflict := find_node_port_conflict(inside.port)):
+            raise Unreachable(f"{conflict} listens on the node port {inside.port}", is_refused=True)
         if is_proxied and not is_node_port and is_shadowed(*inside):
             raise Unreachable(f"another program listens on port {inside.port} of this host", is_refused=True)
 

@@ -165,7 +165,7 @@ def is_shadowed(address: str, port: int) -> bool:
     return targets is not None and (address, port) not in targets
 
 
-def find_node_port_rival(port: int) -> str:
+def find_node_port_conflict(port: int) -> str:
     """The process that listens on a TCP node port in place of a proxy; empty if there is none, or it is not visible."""
     inodes = {server.inode for server in servers(TCP) if server.port == port and server.address in WILDCARDS}
     holder = find_holder(TCP, ANY, port) if process_of(inodes) else None

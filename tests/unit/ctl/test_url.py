@@ -141,7 +141,7 @@ def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.M
     monkeypatch.setattr(reach, "_connect", lambda address: None)
     listeners, redirects = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)], {}
     monkeypatch.setattr("ctl.local.host.ports.servers", lambda protocol: listeners)
-    monkeypatch.setattr(reach, "find_node_port_rival", lambda port: "")
+    monkeypatch.setattr(reach, "find_node_port_conflict", lambda port: "")
     monkeypatch.setattr("ctl.local.host.ports._redirected_ports", lambda: redirects)
     target = Target("http", (Socket("127.98.0.1", 80), Socket("127.0.0.1", 30080)), node_port=30080)
     assert str(Shell(is_member=True).reach(target)) == "http://127.0.0.1:30080"

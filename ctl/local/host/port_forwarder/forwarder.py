@@ -170,8 +170,8 @@ class Forwarder:
         address = target.address if target.address != ANY else local[0] if is_known else self._shared[0]
         if not (is_loopback(client[0]) or client[0] in self._shared):
             return Hop(self._gateway, (address, target.number), client[0])
-        is_stranger = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
-        return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_stranger else "")
+        is_other_user = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
+        return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_other_user else "")
 
     def _route_to_host(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         """Servers that trust 127.0.0.1 must not trust containers, so these connect to the host's current address."""
