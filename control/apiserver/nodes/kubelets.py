@@ -140,7 +140,10 @@ async def _write(call: Any, request: Any) -> None:
     """
     if call.done():
         raise asyncio.InvalidStateError
-    await call._cython_call.send_serialized_message(request.SerializeToString())
+    if send := getattr(getattr(call, "_cython_call", None), "send_serialized_message", None):
+        await send(request.SerializeToString())
+    else:  # that method is private, so a later grpcio may lack it
+        await call.write(request)
 
 
 async def _responses(call: Any) -> AsyncIterator[Any]:
