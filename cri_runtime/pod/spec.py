@@ -236,7 +236,7 @@ PID_MODES: dict[int, PidMode] = {cri.POD: "pod", cri.CONTAINER: "container", cri
 
 
 def _pid_mode(options: cri.NamespaceOption, pod: cri.NamespaceOption) -> PidMode:
-    return PID_MODES[options.pid if options.pid != cri.POD else pod.pid]  # POD means: as the sandbox has it
+    return PID_MODES[options.pid if options.pid != cri.POD else pod.pid]  # POD selects the sandbox's mode
 
 
 def _mounts(

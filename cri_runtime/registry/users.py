@@ -1,7 +1,7 @@
 """Authenticate the users of the registry: basic authentication against a file in the format of ``htpasswd``.
 
 Each line is ``name:hash``, or a comment that begins with ``#``. The hash may have any format of crypt(5), so
-``htpasswd -B``, ``mkpasswd`` and ``openssl passwd -6`` can create it. Every user in the file may do everything.
+``htpasswd -B``, ``mkpasswd`` and ``openssl passwd -6`` can create it. Every user in the file has full access.
 """
 
 import asyncio

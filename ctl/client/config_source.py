@@ -40,8 +40,8 @@ class ExternalClusterError(CtlError):
 
 
 def source_of(context: "GlobalFlags") -> Source:
-    """The config files and the context that the global flags select. Raises Foreign, ConfigError, DecodeError,
-    OSError."""
+    """The config files and the context that the global flags select. Raises ExternalClusterError, ConfigError,
+    DecodeError, OSError."""
     name, state = context.context_name or "", context.layout.config
     if context.config is not None:
         return _source(context.config, name)

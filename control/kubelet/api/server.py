@@ -156,14 +156,15 @@ class NodeApi:
         return web.Response(body=output, content_type="text/plain")
 
     def _worker(self, namespace: str, pod: str, container: str = "") -> PodWorker:
-        """The pod, which must have ``container`` if one is named. Raises NotHere."""
+        """The pod, which must have ``container`` if one is named. Raises TargetNotFound."""
         worker = targets.worker_of(self._kubelet, namespace, pod)
         if container and worker.subject.spec(container) is None:
             raise TargetNotFound(f'container "{container}" not found in pod "{pod}"')
         return worker
 
     def _running_container_id(self, rest: list[str]) -> str:
-        """The id of the running container at ``NAMESPACE/POD[/UID]/CONTAINER``. Raises NotHere, NotNow."""
+        """The id of the running container at ``NAMESPACE/POD[/UID]/CONTAINER``. Raises TargetNotFound,
+        TargetNotReady."""
         namespace, pod, *uid, container = _names(rest, len(rest) if len(rest) in (3, 4) else 3)
         worker = self._worker(namespace, pod, container)
         if uid and uid[0] != worker.uid:

@@ -62,7 +62,7 @@ class SummaryProvider:
         self.volumes = VolumeStats()
 
     async def read(self) -> Fields:
-        """The summary now. Raises RuntimeFailed."""
+        """The summary now. Raises RuntimeCallError."""
         containers = (await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())).stats
         try:
             pods = (await self._runtime.call("ListPodSandboxStats", cri.ListPodSandboxStatsRequest())).stats

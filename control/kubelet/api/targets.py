@@ -30,7 +30,8 @@ def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
 
 
 def instance(worker: PodWorker, name: str, previous: bool) -> Container:
-    """The newest instance of a container, or with ``previous`` the one before it. Raises NotHere, NotNow."""
+    """The newest instance of a container, or with ``previous`` the one before it. Raises TargetNotFound,
+    TargetNotReady."""
     instances = (
         worker.subject.runtime.instances(_container_name(worker, name)) if worker.subject.runtime is not None else []
     )
@@ -43,7 +44,7 @@ def instance(worker: PodWorker, name: str, previous: bool) -> Container:
 
 
 def running(worker: PodWorker, name: str) -> Container:
-    """The running instance of a container. Raises NotHere, NotNow."""
+    """The running instance of a container. Raises TargetNotFound, TargetNotReady."""
     container = instance(worker, name, previous=False)
     if not container.running:
         raise TargetNotReady(f'container "{container.name}" in pod "{worker.subject.name}" is not running')
@@ -51,7 +52,7 @@ def running(worker: PodWorker, name: str) -> Container:
 
 
 def sandbox(worker: PodWorker) -> str:
-    """The id of the pod's ready sandbox. Raises NotNow."""
+    """The id of the pod's ready sandbox. Raises TargetNotReady."""
     current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
     if current is None:
         raise TargetNotReady(f"pod {worker.subject.key} is not running")
@@ -71,7 +72,7 @@ async def read(
 ) -> AsyncGenerator[bytes, None]:
     """The part of a container's log that ``request`` selects. ``position`` tracks how far it has been read.
 
-    Raises NotHere, NotNow, FileNotFoundError.
+    Raises TargetNotFound, TargetNotReady, FileNotFoundError.
     """
     name = _container_name(worker, request.target.container)
     try:
@@ -97,7 +98,7 @@ async def read(
 def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
     """The log of an exited container that only the pod's status still lists, as after ``ctl down`` and ``up``.
 
-    Raises NotHere if the log is gone, too.
+    Raises TargetNotFound if the log is gone, too.
     """
     if (pod := worker.subject.pod) is None:
         return None

@@ -32,7 +32,7 @@ class NotShared(Exception):
 
 
 async def export_image(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
-    """An archive with an image of this node. Raises NotShared, RuntimeFailed."""
+    """An archive with an image of this node. Raises NotShared, RuntimeCallError."""
     response = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
     if not response.HasField("image") or response.image.repo_digests:
         raise NotShared(f'image "{name}" was not built or loaded on this node')

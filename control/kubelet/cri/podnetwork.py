@@ -54,7 +54,7 @@ class PodNetwork:
         self._runtime, self._records = runtime, records
 
     async def provide(self, pod_cidr: str) -> None:
-        """Write the configuration for a range of addresses, and wait until it is in use. Raises RuntimeFailed,
+        """Write the configuration for a range of addresses, and wait until it is in use. Raises RuntimeCallError,
         OSError."""
         status = await self._status()
         directory = containerd.cni_conf_dir(status.info)

@@ -67,7 +67,7 @@ class PodIdentity:
 
 
 class Runtime:
-    """A CRI runtime at ``endpoint`` (``unix:///...``). Every method raises RuntimeFailed.
+    """A CRI runtime at ``endpoint`` (``unix:///...``). Every method raises RuntimeCallError.
 
     ``owner``: the value of the annotation ``OWNER`` on this kubelet's pods, if the runtime is shared with other
     kubelets. Changes to their pods are not reported.

@@ -42,7 +42,7 @@ def cgroup_size(size: str) -> str:
 
 
 def page_bytes(pod: core.Pod, medium: str) -> int:
-    """The size of the pages of an emptyDir on huge pages. Raises NoHugePages.
+    """The size of the pages of an emptyDir on huge pages. Raises HugePageSizeError.
 
     The medium ``HugePages`` stands for the only size that the pod's containers request.
     """

@@ -110,7 +110,7 @@ class Devices:
         return self._plugins.device_drivers[driver]
 
     async def release(self, uid: str) -> None:
-        """Release the devices of a pod without containers, unless another pod uses them. Raises DriverFailed."""
+        """Release the devices of a pod without containers, unless another pod uses them. Raises DriverError."""
         record = self._pods / uid / RECORD
         if not record.exists():
             return

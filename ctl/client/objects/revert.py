@@ -28,7 +28,7 @@ def body(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def revert_change(before: Mapping[str, Any], after: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """``now`` without the change from ``before`` to ``after``. Raises ChangedSince."""
+    """``now`` without the change from ``before`` to ``after``. Raises RevertConflict."""
     conflicts: list[str] = []
     result: dict[str, Any] = _revert("", body(before), body(after), body(now), conflicts)
     if conflicts:

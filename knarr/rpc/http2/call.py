@@ -92,7 +92,7 @@ class Call(Stream, ABC):
     # -- receiving -----------------------------------------------------------------------------------------------
 
     def receive(self, payload: bytes) -> None:
-        """Handle bytes of the request. Raises StreamFault. Ends the call if a message is too large or compressed."""
+        """Handle bytes of the request. Raises H2StreamError. Ends the call if a message is too large or compressed."""
         if not self._buffer:
             if payload[0] == 0 and len(payload) == _PREFIX_BYTES + int.from_bytes(payload[1:5], "big"):
                 self.on_message(payload[_PREFIX_BYTES:])  # the common case: one frame with one message
@@ -125,7 +125,7 @@ class Call(Stream, ABC):
         return size if len(buffer) >= _PREFIX_BYTES + size else None
 
     def end(self) -> None:
-        """Handle the client's half-close. Raises StreamFault if it comes in the middle of a message."""
+        """Handle the client's half-close. Raises H2StreamError if it comes in the middle of a message."""
         self.has_ended = True
         if self._buffer:
             raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "the request ends within a message")

@@ -120,7 +120,7 @@ class Connection(asyncio.Protocol):
         return task
 
     def hold(self, size: int) -> None:
-        """Count ``size`` more (or fewer) bytes of messages in memory. Raises StreamFault above the limit."""
+        """Count ``size`` more (or fewer) bytes of messages in memory. Raises H2StreamError above the limit."""
         self._held += size
         if size > 0 and self._held > HELD_BYTES_MAX:
             raise H2StreamError(ErrorCode.ENHANCE_YOUR_CALM, "too many unfinished messages")

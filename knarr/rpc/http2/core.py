@@ -63,7 +63,7 @@ class Stream:
 
 
 class Events:
-    """The events of a connection. The methods for frames may raise StreamFault and ConnectionFault."""
+    """The events of a connection. The methods for frames may raise H2StreamError and H2ConnectionError."""
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:
         """The client has opened a stream with a header block."""
@@ -199,7 +199,7 @@ class Core:
     # -- receiving -----------------------------------------------------------------------------------------------
 
     def receive(self, data: bytes) -> None:
-        """Handle the frames that are complete with ``data``. Raises ConnectionFault."""
+        """Handle the frames that are complete with ``data``. Raises H2ConnectionError."""
         if self._rest:
             data = self._rest + data
         offset, end, unpack = 0, len(data), frames.HEAD.unpack_from
@@ -344,7 +344,7 @@ class Core:
 
 
 def _expect(kind: int, is_valid_stream: bool, is_valid_size: bool) -> None:
-    """Raise ConnectionFault for a frame on the wrong stream, or of the wrong size."""
+    """Raise H2ConnectionError for a frame on the wrong stream, or of the wrong size."""
     if not is_valid_stream:
         raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"{frames.NAMES[kind]} on the wrong stream")
     if not is_valid_size:

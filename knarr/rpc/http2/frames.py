@@ -88,7 +88,7 @@ def settings_frame(values: dict[int, int]) -> bytes:
 
 
 def parse_settings(payload: bytes) -> list[tuple[int, int]]:
-    """The settings in a payload, in order (§6.5). Raises ConnectionFault for a bad length or value."""
+    """The settings in a payload, in order (§6.5). Raises H2ConnectionError for a bad length or value."""
     if len(payload) % 6:
         raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is not a multiple of 6 bytes")
     settings = list(_SETTING.iter_unpack(payload))
@@ -108,7 +108,7 @@ def window_update(stream: int, credit: int) -> bytes:
 
 
 def parse_window_update(payload: bytes) -> int:
-    """Return the window increment (§6.9). The caller must reject 0. Raises ConnectionFault for a bad length."""
+    """Return the window increment (§6.9). The caller must reject 0. Raises H2ConnectionError for a bad length."""
     if len(payload) != 4:
         raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
     return _U32.unpack(payload)[0] & WINDOW_MAX
@@ -125,7 +125,7 @@ def goaway(last_stream: int, code: int, text: str = "") -> bytes:
 
 
 def strip_padding(flags: int, payload: bytes) -> bytes:
-    """The payload without its padding (§6.1). Raises ConnectionFault."""
+    """The payload without its padding (§6.1). Raises H2ConnectionError."""
     if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
@@ -134,7 +134,7 @@ def strip_padding(flags: int, payload: bytes) -> bytes:
 
 
 def header_fragment(flags: int, stream: int, payload: bytes) -> bytes:
-    """The part of the header block in a HEADERS payload (§6.2). Raises ConnectionFault."""
+    """The part of the header block in a HEADERS payload (§6.2). Raises H2ConnectionError."""
     fragment = strip_padding(flags, payload)
     if not flags & WITH_PRIORITY:
         return fragment

@@ -36,7 +36,7 @@ class BlockReader(Generic[Parsed]):
     """Reads the header blocks of one connection, in order."""
 
     def __init__(self, interpret: Callable[[list[tuple[bytes, bytes]]], Parsed]) -> None:
-        """``interpret`` converts the fields of a block to the result of ``read``. It may raise StreamFault."""
+        """``interpret`` converts the fields of a block to the result of ``read``. It may raise H2StreamError."""
         self._interpret = interpret
         self._decoder = hpack.Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
         self.known: dict[bytes, Parsed] = {}
@@ -45,7 +45,7 @@ class BlockReader(Generic[Parsed]):
     def read(self, block: bytes) -> Parsed:
         """Decode a block of headers.
 
-        Raises ConnectionFault if the dynamic table is no longer reliable, StreamFault for a malformed request.
+        Raises H2ConnectionError if the dynamic table is no longer reliable, H2StreamError for a malformed request.
         """
         known = self.known.get(block)
         if known is not None:
@@ -62,7 +62,7 @@ class BlockReader(Generic[Parsed]):
         return head
 
     def skip(self, block: bytes) -> None:
-        """Decode a block only to keep the dynamic table up to date. Raises ConnectionFault."""
+        """Decode a block only to keep the dynamic table up to date. Raises H2ConnectionError."""
         self.known.clear()
         self._decode(block)
 
@@ -88,7 +88,7 @@ class HeadReader(BlockReader[Head]):
 
 
 def _parse_head(fields: list[tuple[bytes, bytes]]) -> Head:
-    """Check and sort the fields of a request (RFC 9113 §8.2, §8.3; gRPC over HTTP2). Raises StreamFault."""
+    """Check and sort the fields of a request (RFC 9113 §8.2, §8.3; gRPC over HTTP2). Raises H2StreamError."""
     pseudo: dict[bytes, bytes] = {}
     regular: list[tuple[bytes, bytes]] = []
     for name, value in fields:

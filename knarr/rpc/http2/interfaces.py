@@ -82,4 +82,4 @@ class ConnectionLike(Protocol):
         """Run a handler as a task."""
 
     def hold(self, size: int) -> None:
-        """Count ``size`` more (or fewer) bytes of messages in memory. Raises StreamFault above the limit."""
+        """Count ``size`` more (or fewer) bytes of messages in memory. Raises H2StreamError above the limit."""

@@ -26,7 +26,7 @@ REQUEST_PSEUDO_HEADERS = frozenset((b":method", b":scheme", b":path", b":authori
 
 
 def interpret(fields: list[tuple[bytes, bytes]]) -> Request | Response | Fields:
-    """Return the head of a request or a response, or trailers, which have no pseudo-headers. Raises StreamFault."""
+    """Return the head of a request or a response, or trailers, which have no pseudo-headers. Raises H2StreamError."""
     count = next((at for at, (name, _) in enumerate(fields) if not name.startswith(b":")), len(fields))
     pseudo, regular = dict(fields[:count]), fields[count:]
     if len(pseudo) != count or not all(_is_allowed(*field) for field in regular):

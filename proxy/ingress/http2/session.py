@@ -37,7 +37,7 @@ class Session(asyncio.Protocol, Events):
     # -- for subclasses ------------------------------------------------------------------------------------------
 
     def opened(self, id: int, head: Any) -> Stream:
-        """The client has opened a stream. Return it with its handler. May raise StreamFault."""
+        """The client has opened a stream. Return it with its handler. May raise H2StreamError."""
         raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "servers open no streams")
 
     def was_read(self) -> None:

@@ -14,13 +14,13 @@ class StreamHandler(Protocol):
     """Receives the events of a stream."""
 
     def on_head(self, head: Any, is_end: bool) -> None:
-        """Headers, or trailers: see ``fields.interpret``. May raise StreamFault."""
+        """Headers, or trailers: see ``fields.interpret``. May raise H2StreamError."""
 
     def on_data(self, data: bytes) -> None:
-        """A part of the body. May raise StreamFault."""
+        """A part of the body. May raise H2StreamError."""
 
     def on_end(self) -> None:
-        """The peer has finished sending. May raise StreamFault."""
+        """The peer has finished sending. May raise H2StreamError."""
 
     def on_reset(self, code: int) -> None:
         """The stream was reset. No further events follow."""

@@ -76,7 +76,7 @@ class Mounter:
         return paths
 
     async def release(self, uid: str) -> None:
-        """Unmount all volumes of a pod without containers. Raises DriverFailed."""
+        """Unmount all volumes of a pod without containers. Raises DriverError."""
         for volume_dir in sorted(self._pods.glob(f"{uid}/volumes/{CSI_DIR}/*")):
             record = volume_dir / RECORD
             if record.exists():

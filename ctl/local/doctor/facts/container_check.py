@@ -47,7 +47,7 @@ def steps() -> Iterator[str]:
     mount("trial", "/sys", "tmpfs", inert)
     for name in ("lower", "upper", "work"):
         Path("/sys", name).mkdir()
-    xattr_option = ",userxattr" if read_privileges().is_confined else ""  # PRIVILEGES is of the previous namespace
+    xattr_option = ",userxattr" if read_privileges().is_confined else ""  # PRIVILEGES predates this namespace
     mount(
         "trial", "/sys/lower", "overlay", 0, f"lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work{xattr_option}"
     )
