@@ -59,6 +59,7 @@ def knarr_session(request: pytest.FixtureRequest) -> Iterator[TemporaryCluster]:
     config = request.config
     containers = config.getini("knarr_containers") and not config.getoption("knarr_no_containers")
     cluster = TemporaryCluster(int(config.getini("knarr_nodes")), containers)
+    cluster.project_dir = config.rootpath
     if shared := getattr(config, "workerinput", {}).get("knarr"):
         cluster.share(**shared)
     else:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from ctl.client.compose.convert import Conversion, object_name
+from ctl.client.compose.convert import SEEDER_SUFFIX, Conversion, object_name
 from ctl.client.compose.loader import NAMES, Options, load
 from ctl.client.compose.model import Service, model_of
 from ctl.client.compose.project import Project
@@ -42,14 +42,13 @@ class Application:
     is_converted: bool
     """Whether the objects come from the project itself, instead of from manifests."""
     services_by_image: dict[str, list[str]] = field(default_factory=dict)
-    """For manifests: the services that provide each image, by its name in the manifests."""
+    """The services that provide each image, by its name in the objects."""
 
     def service_of(self, container: Data) -> str | None:
         """The service that provides a container's image. Among several, the one of the same name is preferred."""
-        candidates = (
-            [*self.project.services] if self.is_converted else self.services_by_image.get(container["image"], [])
-        )
-        named = [name for name in candidates if object_name(name) == container["name"]]
+        candidates = self.services_by_image.get(container["image"], [])
+        own = container["name"], container["name"].removesuffix(SEEDER_SUFFIX)
+        named = [name for text in own for name in candidates if object_name(name) == text]
         return next(iter(named or candidates), None)
 
 
@@ -85,7 +84,10 @@ def _convert(project: Project, sources: set[Path]) -> Application:
     documents = [*conversion.objects.values()]
     for template in filter(None, map(template_of, documents)):
         template["spec"].setdefault("terminationGracePeriodSeconds", DOCKER_GRACE_S)
-    return Application(project, documents, is_converted=True)
+    by_image: dict[str, list[str]] = {}
+    for name in project.services:
+        by_image.setdefault(project.image_of(name), []).append(name)
+    return Application(project, documents, True, by_image)
 
 
 def _find_manifests(directory: Path) -> list[str]:
@@ -94,9 +96,14 @@ def _find_manifests(directory: Path) -> list[str]:
             return [Kustomization(candidate)]
         if candidate != directory and any(map(_is_manifest, candidate.glob("*"))):
             return [str(candidate)]
+    remedy = "change to the application's directory, or specify its manifests with -f or -k"
+    if find_dockerfile(directory, None).is_file():
+        remedy = (
+            "specify manifests with -f or -k. To run only its Dockerfile, create a compose.yaml with your port:\n"
+            '  services: {app: {build: ., ports: ["8080:8080"]}}'
+        )
     return [str(path) for path in sorted(directory.iterdir()) if _is_manifest(path)] or fail(
-        f"{directory} has no compose.yaml, and no manifests in it or in {', '.join(MANIFEST_DIRECTORIES)}: "
-        "change to the application's directory, or specify its manifests with -f or -k"
+        f"{directory} has no compose.yaml, and no manifests in it or in {', '.join(MANIFEST_DIRECTORIES)}: {remedy}"
     )
 
 

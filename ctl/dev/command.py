@@ -1,7 +1,12 @@
 """The ``ctl dev`` command: its flags, and the check that the selected cluster is the local one."""
 
+import errno
 import signal
-from collections.abc import Sequence
+import socket
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from hashlib import sha256
+from os import fsencode
 from pathlib import Path
 
 from control.client import Client
@@ -58,8 +63,22 @@ def dev(
     objects = Objects(client, project_id(Path.cwd(), context.current_namespace()))
     if down:
         run_blocking(objects.delete_all(volumes))
-    else:
+        return
+    with _exclusive(context.layout.state_dir, objects.project):
         _develop(context, client, objects, Selection(resolve_files(files, kustomization), images, profiles))
+
+
+@contextmanager
+def _exclusive(state_dir: Path, project: str) -> Iterator[None]:
+    """Two loops would replace each other's pods. The lock is an abstract socket, which leaves no file behind."""
+    with socket.socket(socket.AF_UNIX) as lock:
+        try:
+            lock.bind(f"\0knarr-dev-{sha256(fsencode(state_dir.resolve() / project)).hexdigest()}")
+        except OSError as err:
+            if err.errno != errno.EADDRINUSE:
+                raise
+            fail("'ctl dev' is already running in this directory: stop it, or use another namespace with -n")
+        yield
 
 
 def _require_local_cluster(context: Context) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from control.api import meta
 from control.client import Client, errors
+from ctl.client.compose.convert import LOCAL_SUFFIX
 from ctl.client.compose.progress import report_progress
 from ctl.client.compose.schema import Data
 from ctl.client.context import Context
@@ -164,10 +165,11 @@ def _exposed(documents: Sequence[Data]) -> Iterator[Data]:
     ]
     external = [item for item in services if item["spec"].get("type") in ("LoadBalancer", "NodePort")]
     external += [item for item in documents if item["kind"] in ROUTES]
+    local = [item for item in services if key_of(item).name.endswith(LOCAL_SUFFIX) and item not in external]
     internal = (
         item for item in services if item["spec"].get("clusterIP") != "None" and "externalName" not in item["spec"]
     )
-    yield from external or internal
+    yield from [*external, *local] if external else internal
 
 
 def _is_ready(pod: Pod) -> bool:

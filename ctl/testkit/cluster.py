@@ -54,6 +54,8 @@ class TemporaryCluster:
         self.nodes, self.containers = nodes, containers
         self.share(os.urandom(6).hex(), os.getpid())
         self._keeper = 0  # its pid, if this process has started it
+        self.project_dir: Path | None = None
+        """Where the helpers look for a relative path that the working directory lacks. pytest sets its rootdir."""
         self.namespaces: list[Namespace] = []
         """The namespaces whose :meth:`namespace` block is active."""
 

@@ -21,6 +21,7 @@ from ctl.lib.errors import CtlError, explain
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.testkit import report
 from ctl.testkit.environment import apply_variables
+from ctl.testkit.pull_policy import policy_objects
 
 if TYPE_CHECKING:
     from control.client import Client
@@ -34,6 +35,7 @@ class _Cluster(Protocol):
     """What a namespace needs of its ``TemporaryCluster``."""
 
     containers: bool
+    project_dir: Path | None
 
     @property
     def kubeconfig(self) -> Path: ...
@@ -86,7 +88,7 @@ class Namespace:
         """Build an image for all nodes. Without containers this does nothing: hollow nodes have every image.
 
         Args:
-            tag: the image's name. Avoid the tag ``latest``, which pods pull from a registry by default.
+            tag: the image's name. Pods use this build, whatever their ``imagePullPolicy`` is.
             context: the directory of the build.
             dockerfile: another file than the context's ``Dockerfile``.
             target: the stage to build.
@@ -94,9 +96,17 @@ class Namespace:
         """
         if not self._cluster.containers:
             return
+        __tracebackhide__ = True
         flags = [f"--build-arg={name}={value}" for name, value in (build_args or {}).items()]
+        # The context and the Dockerfile have the same base, which is the one in which the Dockerfile exists.
+        name = os.fspath(dockerfile or "Dockerfile")
+        base = _base_of([Path(context, name), *([Path(name)] if dockerfile else [])], self._cluster.project_dir)
+        if dockerfile and (base / name).exists():
+            dockerfile = base / name
         flags += _flags(file=dockerfile and os.fspath(dockerfile), target=target)
-        self.ctl("image", "build", f"--tag={tag}", *flags, os.fspath(context))
+        self.ctl("image", "build", f"--tag={tag}", *flags, _join(base, context))
+        # Server-side, because parallel workers may create the same objects.
+        self.ctl("apply", "--server-side", "--filename=-", stdin=_to_stream(policy_objects(tag)))
 
     def apply(
         self, *manifests: Manifest | Iterable[Manifest], wait: bool = True, timeout: float | None = None
@@ -116,7 +126,7 @@ class Namespace:
         """
         __tracebackhide__ = True
         objects: list[dict[str, Any]] = []
-        for flags, stdin in _inputs(manifests):
+        for flags, stdin in _inputs(manifests, self._cluster.project_dir):
             result = json.loads(self.ctl("apply", *flags, "--output=json", stdin=stdin))
             objects += result["items"] if result["kind"] == "List" else [result]
         if not objects:
@@ -305,13 +315,24 @@ def _flags(**values: object) -> list[str]:
     return [f"--{name}={value}" for name, value in values.items() if value not in (None, "")]
 
 
-def _inputs(manifests: Iterable[Any]) -> Iterator[tuple[list[str], str | None]]:
+def _base_of(paths: Sequence[Path], project_dir: Path | None) -> Path:
+    """The working directory, unless only the project's directory has one of ``paths``."""
+    bases = [Path(), *([project_dir] if project_dir else [])]
+    return next((base for base in bases if any((base / path).exists() for path in paths)), Path())
+
+
+def _join(base: Path, path: str | os.PathLike[str]) -> str:
+    """Unlike ``/``, this leaves a URL intact."""
+    return os.fspath(path if base == Path() else base / path)
+
+
+def _inputs(manifests: Iterable[Any], project_dir: Path | None) -> Iterator[tuple[list[str], str | None]]:
     """The flags and the standard input of each ``ctl apply``, in the order of ``manifests``."""
     for is_object, group in groupby(_flatten(manifests), lambda manifest: isinstance(manifest, Mapping)):
         if is_object:
             yield ["--filename=-"], _to_stream(group)
             continue
-        for path in map(os.fspath, group):
+        for path in (_join(_base_of([Path(item)], project_dir), item) for item in group):
             is_kustomization = any(Path(path, name).is_file() for name in KUSTOMIZATIONS)
             yield ["-k" if is_kustomization else "-f", path], None
 

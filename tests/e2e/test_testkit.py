@@ -43,7 +43,7 @@ spec:
   selector: {matchLabels: {app: shop}}
   template:
     metadata: {labels: {app: shop}}
-    spec: {containers: [{name: shop, image: "shop:test"}]}
+    spec: {containers: [{name: shop, image: "shop:test", imagePullPolicy: Always}]}
 ---
 apiVersion: v1
 kind: Service

@@ -30,6 +30,17 @@ from knarr.units import duration_s, parse_size
 FILE_BYTES_MAX = 512 << 10
 """A mounted file up to this size becomes a ConfigMap."""
 CLAIM_SIZE = "1Gi"
+LOCAL_SUFFIX = "-local"
+"""Of the Service for the ports that are bound to one address of the host."""
+SEEDER_SUFFIX = "-volumes"
+"""Of the init container that fills volumes."""
+_SEED = """\
+n=0
+for source; do
+  volume=/.volumes/$n n=$((n + 1))
+  [ ! -d "$source" ] || [ -n "$(ls -A $volume)" ] || cp -a "$source/." $volume || exit
+done
+"""
 _DNS_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*"
 _ANNOTATION_KEY = rf"({_DNS_NAME}/)?[a-z0-9]([-a-z0-9_.]{{0,61}}[a-z0-9])?"
 _VARIABLE = re.compile(r"[ -<>-~]+")
@@ -117,8 +128,10 @@ class Conversion:
         self._filter_valid(name, "group", dict.fromkeys(service.get("group_add", ())), str.isdecimal)
         safe = self._filter_valid(name, "unsafe sysctl", service.get("sysctls", {}), SAFE_SYSCTLS.__contains__)
         sysctls = [{"name": key, "value": value} for key, value in safe.items()]
+        container = self._container(name, service) | _non_empty(volumeMounts=mounts)
         pod = _non_empty(
-            containers=[self._container(name, service) | _non_empty(volumeMounts=mounts)],
+            initContainers=_volume_seeders(container, volumes),
+            containers=[container],
             volumes=volumes,
             hostname=service.get("hostname") and object_name(service["hostname"]),
             hostAliases=aliases,
@@ -278,21 +291,56 @@ class Conversion:
         for alias in dict.fromkeys(filter(None, (name, *aliases))) if not self._project.is_job(name) else ():
             if self._add("v1", "Service", alias, spec=headless) != alias.lower():
                 self.notes.append(f"{name}: other pods must call it {object_name(alias)} instead of {alias}")
-        ports = {}
+        published: Data = {}
+        local: Data = {}
         for port in service.get("ports", ()):
             number, protocol = int(port.get("published", "").partition("-")[0] or 0) or port["target"], port["protocol"]
-            if port.get("host_ip", "") in ("", "0.0.0.0", "::"):
-                ports[f"{protocol}-{number}"] = {
-                    "port": number,
-                    "targetPort": port["target"],
-                    "protocol": protocol.upper(),
-                    **_non_empty(appProtocol=port.get("app_protocol")),
-                }
-            else:
-                self.notes.append(f"{name}: port {number} was for {port['host_ip']} only: use 'ctl port-forward'")
-        if ports:
-            spec = {"type": "LoadBalancer", "selector": selector, "ports": [{"name": k, **v} for k, v in ports.items()]}
-            self._add("v1", "Service", f"{name[:50]}-published", spec=spec)
+            is_public = port.get("host_ip", "") in ("", "0.0.0.0", "::")
+            (published if is_public else local)[f"{protocol}-{number}"] = {
+                "port": number,
+                "targetPort": port["target"],
+                "protocol": protocol.upper(),
+                **_non_empty(appProtocol=port.get("app_protocol")),
+            }
+            if not is_public:  # a load balancer would also open a node port, which other hosts reach
+                self.notes.append(
+                    f"{name}: port {number} was for {port['host_ip']} only, so it gets a cluster IP: "
+                    f"see 'ctl url service/{object_name(name[:50] + LOCAL_SUFFIX)}'"
+                )
+        for suffix, kind, ports in (("-published", "LoadBalancer", published), (LOCAL_SUFFIX, "ClusterIP", local)):
+            if ports:
+                spec = {"type": kind, "selector": selector, "ports": [{"name": k, **v} for k, v in ports.items()]}
+                self._add("v1", "Service", name[:50] + suffix, spec=spec)
+
+
+def _volume_seeders(container: Data, volumes: list[Data]) -> list[Data]:
+    """An init container that copies the image's files into empty volumes inside a mounted directory, as Docker does.
+
+    The purpose of such a volume, as /app/node_modules in /app, is to keep these files. Other volumes are left empty,
+    because the copy needs a shell, which an image for mounted sources has but others may lack.
+    """
+    kinds = {volume["name"]: volume.keys() for volume in volumes if "medium" not in volume.get("emptyDir", ())}
+    mounts = [(mount, kinds.get(mount["name"], ())) for mount in container.get("volumeMounts", ())]
+    binds = [mount["mountPath"] for mount, kind in mounts if "hostPath" in kind]
+    nested = [
+        mount
+        for mount, kind in mounts
+        if {"emptyDir", "persistentVolumeClaim"} & {*kind} and any(map(Path(mount["mountPath"]).is_relative_to, binds))
+    ]
+    if not nested:
+        return []
+    seeder = {
+        "name": container["name"][:50] + SEEDER_SUFFIX,
+        "image": container["image"],
+        "imagePullPolicy": container["imagePullPolicy"],
+        "command": [*map(_escape_dollars, ["sh", "-c", _SEED, "sh", *(mount["mountPath"] for mount in nested)])],
+        "securityContext": {"runAsUser": 0},
+        "volumeMounts": [
+            {"name": mount["name"], "mountPath": f"/.volumes/{number}", **_non_empty(subPath=mount.get("subPath"))}
+            for number, mount in enumerate(nested)
+        ],
+    }
+    return [seeder]
 
 
 def _non_empty(**fields: Any) -> Data:

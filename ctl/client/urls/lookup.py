@@ -99,7 +99,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
     from ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
 
     if len(words) == 1 and "/" not in words[0]:
-        raise CtlError(f"name the object with its type, such as httproute/{words[0]} or service/{words[0]}")
+        raise CtlError(f"name the object with its type, such as service/{words[0]} or container/{words[0]}")
     namespace, server = context.current_namespace(), context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
     state_dir = local_state_dir(context)

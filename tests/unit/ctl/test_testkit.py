@@ -14,6 +14,7 @@ from control.api.codec import from_json
 from ctl.lib.errors import CtlError
 from ctl.testkit.environment import client_environment
 from ctl.testkit.images import share_images
+from ctl.testkit.namespace import Namespace
 from ctl.verbs.read.readiness import READY, SETTLE_S, STABLE_S, Progress, State, Verdict, check_object, check_pod
 
 STARTING = Verdict(State.PROGRESSING, "starting")
@@ -126,3 +127,28 @@ def test_the_plugin_and_the_helpers_load_little() -> None:
     """
     output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert output == "ctl ctl.fixture\n\n"
+
+
+def test_a_path_that_the_working_directory_lacks_is_in_the_project(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("Dockerfile", "ci/Testfile", "k8s/kustomization.yaml", "own.yaml", "tests/own.yaml"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).touch()
+    monkeypatch.chdir(tmp_path / "tests")
+    namespace, calls = Namespace(SimpleNamespace(containers=True, project_dir=tmp_path), "a"), []
+    monkeypatch.setattr(
+        namespace, "ctl", lambda *words, stdin=None: calls.append(words) or '{"kind":"A","metadata":{}}'
+    )
+    namespace.apply("k8s", "own.yaml", "http://localhost/a.yaml", wait=False)
+    assert [call[1:3] for call in calls] == [
+        ("-k", f"{tmp_path}/k8s"),
+        ("-f", "own.yaml"),
+        ("-f", "http://localhost/a.yaml"),
+    ]
+    namespace.build("a")
+    namespace.build("a", dockerfile="ci/Testfile")
+    assert [call[3:] for call in calls if call[0] == "image"] == [
+        (str(tmp_path),),
+        (f"--file={tmp_path}/ci/Testfile", str(tmp_path)),
+    ]

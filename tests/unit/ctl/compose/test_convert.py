@@ -1,6 +1,7 @@
 """The manifests of ``ctl compose convert``. tests/e2e/cluster/test_verbs.py runs some in a cluster."""
 
 import json
+import subprocess
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
@@ -42,7 +43,7 @@ def test_each_part_of_a_project_becomes_a_valid_object(project):
     assert sorted(objects) == [
         *(("ConfigMap", "web-site-conf"), ("Deployment", "my-db"), ("Deployment", "web"), ("Job", "set-up")),
         *(("PersistentVolumeClaim", "data"), ("Secret", "key")),
-        *(("Service", name) for name in ("my-db", "store", "web", "web-published")),
+        *(("Service", name) for name in ("my-db", "store", "web", "web-local", "web-published")),
     ]
     pod = objects["Deployment", "web"].spec.template.spec
     container = pod.containers[0]
@@ -134,3 +135,25 @@ def test_every_generated_manifest_is_valid(project, name, service, is_job):
         }
     for manifest in yaml_io.load(Conversion(project(json.dumps(model), FILES)).text()):
         assert validation_errors(manifest) == ""
+
+
+def test_a_port_for_one_address_gets_a_service_that_other_hosts_cannot_reach(project):
+    spec = Conversion(project(SHOP, FILES)).objects["Service", "web-local"]["spec"]
+    assert (spec["type"], [(port["port"], port["targetPort"]) for port in spec["ports"]]) == ("ClusterIP", [(9000, 90)])
+
+
+def test_empty_volumes_inside_a_mounted_directory_get_the_files_of_the_image(project, tmp_path):
+    app = tmp_path / "image/my app"
+    mounts = [f"./src:{app}", f"{app}/modules", f"used:{app}/used", f"{app}/missing", "other:/other"]
+    model = {"services": {"a": {"image": "a", "volumes": mounts}}, "volumes": {"used": {}, "other": {}}}
+    pod = Conversion(project(json.dumps(model), FILES)).objects["Deployment", "a"]["spec"]["template"]["spec"]
+    (seeder,) = pod["initContainers"]
+    for mount in seeder["volumeMounts"]:
+        (tmp_path / mount["mountPath"][1:]).mkdir(parents=True)
+    for path in (app / "modules/.dep", app / "used/old", tmp_path / ".volumes/1/data"):
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.touch()
+    command = [expand(word, {}).replace("=/.volumes", f"={tmp_path}/.volumes") for word in seeder["command"]]
+    subprocess.run(command, check=True)
+    volumes = sorted((tmp_path / ".volumes").iterdir())
+    assert [[path.name for path in volume.iterdir()] for volume in volumes] == [[".dep"], ["data"], []]

@@ -8,7 +8,9 @@ import pytest
 from control.api.serialization.documents import from_json
 from control.client import errors
 from ctl.dev.application import Selection, load_application
+from ctl.dev.command import _exclusive
 from ctl.dev.objects import Objects
+from ctl.dev.report import _exposed
 from ctl.dev.workloads import PROJECT, Version, prepare
 from ctl.lib.errors import CtlError
 
@@ -58,7 +60,7 @@ def test_the_images_of_manifests_get_their_dockerfiles(application, images, dock
     [
         ({"Dockerfile": "", "a.yaml": deployment("x", "y")}, {}, "which image .* --image: x, y"),
         ({"a.yaml": deployment("x")}, {"images": ["z"]}, "no container has that image"),
-        ({"Dockerfile": "", "mkdocs.yml": "a: b"}, {}, "no compose.yaml, and no manifests"),
+        ({"Dockerfile": "", "mkdocs.yml": "a: b"}, {}, "(?s)no compose.yaml, and no manifests.*build: ."),
     ],
 )
 def test_an_unclear_directory_is_an_error(application, files, flags, message):
@@ -132,3 +134,26 @@ async def test_a_compose_project_does_not_overwrite_objects_of_others(applicatio
     existing["metadata"]["labels"] = labels
     with pytest.raises(CtlError, match=message):
         await Objects(Server(existing), "p").apply(documents, True, True)
+
+
+def test_an_init_container_gets_the_image_of_its_own_service(application):
+    mounts = "volumes: ['./src:/app', /app/modules]"
+    compose = f"services: {{db: {{image: db}}, api: {{image: a}}, web: {{image: a, {mounts}}}}}"
+    loaded = application({"compose.yaml": compose, "src/a": ""})
+    (web,) = (item for item in loaded.documents if (item["kind"], item["metadata"]["name"]) == ("Deployment", "web"))
+    assert [*map(loaded.service_of, web["spec"]["template"]["spec"]["initContainers"])] == ["web"]
+
+
+def test_ports_on_loopback_get_urls_beside_the_published_ones(application):
+    compose = "services: {web: {image: a, ports: ['80:80']}, admin: {image: a, ports: ['127.0.0.1:81:80']}}"
+    exposed = _exposed(application({"compose.yaml": compose}).documents)
+    assert [item["metadata"]["name"] for item in exposed] == ["web-published", "admin-local"]
+
+
+def test_only_one_loop_runs_for_a_project(tmp_path):
+    with _exclusive(tmp_path, "a"), _exclusive(tmp_path, "b"):
+        second = _exclusive(tmp_path, "a")
+        with pytest.raises(CtlError, match="already running"), second:
+            pass
+    with _exclusive(tmp_path, "a"):
+        pass
