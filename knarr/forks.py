@@ -31,12 +31,13 @@ def main(modules: Sequence[str]) -> list[str]:
     Exits when the client disconnects, or when a module's file has changed, so that new processes run the new code.
     """
     connection = socket.socket(fileno=os.dup(0))
+    gc.disable()  # imports create many objects, but almost no garbage
     for module in modules:
         importlib.import_module(module)
     files = _module_mtimes()
     _set_cmdline(sys.orig_argv[:4])
-    gc.collect()
     gc.freeze()  # later collections would write to shared memory
+    gc.enable()
     with suppress(OSError):  # the client has disconnected
         connection.send(b"{}")
         while request := connection.recv(REQUEST_BYTES_MAX):

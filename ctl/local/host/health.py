@@ -12,7 +12,10 @@ from ctl.local.state.layout import Layout
 from knarr.rpc.serving import TLS, open_channel
 
 RETRY_S = 0.05
-"""Pause between requests to an HTTP component. It has no event for "it is up now", unlike a gRPC channel."""
+"""The pause after a failed health check."""
+
+LISTEN_POLL_S, LISTEN_WAIT_S = 0.01, 2.0
+"""How often, and for how long, to check whether a starting component listens."""
 
 CHECK_TIMEOUT_S = 10.0
 """The timeout of a health check. A slow host needs seconds for a TLS connection."""
@@ -27,10 +30,27 @@ async def wait_until_healthy(component: Component, layout: Layout) -> None:
         while not await _http_ok(component.address):  # noqa: ASYNC110 - another process's readiness has no Event
             await asyncio.sleep(RETRY_S)
         return
+    await _wait_while_refused(component.address)
     async with open_channel(component.address, _tls(component, layout), FAST_RECONNECT) as channel:
         stub = health_pb2_grpc.HealthStub(channel)
         while not await _watch_until_serving(stub):
             pass
+
+
+async def _wait_while_refused(address: str) -> None:
+    """Wait briefly for a listener at ``address``. After a refused connection, gRPC would pause for 100 ms or more."""
+    host, _, port = address.rpartition(":")
+    with suppress(OSError):  # including the timeout: gRPC keeps trying
+        async with asyncio.timeout(LISTEN_WAIT_S):
+            while True:
+                with suppress(ConnectionRefusedError, FileNotFoundError):
+                    if address.startswith("unix://"):
+                        _, writer = await asyncio.open_unix_connection(address.removeprefix("unix://"))
+                    else:
+                        _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+                    writer.close()
+                    return
+                await asyncio.sleep(LISTEN_POLL_S)
 
 
 async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:

@@ -19,8 +19,8 @@ from ctl.supervisor.fork_client import ForkServer
 from ctl.supervisor.spec import ComponentSpec
 
 PROGRAM = """\
-import os, signal, sys, shared
-print(sys.argv[1:], shared.PID != os.getpid(), flush=True)
+import gc, os, signal, sys, shared
+print(sys.argv[1:], shared.PID != os.getpid(), gc.isenabled(), flush=True)
 if "--end" in sys.argv:
     sys.exit(7)
 signal.pause()
@@ -61,7 +61,7 @@ def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Call
     pid = server.start(spec)
     assert command_line(pid) == spec.argv[:-1]  # an empty last argument is indistinguishable from the padding
     assert os.getsid(pid) == pid
-    assert until(Path(spec.log).read_text) == "['--flag=ü', ''] True\n"
+    assert until(Path(spec.log).read_text) == "['--flag=ü', ''] True True\n"
     pidfd = os.pidfd_open(pid)
     os.kill(pid, 15)
     select.select([pidfd], [], [])
