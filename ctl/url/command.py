@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ctl.client.context import Context
-from ctl.client.urls.lookup import container_urls, object_urls
+from ctl.client.urls.lookup import container_urls, find_type, object_urls
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.durations import parse_duration
 from knarr.rpc.blocking_client import run_blocking
@@ -12,7 +12,7 @@ from knarr.rpc.blocking_client import run_blocking
 @cli.command()
 def url(
     context: Context,
-    words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="TYPE/NAME"),
+    words: Sequence[str] = cli.argument(nargs=-1, required=True, metavar="[TYPE/]NAME"),
     every: bool = cli.option("--all", help="Print the URLs of all listeners, hostnames, paths and ports."),
     timeout: str = cli.option(
         "--timeout", default="15s", metavar="TIME", help="How long to wait until it is ready; default 15s."
@@ -20,12 +20,14 @@ def url(
 ) -> None:
     """Print a URL that works from this shell: 'ctl url httproute/shop', 'ctl url service/web', 'ctl url container/db'.
 
-    TYPE is httproute, grpcroute, gateway, ingress, service or container. The command waits until the address accepts a
-    connection and the backends have ready pods. If requests need a hostname or a header, it prints a complete curl
-    command on stderr. Without root, it opens a port on 127.0.0.1 for a ClusterIP Service, which stays open after the
-    command exits.
+    TYPE is httproute, grpcroute, gateway, ingress, service or container; without one, NAME is a Service, or else an
+    Ingress, or else a container. The command waits until the address accepts a connection and the backends have ready
+    pods. If requests need a hostname or a header, it prints a complete curl command on stderr. Without root, it opens a
+    port on 127.0.0.1 for a ClusterIP Service, which stays open after the command exits.
     """
     timeout_s = parse_duration(timeout)
+    if len(words) == 1 and "/" not in words[0]:
+        words = [run_blocking(find_type(context, words[0])), words[0]]
     kind, _, name = "/".join(words).partition("/")
     if kind in ("container", "containers") and name:
         urls = run_blocking(container_urls(context, name, every, timeout_s))

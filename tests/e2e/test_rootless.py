@@ -254,7 +254,11 @@ def test_a_build_removes_directories_of_lower_layers_and_gives_files_to_any_user
 def test_a_container_of_the_engine_publishes_a_port_and_pauses(many: User) -> None:
     many.sh("ctl container run -d --name web -p 8081:8080 kubia:v1")
     assert "You've hit" in many.sh('curl -s "$(ctl url container/web --timeout=90s)"')
-    many.sh("ctl container pause web")
+    assert many.ctl("url", "web") == many.ctl("url", "service/web") != many.ctl("url", "container/web")
+    many.ctl("container", "rename", "web", "other")
+    assert many.ctl("url", "other") == many.ctl("url", "container/other")
+    assert "no Service, Ingress or container is named absent" in many.run("ctl", "url", "absent", check=False).stderr
+    many.sh("ctl container rename other web; ctl container pause web")
     assert many.run("curl", "-s", "--max-time", "1", "localhost:8081", check=False).returncode
     assert "You've hit" in many.sh(f"ctl container unpause web; {CURL} localhost:8081; ctl container rm -f web")
 

@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 from urllib.parse import urlsplit
@@ -92,14 +93,35 @@ def forwarder_report_dir(state_dir: Path) -> Path | None:
     return layout.logs if os.geteuid() != 0 and os.path.exists(layout.rootless) else None  # noqa: PTH110 - never raises
 
 
+async def find_type(context: Context, name: str) -> str:
+    """Whether a Service, an Ingress or a container has this name, in this order. Raises CtlError if none has."""
+    from control.client import errors
+    from ctl.client.docker.engine import connect, path_of
+    from protos.k8s.core_v1_pb2 import Service
+    from protos.k8s.networking_v1_pb2 import Ingress
+
+    cause = ""
+    try:
+        async with context.client(blocking=True) as client:
+            for word, message in (("service", Service), ("ingress", Ingress)):
+                with suppress(errors.NotFound):
+                    await client.get(message, name, context.current_namespace())
+                    return word
+    except (CtlError, errors.ApiError) as err:  # containers need no cluster
+        cause = f" (cannot check the cluster: {err})"
+    with suppress(CtlError, OSError):
+        if context.layout.settings.exists() or context.listening_engine_socket():
+            connect(context).get(f"{path_of(name)}/json")
+            return "container"
+    raise CtlError(f"no Service, Ingress or container is named {name}{cause}; for other types, use TYPE/NAME")
+
+
 async def object_urls(context: Context, words: Sequence[str], every: bool, timeout_s: float) -> list[Url]:
     """The URLs of the object that ``words`` name, such as ``["service/web"]``. Run it with ``run_blocking``."""
     from ctl.client.objects.discovery import KindDiscovery, discover_gateway_api
     from ctl.client.objects.resources import one_object
     from ctl.client.urls.cluster import ClusterObject, has_url, withdraw_stale_requests
 
-    if len(words) == 1 and "/" not in words[0]:
-        raise CtlError(f"name the object with its type, such as service/{words[0]} or container/{words[0]}")
     namespace, server = context.current_namespace(), context.target().server
     host = urlsplit(server if "://" in server else f"//{server}").hostname or ""
     state_dir = local_state_dir(context)
@@ -149,9 +171,6 @@ async def container_urls(context: Context, name: str, every: bool, timeout_s: fl
     from ctl.client.docker.engine import connect
     from ctl.client.urls.container import Container
 
-    subject, report_dir = (
-        Container(connect(context, is_listing=True), name),
-        forwarder_report_dir(context.layout.state_dir),
-    )
+    subject, report_dir = Container(connect(context), name), forwarder_report_dir(context.layout.state_dir)
     advice = f"For details, run: ctl container logs {name}"
     return await wait_for_urls(subject, lambda: Shell(report_dir), f"container {name}", advice, every, timeout_s)
