@@ -14,7 +14,7 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # first, because another package of the same name may shadow an import below
-    run_path(str(Path(__file__).parents[1] / "knarr/ours.py"))["check"]("protos", "raftstore")
+    run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos", "raftstore")
     gc.disable()  # imports create no garbage, and the collections would take a tenth of the start time
 
 from knarr.rpc.serving import add_flags, configure_logging, run

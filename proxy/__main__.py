@@ -7,7 +7,7 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # first, because another installed package may shadow the imports below
-    run_path(str(Path(__file__).parents[1] / "knarr/ours.py"))["check"]("protos", "control")
+    run_path(str(Path(__file__).parents[1] / "knarr/shadowing.py"))["check"]("protos", "control")
 
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
 from proxy.manifests import ManifestError

@@ -5,7 +5,7 @@ from pathlib import Path
 from runpy import run_path
 
 if __name__ == "__main__":  # check before the imports below, since another installed package may shadow ours
-    run_path(str(Path(__file__).parents[2] / "knarr/ours.py"))["check"]("protos")
+    run_path(str(Path(__file__).parents[2] / "knarr/shadowing.py"))["check"]("protos")
 
 from cri_runtime.images.client.hosts import load_registries
 from cri_runtime.registry.app import PUSHES

@@ -28,7 +28,7 @@ from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import Settings, read_settings
-from knarr import ours
+from knarr import shadowing
 from knarr.release import release
 
 TRIES = 5
@@ -54,7 +54,7 @@ def upgrade(
     may affect you are listed.
     """
     started, layout = time.monotonic(), context.layout
-    if stale := ours.stale_code_error():
+    if stale := shadowing.stale_code_error():
         raise LabError(stale)
     read_settings(layout)  # reports that there is no cluster
     with firewall_warnings(layout), exclusive(layout):

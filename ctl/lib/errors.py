@@ -131,7 +131,7 @@ def _from_import(err: BaseException) -> str | None:
     from pathlib import Path
     from runpy import run_path
 
-    explanation = run_path(str(Path(__file__).parents[2] / "knarr/ours.py"))["explanation"]()
+    explanation = run_path(str(Path(__file__).parents[2] / "knarr/shadowing.py"))["explanation"]()
     return f"error: {explanation}" if explanation else None
 
 
@@ -139,7 +139,7 @@ def _from_old_code(err: BaseException) -> str | None:
     """An error that looks like a bug may come from generated code that is older than the rest."""
     if not isinstance(err, Exception):
         return None
-    from knarr.ours import stale_code_error
+    from knarr.shadowing import stale_code_error
 
     explanation = stale_code_error()
     return f"error: {explanation} ({type(err).__name__}: {err})" if explanation else None

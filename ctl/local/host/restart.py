@@ -16,7 +16,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from knarr.ours import HOME, NAMES
+from knarr.shadowing import HOME, NAMES
 
 
 def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:

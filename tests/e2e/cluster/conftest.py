@@ -16,7 +16,7 @@ import pytest
 
 from ctl.client.context import environment_for
 from ctl.lab import cluster as lab
-from knarr.ours import NAMES
+from knarr.shadowing import NAMES
 
 T = TypeVar("T")
 IMAGE = "python:host"

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from knarr import ours
+from knarr import shadowing
 
 CTL = Path(sys.executable).with_name("ctl")
 COMPONENTS = ("raftstore", "control", "cri_runtime", "cri_runtime.registry", "proxy")
@@ -27,29 +27,29 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> "subprocess.Comple
 
 
 def test_our_own_packages_are_not_shadowed() -> None:
-    assert ours.find_shadowed() == {} and ours.shadowing_error() == ""
+    assert shadowing.find_shadowed() == {} and shadowing.shadowing_error() == ""
 
 
 def test_the_remedy_depends_on_where_the_package_is() -> None:
     places = {"protos": "/home/me/protos"}
-    assert ours.format_error({}, "/home/me", "") == ""
-    assert ours.format_error(places, "/home/me", "").endswith(
+    assert shadowing.format_error({}, "/home/me", "") == ""
+    assert shadowing.format_error(places, "/home/me", "").endswith(
         "run the command in another directory, or rename that package"
     )
-    assert ours.format_error(places, "/", "/opt:/home/me").endswith("remove /home/me from PYTHONPATH")
-    assert ours.format_error(places, "/", "").endswith("for example with 'pipx install'")
+    assert shadowing.format_error(places, "/", "/opt:/home/me").endswith("remove /home/me from PYTHONPATH")
+    assert shadowing.format_error(places, "/", "").endswith("for example with 'pipx install'")
 
 
 def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, file in (("knarr", "knarr/ours.py"), ("python-control", "control/__init__.py"), ("other", "x.py")):
+    for name, file in (("knarr", "knarr/shadowing.py"), ("python-control", "control/__init__.py"), ("other", "x.py")):
         (info := tmp_path / f"{name.replace('-', '_')}-1.dist-info").mkdir()
         (info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
         (info / "RECORD").write_text(f"{file},,\n")
     monkeypatch.syspath_prepend(str(tmp_path))
-    monkeypatch.setattr(ours, "HOME", str(tmp_path))
-    assert ours.find_shared_directories() == {"control": "python-control"}
-    monkeypatch.setattr(ours, "find_shadowed", lambda names: {})
-    assert "-m pip uninstall python-control'" in ours.explanation()
+    monkeypatch.setattr(shadowing, "HOME", str(tmp_path))
+    assert shadowing.find_shared_directories() == {"control": "python-control"}
+    monkeypatch.setattr(shadowing, "find_shadowed", lambda names: {})
+    assert "-m pip uninstall python-control'" in shadowing.explanation()
 
 
 def test_a_directory_of_the_same_name_does_not_affect_ctl(project_dir: Path) -> None:
@@ -99,8 +99,8 @@ def test_a_checkout_whose_generated_code_is_older_than_its_source_is_reported(tm
         path.touch()
     os.utime(directory / "kv.proto", (2, 2))
     os.utime(tmp_path / "protos/fields.tsv", (1, 1))
-    assert ours.stale_code_error(str(tmp_path)) == ""  # an installed package has the times of its archive
+    assert shadowing.stale_code_error(str(tmp_path)) == ""  # an installed package has the times of its archive
     (tmp_path / "pyproject.toml").touch()
-    assert ours.stale_code_error(str(tmp_path)).endswith(f"-m pip install --editable {tmp_path}'")
+    assert shadowing.stale_code_error(str(tmp_path)).endswith(f"-m pip install --editable {tmp_path}'")
     os.utime(tmp_path / "protos/fields.tsv", (3, 3))
-    assert ours.stale_code_error(str(tmp_path)) == ""
+    assert shadowing.stale_code_error(str(tmp_path)) == ""

@@ -15,7 +15,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.resolution import resolve_settings
 from ctl.local.state.settings import Settings, read_settings
-from knarr import ours
+from knarr import shadowing
 from knarr.linux import compat
 
 
@@ -110,9 +110,9 @@ class Program:
     @cached_property
     def foreign_packages(self) -> dict[str, str]:
         """The names of knarr's packages that another package shadows, each with that package's path."""
-        return ours.find_shadowed()
+        return shadowing.find_shadowed()
 
     @cached_property
     def shared_packages(self) -> dict[str, str]:
         """The directories of knarr's packages that another distribution shares, each with its name."""
-        return ours.find_shared_directories()
+        return shadowing.find_shared_directories()
