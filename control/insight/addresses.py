@@ -93,14 +93,31 @@ def awaited(spec: core.Container) -> list[Address]:
 
 
 def configured(pod: core.Pod, spec: core.Container, cluster: ClusterView) -> Iterator[Address]:
-    """The addresses in the variables and the arguments of a container."""
-    values = {
-        name: setting.value[:VALUE_MAX].decode(errors="replace")
-        for name, setting in variables(pod, spec, cluster).items()
-    }
-    for text in (*values.values(), *spec.command, *spec.args):
-        yield from map(_address, URL.finditer(text[:VALUE_MAX]))
+    """The addresses in the variables and the arguments of a container.
+
+    Explanations print them. So an address from a Secret counts only if it is localhost or names an existing Service.
+    """
+    settings = variables(pod, spec, cluster)
+    values = {name: setting.value[:VALUE_MAX].decode(errors="replace") for name, setting in settings.items()}
     for name, value in values.items():
+        # In a URL with an unescaped password, what looks like the host is a part of the credentials.
+        found = [_address(match) for match in URL.finditer(value) if "@" not in value[match.end() :].partition(" ")[0]]
         if ADDRESS_VARIABLE.search(name) and (match := re.fullmatch(rf"{HOST}(?::{PORT})?", value, re.IGNORECASE)):
             address, port = _address(match), values.get(ADDRESS_VARIABLE.sub("PORT", name), "")
-            yield address._replace(port=int(port)) if not address.port and re.fullmatch(r"\d{1,5}", port) else address
+            has_own_port = address.port or not re.fullmatch(r"\d{1,5}", port)
+            found.append(address if has_own_port else address._replace(port=int(port)))
+        if found and settings[name].source.startswith("Secret "):
+            public = cluster.cached(_public_names, pod.metadata.namespace)
+            found = [address for address in found if address.host.partition(".svc")[0] in public]
+        yield from found
+    for text in (*spec.command, *spec.args):
+        yield from map(_address, URL.finditer(text[:VALUE_MAX]))
+
+
+def _public_names(cluster: ClusterView, namespace: str) -> set[str]:
+    """The hosts that the caller knows without Secrets: localhost, and the Services that they may list."""
+    names = {"localhost", "127.0.0.1"}
+    for service in cluster.nearby("services", namespace):
+        name = service.metadata.name
+        names |= {name, f"{name}.{service.metadata.namespace}", *service.spec.clusterIPs}
+    return names

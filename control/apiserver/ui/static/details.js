@@ -173,9 +173,10 @@ export class Details {
 
   async #yaml() {
     const { plural, namespace, name } = this.#target;
+    this.#isDrawn = true;
+    if (plural === "secrets") return this.#remark(`The web UI does not show the values of Secrets. Run: ctl get secret/${name} -n ${namespace} -o yaml`);
     const text = el("pre", { tabindex: "0", "aria-label": `YAML of ${name}` }, "Loading …");
     this.body.replaceChildren(text);
-    this.#isDrawn = true;
     const path = pathOf(plural, namespace);
     const pastList = moment() && `${path}?fieldSelector=${encodeURIComponent(`metadata.name=${name}`)}&${atVersion(moment().version)}`;
     try {

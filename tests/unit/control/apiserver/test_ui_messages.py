@@ -142,3 +142,29 @@ def test_every_module_finds_its_imports() -> None:
     argv = [NODE, "--no-warnings", "--experimental-default-type=module", Path(ui.__file__).parent / "static/main.js"]
     result = subprocess.run(argv, capture_output=True, text=True, timeout=60)
     assert "ReferenceError: document is not defined" in result.stderr, result.stderr
+
+
+YAML_TAB = """
+const element = () => new Proxy(function () {}, {
+  get: (_, key) => (key === Symbol.toPrimitive ? () => "" : element()), set: () => true, apply: element,
+});
+const [, module, plural] = process.argv;
+Object.assign(globalThis, { document: element(), addEventListener() {}, location: { hash: `#/${plural}/ns/a/yaml` } });
+const requested = [];
+globalThis.fetch = (path, { headers }) => new Promise(() => requested.push(headers.Accept));
+const { discovered } = await import(new URL("kinds.js", module));
+const { Details } = await import(module);
+discovered.set(plural, { apiVersion: "v1", plural, kind: plural });
+const lists = { [plural]: { items: [{ metadata: { name: "a", namespace: "ns", resourceVersion: "1" } }] } };
+new Details(element(), { lists }).route();
+process.stdout.write(String(requested.includes("application/yaml")), () => process.exit());
+"""
+
+
+@pytest.mark.parametrize(("plural", "is_shown"), [("configmaps", True), ("secrets", False)])
+def test_the_yaml_of_a_secret_is_not_shown(plural: str, is_shown: bool) -> None:
+    assert NODE is not None
+    module = (Path(ui.__file__).parent / "static/details.js").as_uri()
+    argv = [NODE, "--no-warnings", "--experimental-default-type=module", "--input-type=module", "-e", YAML_TAB]
+    result = subprocess.run([*argv, module, plural], capture_output=True, text=True, timeout=60)
+    assert result.stdout == json.dumps(is_shown), result.stderr

@@ -2,6 +2,7 @@
 
 import json
 import time
+from base64 import b64encode
 from collections.abc import Callable
 from hashlib import sha256
 from typing import Any
@@ -324,6 +325,25 @@ def test_a_log_line_is_a_cause_only_if_the_cluster_confirms_it(explain: Explain,
     response = explain("pods/app", app, log=["starting", line, line])
     assert (words or f"exited with code 1. Last log line: {line}") in response.summary
     assert response.log_lines == ["starting", line]
+
+
+@pytest.mark.parametrize(
+    ("value", "words"),
+    [
+        ("hunter2", ""),
+        ("https://hunter2.hooks.example/path", ""),
+        ("https://hunter2/x@git.example/repo", ""),
+        ("amqp://user:p@hunter2#x@mq", ""),
+        ("postgres://web:2222/hunter2@db/x", ""),
+        ("postgres://user:hunter2@db/x", ELSEWHERE),
+    ],
+)
+def test_the_value_of_a_secret_is_not_printed(explain: Explain, value: str, words: str) -> None:
+    secret = manifest("Secret", "login", data={"API_SERVER": b64encode(value.encode()).decode()})
+    app = pod("app", "10.0.0.2", 1, envFrom=[{"secretRef": {"name": "login"}}])
+    response = explain("pods/app", app, secret, log=["Name or service not known", "connection refused"])
+    assert "hunter2" not in str(response) and "2222" not in str(response)
+    assert words in response.summary
 
 
 def test_a_mistyped_optional_reference_is_pointed_out(explain: Explain) -> None:
