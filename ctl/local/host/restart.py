@@ -1,5 +1,6 @@
 """Replaces the components of another version of knarr, while pods continue to run."""
 
+import asyncio
 import os
 import signal
 import time
@@ -12,11 +13,15 @@ from ctl.local.host import processes, supervisor_client
 from ctl.local.host.clients import api_servers, store_tls
 from ctl.local.host.connection_hold import hold_connections
 from ctl.local.host.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
+from ctl.local.host.port_forwarder.start import REPORT, accepts_requests
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from knarr.shadowing import HOME, NAMES
+
+FORWARDER_TIMEOUT_S = 30.0
+"""How long to wait for the monitor to start a new port forwarder."""
 
 
 def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
@@ -97,7 +102,8 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
         if not running:
             continue  # it has exited meanwhile; the caller starts missing components
         before = [replace(component, argv=processes.command_line(process.pid)) for component, process in running]
-        is_proxy = step[0].name == "proxy"
+        if is_proxy := step[0].name == "proxy":
+            await _replace_old_forwarder(layout)
         try:
             with hold_connections(cluster.settings) if is_proxy else nullcontext():
                 for _, process in reversed(running):
@@ -110,3 +116,22 @@ async def restart_components(cluster: LocalCluster, old: Sequence[Component], re
                     supervisor_client.launch(component, layout).release()
                 supervisor_client.supervise(cluster, [*others, *before])
             raise
+
+
+async def _replace_old_forwarder(layout: Layout) -> None:
+    """Stop a port forwarder that predates the proxy's redirects, and wait until its monitor has started a new one.
+
+    The old one would publish the proxy's own ports in place of those of load balancers and Ingresses.
+    """
+    if not layout.rootless.exists() or accepts_requests(layout.logs):  # requests are as old as redirects
+        return
+    for pid in processes.pids():
+        argv = [*processes.command_line(pid)]
+        if argv[-4:-2] != ["-m", "ctl.outside"] or Path(argv[-1]).resolve() != (layout.logs / REPORT).resolve():
+            continue
+        if process := processes.identify(pid):
+            await processes.stop(process, STOP_GRACE_S)
+            deadline = time.monotonic() + FORWARDER_TIMEOUT_S
+            while not accepts_requests(layout.logs) and time.monotonic() < deadline:  # noqa: ASYNC110 - it is a file
+                await asyncio.sleep(0.05)
+            return
