@@ -32,7 +32,7 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Make the children of `parent` atVersion `desired`, and move as few as possible. */
+/** Make the children of `parent` exactly `desired`, and move as few as possible. */
 export function setChildren(parent, desired) {
   let next = parent.firstChild;
   for (const child of desired) {
