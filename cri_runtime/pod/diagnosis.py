@@ -1,8 +1,9 @@
 """Facts about a container's files that explain failures: what its mounts hide, which file it executes, and why
 the files in its error messages are denied or missing.
 
-The verbose ContainerStatus has them, with the field names of ``InspectResponse`` in protos/knarr/node.proto. They are
-read from the image's layers and the sources of the mounts, so the container need not run. No path leads out of either.
+InspectContainer returns them on request, with the field names of ``InspectResponse`` in protos/knarr/node.proto.
+They are read from the image's layers and the sources of the mounts, so the container need not run. No path leads out of
+either.
 """
 
 import os

@@ -60,10 +60,10 @@ class RuntimeMetrics:
 
 
 def _with_timing(call: Call, durations: Histogram) -> Call:
-    async def instrument(request: Any, context: Any) -> Any:
+    async def timed(request: Any, context: Any) -> Any:
         start = time.perf_counter()
         response = await call(request, context)
         durations.observe(time.perf_counter() - start)
         return response
 
-    return instrument
+    return timed

@@ -1,10 +1,12 @@
 """The gRPC service for operations on pod sandboxes and containers that CRI has no call for."""
 
 import asyncio
+import json
 import re
 
 import grpc
 
+from cri_runtime.pod.diagnosis import diagnose
 from cri_runtime.pod.errors import InvalidConfig, WrongState
 from cri_runtime.pod.layout import has_layer, layout_of, move_layer
 from cri_runtime.pod.resources import limit_pod
@@ -46,7 +48,10 @@ class PodsService(PodsServicer):
         container_id = self._runtime.container(request.container_id).record.id
         if not (spec := read_spec(self._runtime.container_home(container_id))):
             raise WrongState(f'cannot read the spec of container "{container_id[:13]}"')
-        return layout_of(spec)
+        layout = layout_of(spec)
+        if request.with_diagnosis:
+            layout.diagnosis = json.dumps(await asyncio.to_thread(diagnose, spec))
+        return layout
 
     @translate_errors
     async def MoveWritableLayer(

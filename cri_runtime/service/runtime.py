@@ -14,7 +14,6 @@ import grpc
 from cri_runtime.pod import metrics
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.creation import create_container
-from cri_runtime.pod.diagnosis import diagnose
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs, ExecSession
@@ -255,7 +254,6 @@ class RuntimeService(RuntimeServiceServicer):
                 "sandboxID": record.sandbox_id,
                 "cgroup": record.cgroup,
                 "spec": spec,
-                "diagnosis": await asyncio.to_thread(diagnose, spec) if spec else {},
             }
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
         return response

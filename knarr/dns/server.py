@@ -62,10 +62,10 @@ class Resolver:
             return b""  # responding to a response could loop forever
         if query.header.opcode != OPCODE.QUERY or len(query.questions) != 1:
             return _error_response(query, RCODE.NOTIMP if query.header.opcode != OPCODE.QUERY else RCODE.FORMERR)
-        resolve_locally = self._find(query)
-        if resolve_locally is None or (resolve_locally.alias and query.q.qtype != QTYPE.CNAME):
+        result = self._find(query)
+        if result is None or (result.alias and query.q.qtype != QTYPE.CNAME):
             return None
-        return _encode_response(self._reply(query, resolve_locally), query, tcp)
+        return _encode_response(self._reply(query, result), query, tcp)
 
     async def resolve(self, message: bytes, tcp: bool = False) -> bytes:
         """Return the response, querying upstream servers as needed."""
@@ -74,10 +74,10 @@ class Resolver:
             return _error_response(query, RCODE.REFUSED)
         self._pending += 1
         try:
-            resolve_locally = self._find(query)
-            if resolve_locally is None:
+            result = self._find(query)
+            if result is None:
                 return await self.upstream.resolve(message, tcp)
-            return _encode_response(await self._follow(query, resolve_locally), query, tcp)
+            return _encode_response(await self._follow(query, result), query, tcp)
         except (NoResponse, DNSError):
             return _error_response(query, RCODE.SERVFAIL)
         finally:
@@ -90,15 +90,15 @@ class Resolver:
         except UnicodeError:  # no local name contains such bytes
             return NO_NAME
 
-    def _reply(self, query: DNSRecord, resolve_locally: LookupResult) -> DNSRecord:
+    def _reply(self, query: DNSRecord, result: LookupResult) -> DNSRecord:
         reply = query.reply(ra=1, aa=1)
-        records = list(resolve_locally.records)
+        records = list(result.records)
         random.shuffle(records)  # clients use the first
         reply.add_answer(*records)
-        reply.add_ar(*resolve_locally.additional)
+        reply.add_ar(*result.additional)
         if not records:
             reply.add_auth(*self._authority)
-        reply.header.rcode = RCODE.NOERROR if resolve_locally.exists else RCODE.NXDOMAIN
+        reply.header.rcode = RCODE.NOERROR if result.exists else RCODE.NXDOMAIN
         return reply
 
     async def _follow(self, query: DNSRecord, local: LookupResult) -> DNSRecord:

@@ -101,8 +101,8 @@ class Level:
         """Wait for a seat. Raises Full."""
         if not self.queues:
             self._refuse("concurrency-limit")
-        hand_size = _hand(flow, self.queues, self.hand_size)
-        number = min(hand_size, key=lambda index: len(self._queues[index].waiting) if index in self._queues else 0)
+        hand = _hand(flow, self.queues, self.hand_size)
+        number = min(hand, key=lambda index: len(self._queues[index].waiting) if index in self._queues else 0)
         queue = self._queues.get(number)
         if queue is None:  # a new queue must not overtake those that have been waiting
             turns = min((other.served for other in self._queues.values()), default=0)

@@ -7,12 +7,13 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
-from control.kubelet.cri.runtime import Runtime
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.decisions.state import Container
 from knarr.linux.privileges import PRIVILEGES
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import node_pb2 as pb
+from protos.knarr import pods_pb2
 
 
 async def inspect(runtime: Runtime, pod: core.Pod, container: Container, with_files: bool) -> pb.InspectResponse:
@@ -25,8 +26,11 @@ async def inspect(runtime: Runtime, pod: core.Pod, container: Container, with_fi
         "ContainerStatus", cri.ContainerStatusRequest(container_id=container.id, verbose=True)
     )
     status, info = reported.status, json.loads(reported.info.get("info", "{}"))
-    if with_files and info.get("diagnosis"):
-        response.MergeFrom(pb.InspectResponse(has_files=True, **info["diagnosis"]))
+    if with_files:
+        request = pods_pb2.InspectContainerRequest(container_id=container.id, with_diagnosis=True)
+        with suppress(RuntimeCallError):  # only knarr's runtime has this rpc
+            if facts := json.loads((await runtime.call("InspectContainer", request)).diagnosis or "{}"):
+                response.MergeFrom(pb.InspectResponse(has_files=True, **facts))
     if status.image_id and status.image.user_specified_image in ("", spec.image):
         current = (await runtime.call("ImageStatus", cri.ImageStatusRequest(image={"image": spec.image}))).image
         response.is_image_replaced = bool(current.id) and status.image_id not in (current.id, *current.repo_digests)

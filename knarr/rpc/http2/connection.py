@@ -10,6 +10,7 @@ import logging
 import ssl
 import termios
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
 import grpc
@@ -169,7 +170,8 @@ class Connection(asyncio.Protocol):
 
     def _abort_when_delivered(self, sock: Any, deadline: float) -> None:
         """TLS waits for the client's close_notify, which an idle grpcio client sends only after seconds."""
-        if self.loop.time() >= deadline or _is_delivered(sock):
+        is_sent = _is_delivered(sock) and not _buffered_bytes(self._transport)
+        if is_sent or self.loop.time() >= deadline:
             self._transport.abort()
         else:
             self._timer = self.loop.call_later(CLOSE_POLL_S, self._abort_when_delivered, sock, deadline)
@@ -206,6 +208,13 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
         else:
             self._schedule_keepalive()
+
+
+def _buffered_bytes(transport: Any) -> int:
+    """How much data the transport has not passed to the kernel yet."""
+    with suppress(AttributeError, RuntimeError):  # it is closed
+        return int(transport.get_write_buffer_size())
+    return 0
 
 
 def _is_delivered(sock: Any) -> bool:
