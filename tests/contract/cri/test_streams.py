@@ -98,7 +98,7 @@ def test_an_exec_is_terminated_with_the_daemon_that_ran_it(own_runtime: Any, end
         return "sleep 1234" in own_runtime.sh(container, "ps ax -o args")
 
     async def script(_: Client) -> None:
-        await asyncio.to_thread(own_runtime.wait_for, runs, "the command")
+        await asyncio.to_thread(until, runs, "the command")
         await asyncio.to_thread(getattr(own_runtime, end))
 
     talk(own_runtime.cri.Exec(cri.ExecRequest(container_id=container, cmd=["sleep", "1234"], stdout=True)).url, script)

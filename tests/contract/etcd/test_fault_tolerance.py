@@ -176,7 +176,7 @@ async def test_watchers_that_disconnect_are_released(start_knarr: Any) -> None:
 
 async def test_a_data_directory_of_etcd_is_refused(tmp_path: Path, start_knarr: Any) -> None:
     (tmp_path / "data/member/snap").mkdir(parents=True)
-    with pytest.raises(AssertionError, match="ended with 1"):
+    with pytest.raises(AssertionError, match="exited with 1"):
         start_knarr()
     assert "belongs to etcd" in (tmp_path / "knarr.log").read_text()
 
@@ -316,6 +316,6 @@ async def test_a_disk_that_becomes_read_only_stops_writes_and_not_reads(
 @pytest.mark.root
 def test_a_read_only_disk_is_refused(small_disk: Path, start_knarr: Any, tmp_path: Path) -> None:
     subprocess.run(["mount", "-o", "remount,ro", str(small_disk)], check=True)
-    with pytest.raises(AssertionError, match="ended with 1"):
+    with pytest.raises(AssertionError, match="exited with 1"):
         start_knarr()
     assert "Read-only file system" in (tmp_path / "knarr.log").read_text()

@@ -37,6 +37,8 @@ NO_USE = re.compile(
     r"|versions|selectable|references|podsecurity|schemas|openapi|warnings|podwarnings)|apiserver/diagnostics)\b"
 )
 """Code that reads fields without implementing them. It counts only for a table that names it."""
+SHARED_WITH_WHY = [ROOT / "control/api/networking" / name for name in ("precedence.py", "isolation.py")]
+"""The proxy runs this code, too."""
 
 
 def walk(*roots: Any) -> dict[str, tuple[fields.Field, tuple[Any, ...]]]:
@@ -65,7 +67,7 @@ def names_read_by(source: str) -> frozenset[str]:
     """The attributes that the code at a path reads, and its string constants. Comments do not count."""
     files = [ROOT / source] if source.endswith(".py") else (ROOT / source).rglob("*.py")
     names = set()
-    for path in files:
+    for path in (*files, *(SHARED_WITH_WHY if source.startswith("proxy") else ())):
         if NO_USE.match(source) or not NO_USE.match(str(path.relative_to(ROOT))):
             for node in ast.walk(ast.parse(path.read_text())):
                 if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Load):

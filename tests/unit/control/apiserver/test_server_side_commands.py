@@ -75,12 +75,13 @@ SERVER_SIDE_COMMANDS = """
     get pod b -o go-template={{.metadata.name}}
     describe pod a
     describe pods
-    describe deploy/web svc/kubernetes
+    describe deploy/web pod/a
     describe ns default
     describe networkpolicies
     describe pods -n nowhere
 """
 CLIENT_SIDE_COMMANDS = """
+    describe deploy/web svc/kubernetes
     get pods --sort-by=.metadata.name
     get pod nope
     get pod/a pod/nope -o yaml

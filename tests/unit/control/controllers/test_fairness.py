@@ -148,7 +148,7 @@ class Last:
 
 last = Last()
 watchdog.STEP_CPU_S = 0.004
-with watchdog.Turn():
+with watchdog.CpuTimeLimit():
     pass
 """
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
