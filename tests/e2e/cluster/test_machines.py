@@ -52,9 +52,9 @@ import os, time
 from pathlib import Path
 from ctl.local.membership.upgrade_lock import upgrade_lock
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import read_settings
+from ctl.local.state.cluster import LocalCluster
 layout = Layout(Path(os.environ["KNARR_STATE_DIR"]))
-with upgrade_lock(layout, read_settings(layout)):
+with upgrade_lock(LocalCluster.load(layout)):
     print("held", flush=True)
     while not (layout.state_dir.parent / "go").exists():
         time.sleep(0.1)
