@@ -6,10 +6,10 @@ table when this process exits, for any reason.
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 
 from ctl.local.state.settings import Settings
-from knarr.linux import nft
+from knarr.linux import conntrack, nft
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 
 NODE_PORTS = (30000, 32767)
@@ -23,13 +23,33 @@ def hold_connections(settings: Settings) -> Iterator[None]:
         with suppress(OSError):  # the kernel does not support temporary tables, or we may not filter packets
             kernel.request(*table(settings))
         yield
+        with suppress(OSError):
+            _forget_held_connections(kernel, settings)
+
+
+def _forget_held_connections(kernel: Netlink, settings: Settings) -> None:
+    """The kernel translates a connection only at its first packet, so it must see the retransmission as a new one.
+
+    Otherwise a connection that began under a proxy without redirects would miss the port of the new proxy.
+    """
+    networks = _service_networks(settings)
+    held = [
+        entry
+        for entry in conntrack.connections(kernel, conntrack.TCP)
+        if not entry.is_open and (entry.server, entry.port) == (entry.original_address, entry.original_port)
+        if any(IPv4Address(entry.server) in network for network in networks)
+    ]
+    conntrack.forget(kernel, held)
+
+
+def _service_networks(settings: Settings) -> list[IPv4Network]:
+    return [IPv4Network(cidr) for cidr in (settings.service_cidr, settings.load_balancer_cidr, settings.lan) if cidr]
 
 
 def table(settings: Settings) -> list[Request]:
     """The transaction that starts holding connections. Pure."""
     name, chain = f"{settings.bridge}_hold", "new"
-    networks = [cidr for cidr in (settings.service_cidr, settings.load_balancer_cidr, settings.lan) if cidr]
-    drops = [_match_destination(IPv4Network(cidr)) for cidr in networks]
+    drops = [_match_destination(network) for network in _service_networks(settings)]
     drops.append([*nft.match_local_destination(), *nft.match_ports(*NODE_PORTS)])
     return nft.transaction(
         [

@@ -123,6 +123,11 @@ NOTES = (
         "restart running Docker containers: until then, fsync has no effect in them",
     ),
     Note(
+        "Firewall rules see the proxy's own ports",
+        _has_cluster,
+        "a rule that denies port 80 no longer blocks an Ingress or a load balancer: deny the client's address instead",
+    ),
+    Note(
         "Other hosts reach only published ports",
         _has_containers,
         "publish a Docker container's port with -p, on an address other than 127.0.0.1, if other hosts need it",

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-import pytest
 from bench import page
 from bench.report import Row, Section
 
@@ -53,6 +52,4 @@ def test_the_readme_shows_the_figures_of_the_page() -> None:
 
 def test_the_readme_agrees_with_the_page() -> None:
     readme, figures = (ROOT / "README.md").read_text(), (ROOT / "docs/benchmarks.md").read_text()
-    if "generates this page" not in figures:
-        pytest.skip("docs/benchmarks.md was not generated: run python -m tests.bench --write")
     assert readme == page.with_headlines(readme, figures)
