@@ -124,7 +124,7 @@ def test_the_first_line_is_the_cause_and_the_first_step_helps(
         elif not thing.shows:
             changed.append(thing)
     fixed, unfixed = poll_explanations(cluster, changed, is_fixed)
-    print(f"{len(explained) - len(useless) - len(changed) + len(fixed)} of {len(THINGS)}; {len(fixed)} are mended")
+    print(f"{len(explained) - len(useless) - len(changed) + len(fixed)} of {len(THINGS)}; {len(fixed)} are fixed")
     assert not any([unexplained, useless, unfixed]), "\n".join([unexplained, *useless, unfixed])
 
     names = [line.split()[0] for line in overview.splitlines()[1:] if line]
