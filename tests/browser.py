@@ -108,11 +108,13 @@ class Browser:
     async def choose(self, text: str, key: str = "Enter") -> None:
         """Press Tab until the element with this text or label has the focus, and then ``key``."""
         script = "(e => e.ariaLabel ?? e.labels?.[0]?.innerText ?? e.innerText)(document.activeElement).trim()"
+        visited = []
         for _ in range(200):
-            if await self.run(f"document.activeElement !== document.body && {script}") == text:
+            visited.append(await self.run(f"document.activeElement !== document.body && {script}"))
+            if visited[-1] == text:
                 return await self.press(key)
             await self.press("Tab")
-        pytest.fail(f"the keyboard does not reach {text!r}")
+        pytest.fail(f"the keyboard does not reach {text!r}, only {[*dict.fromkeys(visited)]}")
 
     async def tab(self, address: str) -> str:
         """Open another tab as a middle click does, and return who is signed in there."""

@@ -106,6 +106,8 @@ async def sign_in(browser: Browser, cluster: Any, *flags: str) -> None:
 
 async def go_back(browser: Browser, time_s: float) -> None:
     """Move the slider second by second, until it shows a time that is not after this one."""
+    is_shown = "(bar => (bar.dispatchEvent(new Event('pointerenter')), !bar.hidden))(document.getElementById('time'))"
+    await until_async(lambda: browser.run(is_shown), "the slider, which is hidden while the history is short")
     clock = time.strftime("%H:%M:%S", time.localtime(time_s))
     move = "moment.value -= 1; moment.dispatchEvent(new Event('input'))"
     await browser.run(f"for (let n = 0; n < 999 && !moment.ariaValueText.startsWith('{clock}'); n++) {{ {move} }}")
