@@ -1,8 +1,14 @@
-"""A grpcio channel that uses renewed certificates. grpcio itself reads them once, when a channel is created."""
+"""A grpcio channel that is replaced when it is out of date.
 
+grpcio reads certificates once, when a channel is created. And after a failed connection attempt, it fails every call
+with the error of that attempt until its backoff has passed, even if the server is back. Only a new channel helps.
+"""
+
+import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Self
+from weakref import WeakSet
 
 import grpc
 
@@ -10,19 +16,24 @@ from knarr.rpc.tls import TLS, Reloading
 
 CALL_KINDS = frozenset({"unary_unary", "unary_stream", "stream_unary", "stream_stream"})
 
+Connect = Callable[[grpc.ChannelCredentials | None], grpc.aio.Channel]
+
 
 class ReloadingChannel:
-    """Starts each call on a channel with the current content of the TLS files. Running calls keep their channel."""
+    """Starts each call on a channel with the current content of the TLS files. Running calls keep their channel.
 
-    def __init__(self, tls: TLS, connect: Callable[[grpc.ChannelCredentials], grpc.aio.Channel]) -> None:
+    Without ``backoff``, a call never starts on a channel that has failed to connect.
+    """
+
+    def __init__(self, tls: TLS | None, connect: Connect, backoff: bool = True) -> None:
         """Raises OSError for an unreadable file."""
-        self._opened: list[grpc.aio.Channel] = []
-
-        def open_next() -> grpc.aio.Channel:
-            self._opened.append(connect(tls.channel_credentials()))
-            return self._opened[-1]
-
-        self._channel = Reloading(tls, open_next)
+        self._connect, self._backoff = connect, backoff
+        self._reloading = Reloading(tls, tls.channel_credentials) if tls else None
+        self._credentials = self._reloading.current() if self._reloading else None
+        self._channel = connect(self._credentials)
+        self._calls: dict[grpc.aio.Channel, WeakSet[grpc.aio.Call]] = {self._channel: WeakSet()}
+        self._closing: set[asyncio.Task[None]] = set()
+        self._is_closed = False
 
     async def __aenter__(self) -> Self:
         return self
@@ -31,16 +42,39 @@ class ReloadingChannel:
         await self.close()
 
     async def close(self, grace: float | None = None) -> None:
-        """Close the channels of all certificates."""
-        for channel in self._opened:
+        """Close the current channel and the replaced ones."""
+        self._is_closed = True
+        for channel in self._calls:
             await channel.close(grace)
+        await asyncio.gather(*self._closing)
 
     def __getattr__(self, name: str) -> Any:
         """See grpc.aio.Channel."""
-        return partial(self._bind, name) if name in CALL_KINDS else getattr(self._channel.current(), name)
+        return partial(self._bind, name) if name in CALL_KINDS else getattr(self._channel, name)
 
     def _bind(self, kind: str, *method: Any, **codecs: Any) -> Callable[..., Any]:
-        def call(*arguments: Any, **options: Any) -> Any:
-            return getattr(self._channel.current(), kind)(*method, **codecs)(*arguments, **options)
+        def start(*arguments: Any, **options: Any) -> Any:
+            channel = self._current()
+            call = getattr(channel, kind)(*method, **codecs)(*arguments, **options)
+            self._calls[channel].add(call)
+            return call
 
-        return call
+        return start
+
+    def _current(self) -> grpc.aio.Channel:
+        if self._is_closed:
+            return self._channel
+        credentials = self._reloading.current() if self._reloading else None
+        has_failed = not self._backoff and self._channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE
+        if has_failed or credentials is not self._credentials:
+            self._channel, self._credentials = self._connect(credentials), credentials
+            self._close_unused()
+            self._calls[self._channel] = WeakSet()
+        return self._channel
+
+    def _close_unused(self) -> None:
+        for channel in [channel for channel, calls in self._calls.items() if all(call.done() for call in calls)]:
+            del self._calls[channel]
+            task = asyncio.create_task(channel.close(), name="close-channel")
+            self._closing.add(task)
+            task.add_done_callback(self._closing.discard)

@@ -95,10 +95,19 @@ def merge_options(*options: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
 
 
 def open_channel(
-    address: str, tls: TLS | None = None, options: Sequence[tuple[str, Any]] = (), server_name: str | None = None
+    address: str,
+    tls: TLS | None = None,
+    options: Sequence[tuple[str, Any]] = (),
+    server_name: str | None = None,
+    *,
+    backoff: bool = True,
 ) -> grpc.aio.Channel:
     """A channel to ``address``, mutual TLS when ``tls`` is given. ``server_name`` overrides the name checked in the
-    server's certificate. New calls use renewed files. The caller closes it."""
+    server's certificate. New calls use renewed files. The caller closes it.
+
+    With ``backoff``, calls fail at once for up to two seconds after a failed connection attempt. Without it, each call
+    makes its own attempt, so it reaches a server that has just restarted.
+    """
     target = target_of(address)
     is_local = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
     timeout_ms = LOCAL_CONNECT_TIMEOUT_MS if is_local else CONNECT_TIMEOUT_MS
@@ -106,13 +115,18 @@ def open_channel(
     defaults = [
         ("grpc.min_reconnect_backoff_ms", timeout_ms),
         *(UNIX_SOCKET_OPTIONS if target.startswith("unix:") else ()),
+        *(() if backoff else [("grpc.use_local_subchannel_pool", 1)]),  # or a new channel inherits the backoff
     ]
     merged = merge_options(CHANNEL_OPTIONS, defaults, options)
-    if tls is None:
-        return grpc.aio.insecure_channel(target, options=merged)
-    if server_name is not None:
+    if tls is not None and server_name is not None:
         merged.append(("grpc.ssl_target_name_override", server_name))
-    channel: Any = ReloadingChannel(tls, lambda credentials: grpc.aio.secure_channel(target, credentials, merged))
+
+    def connect(credentials: grpc.ChannelCredentials | None) -> grpc.aio.Channel:
+        if credentials is None:
+            return grpc.aio.insecure_channel(target, merged)
+        return grpc.aio.secure_channel(target, credentials, merged)
+
+    channel: Any = connect(None) if tls is None and backoff else ReloadingChannel(tls, connect, backoff)
     return channel
 
 

@@ -69,31 +69,36 @@ class Kubelet(Protocol):
 
 
 class GrpcKubelet:
-    """A client of knarr's kubelet."""
+    """A client of knarr's kubelet.
+
+    A stream is a user's command, which must reach a kubelet that has just restarted. Unary calls collect data from many
+    nodes, and must not wait for each node that is known to be down. So only their channel has a backoff.
+    """
 
     def __init__(self, address: str, tls: TLS | None) -> None:
-        self._channel = open_channel(address, tls, FIXED_WINDOW)
-        self.stub = NodeStub(self._channel)
+        self._channels = open_channel(address, tls, FIXED_WINDOW, backoff=False), open_channel(address, tls)
+        self._streams, self._unary = map(NodeStub, self._channels)
 
     async def aclose(self) -> None:
         """See Kubelet."""
-        await self._channel.close()
+        for channel in self._channels:
+            await channel.close()
 
     def log(self, request: stream.LogRequest) -> AsyncIterator[stream.LogChunk]:
         """See Kubelet."""
-        return _responses(self.stub.Log(request))
+        return _responses(self._streams.Log(request))
 
     def exec(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
-        return _bidirectional(self.stub.Exec(), first, rest)
+        return _bidirectional(self._streams.Exec(), first, rest)
 
     def attach(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
-        return _bidirectional(self.stub.Attach(), first, rest)
+        return _bidirectional(self._streams.Attach(), first, rest)
 
     def port_forward(self, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
         """See Kubelet."""
-        return _bidirectional(self.stub.PortForward(), first, rest)
+        return _bidirectional(self._streams.PortForward(), first, rest)
 
     async def stats(self, timeout_s: float) -> pb.StatsResponse:
         """See Kubelet."""
@@ -108,7 +113,7 @@ class GrpcKubelet:
     async def call(self, rpc: str, request: Any, timeout_s: float | None = None) -> Any:
         """Call a unary RPC of node.proto. Raises ApiError."""
         try:
-            return await getattr(self.stub, rpc)(request, timeout=timeout_s)
+            return await getattr(self._unary, rpc)(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as err:
             raise _to_api_error(err) from err
 

@@ -75,7 +75,7 @@ class Runtime:
 
     def __init__(self, endpoint: str, owner: str = "") -> None:
         self.endpoint, self.spans, self._owner = endpoint, Spans(), owner
-        self._channel = open_channel(endpoint)
+        self._channel = open_channel(endpoint, backoff=False)
         self._runtime = RuntimeServiceStub(self._channel)
         self._images = ImageServiceStub(self._channel)
         self._own = ImagesStub(self._channel)

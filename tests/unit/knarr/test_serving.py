@@ -8,6 +8,7 @@ import sys
 from contextlib import aclosing, suppress
 from pathlib import Path
 
+import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
@@ -55,6 +56,38 @@ async def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None
         async with running(new_server(), [f"unix://{tmp_path}/s"]):
             pass
     assert (tmp_path / "s").read_text() == "mine"
+
+
+LONG_BACKOFF = [("grpc.initial_reconnect_backoff_ms", 600_000), ("grpc.max_reconnect_backoff_ms", 600_000)]
+
+
+async def test_without_backoff_a_call_reaches_a_server_that_has_just_started(tmp_path: Path) -> None:
+    address, request = f"unix://{tmp_path}/s", health_pb2.HealthCheckRequest()
+    async with (
+        open_channel(address, options=LONG_BACKOFF) as with_backoff,
+        open_channel(address, options=LONG_BACKOFF, backoff=False) as without_backoff,
+    ):
+        stale, current = (health_pb2_grpc.HealthStub(channel).Check for channel in (with_backoff, without_backoff))
+        for check in (stale, *[current] * 20):
+            with pytest.raises(grpc.RpcError, match="failed to connect"):
+                await check(request)
+        assert len(without_backoff._calls) == 1  # the replaced channels are not kept
+        async with running(new_server(), [address]):
+            assert (await current(request)).status == health_pb2.HealthCheckResponse.SERVING
+            with pytest.raises(grpc.RpcError, match="failed to connect"):
+                await stale(request)
+
+
+async def test_a_call_survives_the_replacement_of_its_channel(tmp_path: Path) -> None:
+    address, request = f"unix://{tmp_path}/s", health_pb2.HealthCheckRequest()
+    async with open_channel(address, backoff=False) as channel:
+        check = health_pb2_grpc.HealthStub(channel).Check
+        waiting = check(request, wait_for_ready=True)
+        for _ in range(3):
+            with pytest.raises(grpc.RpcError):
+                await check(request)
+        async with running(new_server(), [address]):
+            assert (await waiting).status == health_pb2.HealthCheckResponse.SERVING
 
 
 async def test_a_slow_server_is_waited_for(tmp_path: Path) -> None:
