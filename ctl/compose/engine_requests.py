@@ -18,7 +18,7 @@ from ctl.client.compose.model import (
     Service,
     model_of,
 )
-from ctl.client.compose.project import FILE_KINDS, Project
+from ctl.client.compose.project import FILE_KINDS, Project, restart_policy_of
 from ctl.client.compose.schema import Data
 from ctl.client.compose.supported_keys import REFUSED, UP
 from ctl.client.docker.config import BIND_RECURSIVE
@@ -207,11 +207,7 @@ def _host_config(service: Service) -> Data:
     """The HostConfig, without ports and mounts."""
     deploy, logging = service.get("deploy", {}), service.get("logging", {})
     limits, reserved = (deploy.get("resources", {}).get(key, {}) for key in ("limits", "reservations"))
-    policy, _, retries = service.get("restart", "").partition(":")
-    if restart := deploy.get("restart_policy"):
-        condition = restart.get("condition", "any")
-        policy = {"any": "always", "none": "no"}.get(condition, condition)
-        retries = str(restart.get("max_attempts", 0) if policy == "on-failure" else 0)
+    policy, retries = restart_policy_of(service)
     ulimits = {k: v if isinstance(v, dict) else {"soft": v, "hard": v} for k, v in service.get("ulimits", {}).items()}
     devices = service.get("devices", ())
     requests = [
@@ -224,7 +220,7 @@ def _host_config(service: Service) -> Data:
         **_map_fields(limits, _table("memory pids:PidsLimit"), int),
         **_map_fields(reserved, _table("memory:MemoryReservation"), int),
         "NanoCpus": round(limits.get("cpus", service.get("cpus", 0)) * 10**9),
-        "RestartPolicy": {"Name": policy or "no", "MaximumRetryCount": int(retries or 0)},
+        "RestartPolicy": {"Name": policy or "no", "MaximumRetryCount": retries},
         "LogConfig": {"Type": logging.get("driver", ""), "Config": logging.get("options")},
         "ExtraHosts": [host.replace("=", ":", 1) for host in service.get("extra_hosts", ())],
         "Tmpfs": dict(text.partition(":")[::2] for text in service.get("tmpfs", ())),

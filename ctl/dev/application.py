@@ -9,7 +9,7 @@ from pathlib import Path
 from ctl.client.compose.convert import SEEDER_SUFFIX, Conversion, object_name
 from ctl.client.compose.loader import NAMES, Options, load
 from ctl.client.compose.model import Service, model_of
-from ctl.client.compose.project import Project
+from ctl.client.compose.project import Project, may_be_one_shot
 from ctl.client.compose.schema import Data
 from ctl.client.images.context import find_dockerfile
 from ctl.client.objects.manifests import Kustomization, read_manifests
@@ -43,6 +43,11 @@ class Application:
     """Whether the objects come from the project itself, instead of from manifests."""
     services_by_image: dict[str, list[str]] = field(default_factory=dict)
     """The services that provide each image, by its name in the objects."""
+
+    def possible_one_shots(self) -> set[str]:
+        """The names of the workloads whose services may exit successfully, which Compose would not restart."""
+        services = self.project.services if self.is_converted else {}
+        return {object_name(name) for name, service in services.items() if may_be_one_shot(service)}
 
     def service_of(self, container: Data) -> str | None:
         """The service that provides a container's image. Among several, the one of the same name is preferred."""

@@ -24,12 +24,16 @@ from ctl.client.objects.deletion import wait_until_gone
 from ctl.client.objects.targets import Target
 from ctl.dev.workloads import PROJECT, REVISION, Key, add_metadata, key_of, template_of
 from ctl.lib.errors import fail
+from protos.k8s.apps_v1_pb2 import Deployment
+from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.core_v1_pb2 import Namespace
 
 SHARED_KINDS = ("Namespace", "CustomResourceDefinition", "PersistentVolume")
 CLAIM = "PersistentVolumeClaim"
 RECREATED_KINDS = ("Pod", "Job", "ReplicaSet", "ReplicationController")
 """These do not replace their pods when their template changes."""
+OTHER_KIND = {"Deployment": Job, "Job": Deployment}
+"""A Compose service becomes one of these, and an earlier run may have left the other."""
 PART_OF = "app.kubernetes.io/part-of"
 DELETION_S = 120
 
@@ -68,6 +72,10 @@ class Objects:
                 self._check_owner(document, live, is_converted)
                 pending.append((document, live))
         for document, live in pending:
+            if is_converted and live is None and document["kind"] in OTHER_KIND:
+                other = await self._find(OTHER_KIND[document["kind"]], key_of(document))
+                if other is not None and other.metadata.labels.get(PROJECT) == self.project:
+                    await self._delete_if_owned(other, with_claims=False)
             await self._apply_one(document, live)
         for key in self._applied.keys() - {*map(key_of, documents)}:
             if live := await self._find(self._applied[key][0], key):

@@ -1,9 +1,12 @@
-"""Reports the state of a deployed application: when a workload is ready, why it is not, and the URLs."""
+"""Reports the state of a deployed application: when a workload is ready, why it is not, and the URLs.
+
+It also stops what would otherwise fail or repeat forever: stuck pods of a StatefulSet, and one-shot Compose services.
+"""
 
 import math
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
@@ -19,6 +22,7 @@ from ctl.dev.pods import Pods
 from ctl.dev.workloads import REVISION, Key, Workload, key_of
 from ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
+from protos.k8s.apps_v1_pb2 import Deployment
 from protos.k8s.core_v1_pb2 import Pod
 from protos.knarr import insight_pb2 as pb
 
@@ -42,6 +46,8 @@ class _State:
     is_ready: bool = False
     next_check: float = 0
     problems: set[str] = field(default_factory=set)
+    completed: dict[str, bool] = field(default_factory=dict)
+    """The UIDs of the pods that have exited successfully, and whether the workload was scaled to 0 because of each."""
 
 
 class Reporter:
@@ -54,9 +60,11 @@ class Reporter:
         self._unannounced: dict[Key, float | None] = {}
         """The objects whose URLs are still to be printed, and when to stop waiting for them."""
         self._next_url_check = 0.0
+        self._one_shots: Collection[str] = ()
 
-    def expect(self, workloads: Sequence[Workload], documents: Sequence[Data]) -> None:
-        """Follow what has just been applied."""
+    def expect(self, workloads: Sequence[Workload], documents: Sequence[Data], one_shots: Collection[str] = ()) -> None:
+        """Follow what has just been applied. ``one_shots`` names the workloads that need not keep running."""
+        self._one_shots = one_shots
         self._states = {item.revision: self._states.get(item.revision) or _State(item) for item in workloads}
         for workload in workloads:
             self._states[workload.revision].workload = workload  # its replicas may have changed
@@ -79,6 +87,9 @@ class Reporter:
     def _check(self, state: _State) -> None:
         workload, now = state.workload, time.monotonic()
         pods = self._pods.of_revision(workload.revision)
+        may_complete = workload.key.kind == "Deployment" and workload.key.name in self._one_shots
+        if may_complete and len(pods) == 1 and _last_run_succeeded(pods[0]):
+            return self._stop_one_shot(state, pods[0])
         unready = [pod for pod in pods if not _is_ready(pod)]
         is_complete = any(pod.status.phase == "Succeeded" for pod in pods)
         is_running = not unready and (state.is_ready or len(pods) >= workload.replicas)
@@ -101,6 +112,25 @@ class Reporter:
         reference = pb.ObjectRef(api_version=api_version, kind=key.kind, namespace=key.namespace, name=key.name)
         with suppress(errors.NotFound):
             self._report_problem(state, key, run_blocking(self._client.why(pb.WhyRequest(object=reference))))
+
+    def _stop_one_shot(self, state: _State, pod: Pod) -> None:
+        """Scale a Deployment to 0 during the back-off of its container, so that no run is interrupted.
+
+        The first restart has no back-off, so it cannot be prevented. The next deployment restores the replica.
+        """
+        key, uid, status = state.workload.key, pod.metadata.uid, pod.status.containerStatuses[0]
+        state.is_ready, state.unready_since, state.problems = True, time.monotonic(), set()
+        if uid not in state.completed:
+            state.completed[uid] = False
+            report_progress(
+                f"Warning: {key} exited with code 0. Unlike Compose, a Deployment restarts it, so it can run twice. "
+                'To run it once, as a Job, add restart: "no" to the service.'
+            )
+        if status.restartCount and not status.state.HasField("running") and not state.completed[uid]:
+            with suppress(errors.NotFound):
+                run_blocking(self._client.patch(Deployment, key.name, {"spec": {"replicas": 0}}, key.namespace))
+            state.completed[uid] = True
+            report_progress(f"{key} has completed, and was scaled to 0")
 
     def _report_problem(self, state: _State, key: Key, response: pb.WhyResponse) -> None:
         identity = re.sub(r"\d+\w*", "", response.summary.replace(key.name, ""))  # without counts and ages
@@ -181,6 +211,12 @@ def _is_ready(pod: Pod) -> bool:
     return pod.status.phase == "Succeeded" or (
         meta.condition_is(pod.status.conditions, "Ready") and not has_just_restarted
     )
+
+
+def _last_run_succeeded(pod: Pod) -> bool:
+    """Whether the latest exit of the pod's first container had the code 0."""
+    states = (state for status in pod.status.containerStatuses[:1] for state in (status.state, status.lastState))
+    return next((state.terminated.exitCode == 0 for state in states if state.HasField("terminated")), False)
 
 
 def _has_failed(pod: Pod) -> bool:

@@ -143,7 +143,7 @@ class Cluster:
         workloads = prepare(documents, self._objects.project, application.service_of, self._versions)
         run_blocking(self._objects.apply(documents, application.is_converted, checks_all))
         self._workloads, self.is_deployed = workloads, True
-        self._reporter.expect(workloads, documents)
+        self._reporter.expect(workloads, documents, application.possible_one_shots())
 
     def _replace_pods(self, name: str, overlay: Overlay, reason: str) -> None:
         report_progress(f"Restarting {name} with the current files" + (f": {reason}" if reason else ""))

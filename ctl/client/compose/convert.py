@@ -20,7 +20,7 @@ from ctl.client.compose.model import (
     Healthcheck,
     Service,
 )
-from ctl.client.compose.project import RESOURCES, Project, replicas_of
+from ctl.client.compose.project import RESOURCES, Project, may_be_one_shot, replicas_of, restart_policy_of
 from ctl.client.compose.schema import Data
 from ctl.client.compose.security import network_policy, security_context
 from ctl.client.compose.supported_keys import CONVERT
@@ -73,7 +73,11 @@ class Conversion:
         if len({frozenset(service.get("networks", ())) for service in project.services.values()} - {frozenset()}) > 1:
             self.notes.append("pods reach each other across networks that are not internal: add NetworkPolicies")
         for name, service in project.services.items():
-            self._note_omitted(name, *CONVERT.unsupported("services", service))
+            omitted = CONVERT.unsupported("services", service)
+            if _is_declared_one_shot(service):
+                omitted = [key for key in omitted if not key.startswith(("restart", "deploy.restart_policy"))]
+                self.notes.append(f"{name}: it becomes a Job because of its restart policy, and is retried if it fails")
+            self._note_omitted(name, *omitted)
             self._workload(name, service)
             self._services(name, service)
             if policy := network_policy(project, name, object_name):
@@ -144,7 +148,7 @@ class Conversion:
         labels = service.get("labels", {}) | service.get("annotations", {})
         annotations = self._filter_valid(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
         template = {"metadata": _non_empty(labels=selector, annotations=annotations), "spec": pod}
-        if self._project.is_job(name):
+        if self._project.is_job(name) or _is_declared_one_shot(service):
             pod["restartPolicy"] = "OnFailure"
             if replicas_of(service) != 1:
                 self._note_omitted(name, "the number of replicas, because it becomes a Job")
@@ -311,6 +315,11 @@ class Conversion:
             if ports:
                 spec = {"type": kind, "selector": selector, "ports": [{"name": k, **v} for k, v in ports.items()]}
                 self._add("v1", "Service", name[:50] + suffix, spec=spec)
+
+
+def _is_declared_one_shot(service: Service) -> bool:
+    """Only an explicit "no" counts, because most servers have no restart policy either."""
+    return may_be_one_shot(service) and restart_policy_of(service)[0] == "no"
 
 
 def _volume_seeders(container: Data, volumes: list[Data]) -> list[Data]:

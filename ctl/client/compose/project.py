@@ -120,6 +120,24 @@ def replicas_of(service: Service) -> int:
     return int(service.get("scale", service.get("deploy", {}).get("replicas", 1)))
 
 
+def restart_policy_of(service: Service) -> tuple[str, int]:
+    """The name of a service's restart policy in Docker, empty if it has none, and the limit of retries."""
+    if restart := service.get("deploy", {}).get("restart_policy"):
+        condition = restart.get("condition", "any")
+        policy = {"any": "always", "none": "no"}.get(condition, condition)
+        return policy, restart.get("max_attempts", 0) if policy == "on-failure" else 0
+    policy, _, retries = service.get("restart", "").partition(":")
+    return policy, int(retries or 0)
+
+
+def may_be_one_shot(service: Service) -> bool:
+    """Whether a service has one container that is not restarted after a success, and shows no sign of a server."""
+    health = service.get("healthcheck", {})
+    has_check = (health.get("test") or ["NONE"])[0] != "NONE" and not health.get("disable")
+    is_server = service.get("ports") or service.get("expose") or has_check
+    return not is_server and replicas_of(service) == 1 and restart_policy_of(service)[0] in ("", "no", "on-failure")
+
+
 def apply_defaults(model: Data, name: str) -> Model:
     """Add the defaults to the merged files of the project ``name``, and check them. Raises CtlError."""
     for kind in ("services", *RESOURCES):

@@ -157,3 +157,24 @@ def test_empty_volumes_inside_a_mounted_directory_get_the_files_of_the_image(pro
     subprocess.run(command, check=True)
     volumes = sorted((tmp_path / ".volumes").iterdir())
     assert [[path.name for path in volume.iterdir()] for volume in volumes] == [[".dep"], ["data"], []]
+
+
+@pytest.mark.parametrize(
+    ("settings", "kind"),
+    [
+        ("restart: 'no'", "Job"),
+        ("restart: 'no', healthcheck: {test: [NONE]}", "Job"),
+        ("restart: always, deploy: {restart_policy: {condition: none}}", "Job"),
+        ("", "Deployment"),
+        ("restart: on-failure", "Deployment"),
+        ("restart: 'no', ports: [80]", "Deployment"),
+        ("restart: 'no', expose: [80]", "Deployment"),
+        ("restart: 'no', healthcheck: {test: 'true'}", "Deployment"),
+        ("restart: 'no', scale: 2", "Deployment"),
+    ],
+)
+def test_a_service_that_is_declared_to_run_once_becomes_a_job(project, settings, kind):
+    conversion = Conversion(project(f"services: {{seed: {{image: a, {settings}}}}}"))
+    assert {(kind, "seed"), ("Service", "seed")} <= conversion.objects.keys()
+    if kind == "Job":
+        assert conversion.notes == ["seed: it becomes a Job because of its restart policy, and is retried if it fails"]

@@ -2,6 +2,8 @@
 
 import json
 from copy import deepcopy
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -10,9 +12,12 @@ from control.client import errors
 from ctl.dev.application import Selection, load_application
 from ctl.dev.command import _exclusive
 from ctl.dev.objects import Objects
-from ctl.dev.report import _exposed
+from ctl.dev.report import Reporter, _exposed
 from ctl.dev.workloads import PROJECT, Version, prepare
 from ctl.lib.errors import CtlError
+from protos.k8s.apps_v1_pb2 import Deployment
+from protos.k8s.core_v1_pb2 import Pod
+from protos.knarr.insight_pb2 import WhyResponse
 
 
 def manifest(kind, name, version="v1", **fields):
@@ -99,7 +104,7 @@ class Server:
         self.objects = {document["metadata"]["name"]: from_json(document) for document in documents}
 
     async def get(self, cls, name, namespace=""):
-        if name not in self.objects:
+        if not isinstance(self.objects.get(name), cls):
             raise errors.NotFound(name)
         return self.objects[name]
 
@@ -157,3 +162,49 @@ def test_only_one_loop_runs_for_a_project(tmp_path):
             pass
     with _exclusive(tmp_path, "a"):
         pass
+
+
+@pytest.mark.parametrize(("owner", "is_deleted"), [("p", True), ("other", False)])
+async def test_a_job_replaces_the_deployment_of_an_earlier_run(application, owner, is_deleted):
+    documents = application({"compose.yaml": "services: {a: {image: a, restart: 'no'}}"}).documents
+    server = Server(deployment("a") | {"metadata": {"name": "a", "labels": {PROJECT: owner}}})
+    await Objects(server, "p").apply([item for item in documents if item["kind"] == "Job"], True, True)
+    assert isinstance(server.objects["a"], Deployment) != is_deleted
+
+
+class Watched:
+    """A ``Reporter`` for the only service of a Compose project, whose container's status the test sets."""
+
+    def __init__(self, loaded):
+        self.client, self._pods = AsyncMock(), []
+        self.client.why.return_value = WhyResponse(is_problem=True, summary="It is crash-looping.")
+        self._reporter = Reporter(None, self.client, SimpleNamespace(of_revision=lambda _: self._pods, all=list))
+        self._reporter.expect(prepare(loaded.documents, "p", loaded.service_of, {}), [], loaded.possible_one_shots())
+
+    def observe(self, **status):
+        self._pods = [Pod(metadata={"name": "seed-1", "uid": "1"}, status={"containerStatuses": [status]})]
+        self._reporter.poll()
+
+
+BACK_OFF = {"waiting": {"reason": "CrashLoopBackOff"}}
+
+
+def test_a_one_shot_service_is_stopped_between_two_runs(application, capsys):
+    watched = Watched(application({"compose.yaml": "services: {seed: {image: a}}"}))
+    success = {"terminated": {"exitCode": 0}}
+    watched.observe(state=success)
+    watched.observe(state={"running": {}}, lastState=success, restartCount=1)
+    assert "".join(capsys.readouterr()).count('add restart: "no"') == 1
+    watched.client.patch.assert_not_called()
+    for _ in range(2):
+        watched.observe(state=BACK_OFF, lastState=success, restartCount=1)
+    watched.client.patch.assert_called_once_with(Deployment, "seed", {"spec": {"replicas": 0}}, "")
+    assert "".join(capsys.readouterr()) == "deployment/seed has completed, and was scaled to 0\n"
+
+
+@pytest.mark.parametrize(("settings", "code"), [("", 1), ("restart: always", 0), ("ports: [80]", 0)])
+def test_other_exits_are_reported_as_problems(application, capsys, settings, code):
+    watched = Watched(application({"compose.yaml": f"services: {{seed: {{image: a, {settings}}}}}"}))
+    watched.observe(state=BACK_OFF, lastState={"terminated": {"exitCode": code}}, restartCount=1)
+    assert "deployment/seed is not ready: It is crash-looping." in "".join(capsys.readouterr())
+    watched.client.patch.assert_not_called()
