@@ -140,6 +140,8 @@ def _is_crashing(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterVi
 def _may_fail_again(pod: core.Pod, status: core.ContainerStatus, cluster: ClusterView) -> bool:
     """Whether a container's last run was short and failed, and the current one has not yet clearly outlived it."""
     last = status.lastState.terminated
+    if last.reason == "ContainerStatusUnknown":  # the node was restarted
+        return False
     lasted_s = last.finishedAt.seconds - last.startedAt.seconds
     uptime_s = cluster.now - status.state.running.startedAt.seconds
     if last.reason != "OOMKilled" and last.exitCode in SHUTDOWN_EXIT_CODES:

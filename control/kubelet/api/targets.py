@@ -108,8 +108,12 @@ def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
         *pod.status.ephemeralContainerStatuses,
     )
     for status in reported:
-        if status.name == name and status.state.HasField("terminated") and status.restartCount >= previous:
-            log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
+        if status.name != name or status.restartCount < previous:
+            continue
+        log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
+        if previous and status.state.HasField("running") and log.exists():
+            return log
+        if status.state.HasField("terminated"):
             if not log.exists():
                 raise TargetNotFound(
                     f'container "{name}" in pod "{worker.subject.name}" has exited, and its log was removed'

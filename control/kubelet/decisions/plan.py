@@ -284,7 +284,7 @@ class _Planner:
         elif container is not None and container.state is State.CREATED:
             self._start(spec, container.attempt, container.backoff_s, created=container.id)
         elif last is None:
-            self._start(spec, 0, 0.0)
+            self._start(spec, _first_attempt(self.pod, spec.name), 0.0)
         elif self.restarts.is_superseded(last):
             self._start(spec, last.attempt + 1, 0.0)
         elif container is None and (rerun or not last.over):
@@ -347,6 +347,13 @@ class _Planner:
             self.actions += [RemoveContainer(c.id) for c in stale if c.finished_s + self.view.retention_s <= self.now]
         used = {container.sandbox_id for container in self.runtime.containers}
         self.actions += [RemoveSandbox(s.id) for s in self.runtime.sandboxes[1:] if s.id not in used]
+
+
+def _first_attempt(pod: core.Pod, name: str) -> int:
+    """The attempt of a container that the runtime lacks. After a node restart, only the status has its earlier runs."""
+    status = pod.status
+    reported = (*status.initContainerStatuses, *status.containerStatuses, *status.ephemeralContainerStatuses)
+    return next((entry.restartCount + 1 for entry in reported if entry.name == name and entry.containerID), 0)
 
 
 def spec_hash(spec: core.Container) -> str:

@@ -153,6 +153,9 @@ class _Status:
             status.lastState.terminated.CopyFrom(self._terminated_state(newest))
         elif before is not None:
             status.lastState.terminated.CopyFrom(self._terminated_state(before))
+        elif old is not None and old.containerID and old.restartCount < newest.attempt:  # the runtime has lost that run
+            lost = self._absent_container(spec, old)
+            status.lastState.CopyFrom(lost.state if lost.state.HasField("terminated") else lost.lastState)
         elif old is not None and old.HasField("lastState"):
             status.lastState.CopyFrom(old.lastState)
         return status

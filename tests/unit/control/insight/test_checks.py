@@ -157,6 +157,14 @@ def test_a_restarted_container_must_outlive_its_last_run(
     assert words in explain("pods/app", app, now=90 + uptime).summary
 
 
+def test_restarts_of_the_node_are_not_a_crash_loop(explain: Explain) -> None:
+    app, start, end = pod("app", "10.0.0.2"), "1970-01-01T00:01:25Z", "1970-01-01T00:01:30Z"
+    lost = {"exitCode": 137, "reason": "ContainerStatusUnknown", "startedAt": start, "finishedAt": end}
+    status = {"restartCount": 2, "state": {"running": {"startedAt": end}}, "lastState": {"terminated": lost}}
+    app["status"]["containerStatuses"][0] |= status
+    assert "is running and ready." in explain("pods/app", app, now=91).summary
+
+
 @pytest.mark.parametrize(
     ("command", "words"),
     [

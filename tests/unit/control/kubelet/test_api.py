@@ -17,6 +17,7 @@ from control.kubelet.api import logfiles, metrics, summary
 from control.kubelet.api.access import Access, caller_of, subresources
 from control.kubelet.api.server import http_server, log_request
 from control.kubelet.api.stats import Sample
+from control.kubelet.api.targets import _leftover_log
 from control.kubelet.api.volumestats import VolumeStats
 from control.kubelet.storage.mounts import mount_tmpfs, unmount
 from knarr.rpc.serving import running, shared_server
@@ -190,3 +191,15 @@ def test_symlinks_cannot_escape_the_log_directory(tmp_path: Path) -> None:
     for path in ("out", "../secret", "/../secret"):
         with pytest.raises(FileNotFoundError):
             logfiles.open_log(path, root)
+
+
+def test_the_previous_log_outlives_a_restart_of_the_node(pod: Any, tmp_path: Path) -> None:
+    web = pod()
+    web.status.containerStatuses.add(name="main", restartCount=3, state={"running": {}})
+    worker = SimpleNamespace(
+        subject=SimpleNamespace(pod=web), services=SimpleNamespace(node=SimpleNamespace(log_root=tmp_path))
+    )
+    assert _leftover_log(worker, "main", True) is None
+    (log := tmp_path / "default_web_u1/main/2.log").parent.mkdir(parents=True)
+    log.touch()
+    assert (_leftover_log(worker, "main", True), _leftover_log(worker, "main", False)) == (log, None)

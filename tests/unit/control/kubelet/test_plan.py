@@ -232,3 +232,15 @@ def test_active_deadline_stops_the_pod(pod: Any, state: Any, sandbox: Any, conta
     running = state(sandbox(), container("main", "running"))
     assert plan_pod(web, running, EMPTY_VIEW, now) == Plan(wake_at=now + 10)
     assert [type(a) for a in plan_pod(web, running, EMPTY_VIEW, now + 10).actions] == [StopContainer]
+
+
+def test_the_restart_count_continues_after_the_runtime_has_lost_the_containers(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float
+) -> None:
+    web = pod("old", "new", init=("one",))
+    web.status.initContainerStatuses.add(name="one", containerID="knarr://a")
+    web.status.containerStatuses.add(name="old", containerID="knarr://b", restartCount=3)
+    web.status.containerStatuses.add(name="new")
+    assert starts(plan_pod(web, state(sandbox()), EMPTY_VIEW, now)) == [("one", 1)]
+    initialized = state(sandbox(), container("one", "exited", attempt=1))
+    assert starts(plan_pod(web, initialized, EMPTY_VIEW, now)) == [("old", 4), ("new", 0)]

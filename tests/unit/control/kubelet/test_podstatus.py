@@ -173,3 +173,16 @@ def test_deadline(pod: Any, state: Any, sandbox: Any, container: Any, now: float
 def test_host_network_pod_has_the_node_address(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
     status = pod_status(pod(hostNetwork=True), state(sandbox()), EMPTY_VIEW, now, "192.0.2.1")
     assert status.podIP == "192.0.2.1"
+
+
+def test_a_run_that_the_runtime_has_lost_becomes_the_last_state(
+    pod: Any, state: Any, sandbox: Any, container: Any, now: float
+) -> None:
+    web = pod()
+    before = state(sandbox(), container("main", "exited", code=1), container("main", "running", attempt=1))
+    after = state(sandbox(), container("main", "running", attempt=2))
+    for runtime in (before, after, after):
+        web.status.CopyFrom(pod_status(web, runtime, EMPTY_VIEW, now))
+    (main,) = web.status.containerStatuses
+    last = main.lastState.terminated
+    assert (main.restartCount, last.reason, last.containerID) == (2, "ContainerStatusUnknown", "knarr://main-1")
