@@ -73,12 +73,17 @@ class LogReader:
 
     def _read_open_files(self) -> Iterator[bytes]:
         while True:
+            is_current = self._is_current()  # checked before reading, so that the file's last lines are not lost
             for line in _complete_lines(self._files[0]):
                 self._last_line = line
                 yield line
-            if len(self._files) == 1:
+            if is_current:
                 return
             self._drop(1)
+
+    def _is_current(self) -> bool:
+        """Whether the file being read may still grow. containerd creates the next file before it switches to it."""
+        return len(self._files) == 1 or (len(self._files) == 2 and not os.fstat(self._files[1].fileno()).st_size)
 
     def _is_rotated(self) -> bool:
         return self._path.exists() and not _is_at(self._files[-1], self._path)

@@ -77,7 +77,7 @@ class Connection:
                 if sent < len(data):
                     await self._loop.sock_sendall(self._socket, data[sent:])
             except OSError as err:
-                self.close()
+                self._end()
                 raise SupervisorExited from err
 
     @property
@@ -97,14 +97,19 @@ class Connection:
                 future.set_exception(SupervisorExited())
                 future.exception()  # mark as retrieved: a cancelled request never does
 
+    def _end(self) -> None:
+        """Close the connection and report its end, once. A write may notice a dead peer before a read does."""
+        if not self.closed:
+            self.close()
+            self._on_end()
+
     def _readable(self) -> None:
         try:
             received = self._reader.receive()
         except BlockingIOError:
             return
         except (EOFError, OSError, ValueError, messages.ProtocolError):
-            self.close()
-            self._on_end()
+            self._end()
             return
         for message, fds in received:
             self._dispatch(message, fds)

@@ -193,9 +193,15 @@ def test_kill_at_random_times(own_runtime: Any) -> None:
     own_runtime.remove_all()  # the first pod's shared files stay
     own_runtime.assert_clean()
     at_first = residue(own_runtime)
+
+    def has_no_residue() -> bool:
+        """A pooled sandbox looks like residue while it is being created."""
+        assert residue(own_runtime) == at_first
+        return True
+
     while killed.total() < KILLS:
         _round(own_runtime, dice, killed, min(KILLS_PER_ROUND, KILLS - killed.total()))
-        assert residue(own_runtime) == at_first
+        until(has_no_residue, "the initial state", retry_on=(AssertionError, FileNotFoundError))
     print(dict(killed))
     assert KILLS < 100 or set(killed) == set(VICTIMS)  # a run in which one kind never died proves nothing about it
 

@@ -103,8 +103,11 @@ def test_a_cancelled_start_continues_in_the_background(own_runtime: Any) -> None
     request = cri.StartContainerRequest(container_id=container)
     with ThreadPoolExecutor(1) as other:
         with stopped(own_runtime.supervisor_of(sandbox[0])):
-            with pytest.raises(grpc.RpcError):
-                own_runtime.cri.StartContainer(request, timeout=2)  # long enough for a busy daemon to begin
+            logs = Path(sandbox[1].log_directory)
+            assert not logs.exists()
+            first = own_runtime.cri.StartContainer.future(request)
+            until(logs.exists, "the start to begin")
+            assert first.cancel()
             again = other.submit(
                 own_runtime.assert_fails,
                 grpc.StatusCode.FAILED_PRECONDITION,

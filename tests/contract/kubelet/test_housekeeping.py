@@ -28,6 +28,12 @@ pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest
 
 knarr_only = pytest.mark.parametrize("runtime", ["cri_runtime"], indirect=True)
 SLEEP = ["sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.1; done"]
+TALKER = """
+echo line 0; i=1
+until [ -e /gates/start ]; do sleep 0.05; done
+until [ -e /gates/stop ]; do echo line $i; i=$((i+1)); [ $((i%40)) = 0 ] && sleep 0.05; done
+echo end; sleep 1000
+"""
 MIB = 1 << 20
 DISK_MIB = 256
 Manifest = Callable[..., core.Pod]
@@ -87,22 +93,24 @@ async def test_logs_are_rotated_and_read_as_one(plane: Any, manifest: Manifest, 
     logs = tmp_path / "pods"
     flags = ("--container-log-max-size=8Ki", "--container-log-max-files=3", "--container-log-monitor-interval=300ms")
     await plane.restart_kubelet("--eviction-hard=", f"--pod-logs-dir={logs}", *flags)
-    count = 3000
-    pause = "[ $((i%40)) = 0 ] && sleep 0.05"
-    script = f"i=0; while [ $i -lt {count} ]; do echo line $i; i=$((i+1)); {pause}; done; sleep 99"
-    await plane.client.create(manifest("talker", ["sh", "-c", script]))
-    await plane.until(lambda: plane.running("talker"))
-    expected = [f"line {number}" for number in range(count)]
-    received = ""
+    gates = tmp_path / "gates"
+    gates.mkdir()
+    mounts, volumes = [{"name": "gates", "mountPath": "/gates"}], [{"name": "gates", "hostPath": {"path": str(gates)}}]
+    await plane.client.create(manifest("talker", ["sh", "-c", TALKER], {"volumeMounts": mounts}, volumes=volumes))
+    uid = (await plane.until(lambda: plane.running("talker"))).metadata.uid
+    files = logs / f"default_talker_{uid}/main"
+    received, rotations = "", set()
     request = stream_pb2.LogRequest(target=stream_pb2.ContainerRef(namespace="default", pod="talker"), follow=True)
     async with asyncio.timeout(60), aclosing(_chunks(plane, request)) as chunks:
         async for data in chunks:
             received += data.decode()
-            if received.endswith(f"{expected[-1]}\n"):
+            rotations |= {path.name.split(".")[2] for path in files.glob("0.log.*")}
+            (gates / ("start" if len(rotations) < 3 else "stop")).touch()  # the third rotation removes the first file
+            if received.endswith("end\n"):
                 break
+    count = received.count("\n")
+    expected = [*(f"line {number}" for number in range(count - 1)), "end"]
     assert received.splitlines() == expected
-    uid = (await plane.pod("talker")).metadata.uid
-    files = logs / f"default_talker_{uid}/main"
     await plane.until(lambda: _has_rotated_logs(files))  # the kubelet may be rotating still
     retained = (await _log(plane, "talker")).splitlines()
     assert 300 < len(retained) < count
@@ -184,11 +192,12 @@ async def test_a_full_disk_evicts_the_pod_that_fills_it(plane: Any, manifest: Ma
     assert pod.status.message.startswith("The node was low on resource: ephemeral-storage. Threshold quantity: ")
     assert meta.condition_is(pod.status.conditions, "DisruptionTarget", "True")
     assert await plane.running("modest")
-    assert "Attempting to reclaim ephemeral-storage" in await _events(plane, "EvictionThresholdMet")
+    assert "Attempting to reclaim ephemeral-storage" in await plane.until(
+        lambda: _events(plane, "EvictionThresholdMet")
+    )
     await plane.until(lambda: _node(plane, "DiskPressure", "False"))
-    assert {"NodeHasDiskPressure", "NodeHasNoDiskPressure"} <= {
-        e.reason for e in (await plane.client.list(core.Event)).items
-    }
+    for reason in ("NodeHasDiskPressure", "NodeHasNoDiskPressure"):
+        await plane.until(lambda reason=reason: _events(plane, reason))
     assert shutil.disk_usage(work).free > DISK_MIB * MIB // 5
     assert (await plane.pod("done")).status.containerStatuses[0].state.terminated.reason == "Completed"
 

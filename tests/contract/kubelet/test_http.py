@@ -23,10 +23,11 @@ pytestmark = [pytest.mark.root, pytest.mark.asyncio(loop_scope="module"), pytest
 async def test_kubernetes_programs_use_the_http_api_of_the_kubelet(plane: Any, manifest: Manifest) -> None:
     """The requests of Kubernetes' apiserver, metrics-server and Prometheus."""
     probe = {"readinessProbe": {"exec": {"command": ["ls"]}, "periodSeconds": 1}}
-    await plane.client.create(
-        manifest("asked", ["sh", "-c", "echo one; sleep 0.2; echo two >&2; exec sleep 1000"], probe)
-    )
+    script = "echo one; until [ -e /tmp/go ]; do sleep 0.05; done; echo two >&2; exec sleep 1000"
+    await plane.client.create(manifest("asked", ["sh", "-c", script], probe))
     pod = await plane.until(lambda: plane.running("asked"))
+    await plane.until(lambda: log_is(plane, "asked", "one\n"))  # runtimes do not keep the order between streams
+    await run_in(plane, "asked", ["touch", "/tmp/go"])
     port = (await plane.client.get(core.Node, pod.spec.nodeName)).status.daemonEndpoints.kubeletEndpoint.Port
     async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http:
 

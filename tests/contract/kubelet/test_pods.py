@@ -25,7 +25,7 @@ async def test_pod_runs_with_address_logs_and_exec_and_leaves_nothing(plane: Any
     assert pod.status.podIP.startswith("10.251.")
     assert pod.status.containerStatuses[0].containerID.startswith(f"{await runtime_name(plane)}://")
     assert pod.status.containerStatuses[0].restartCount == 0
-    assert await log_of(plane, "web") == "started\n"
+    await plane.until(lambda: log_is(plane, "web", "started\n"))
     assert await run_in(plane, "web", ["sh", "-c", "echo out; echo err >&2; exit 3"]) == ("out\n", "err\n", 3)
     assert (await run_in(plane, "web", ["sh", "-c", "read x; echo $x"], stdin=b"hello\n"))[0] == "hello\n"
     if plane.runtime.name != "containerd":  # its WebSocket uses v4, which cannot signal the end of stdin

@@ -3,7 +3,7 @@
 from typing import Any
 
 import pytest
-from kubeletpods import FOREVER, Manifest, is_alone, log_of
+from kubeletpods import FOREVER, Manifest, is_alone, log_is, log_of
 
 from protos.k8s import core_v1_pb2 as core
 
@@ -39,7 +39,7 @@ async def test_container_that_exits_is_restarted_and_its_previous_log_kept(plane
     last = pod.status.containerStatuses[0].lastState.terminated
     assert (last.exitCode, last.reason) == (7, "Error")
     assert await log_of(plane, "crash", previous=True) == "first\n"
-    assert await log_of(plane, "crash") == "second\n"
+    await plane.until(lambda: log_is(plane, "crash", "second\n"))
 
 
 async def test_kubelet_restart_leaves_the_pod_alone_and_finds_the_orphan(plane: Any, manifest: Manifest) -> None:

@@ -224,10 +224,16 @@ async def test_a_pod_gets_the_devices_that_it_claims(
         names = [name for name in ("one", "two", "three") if await plane.running(name)]
         return names if len(names) == 2 else []
 
+    async def is_unschedulable(name: str) -> bool:
+        conditions = (await plane.pod(name)).status.conditions
+        return any("cannot allocate all claims" in condition.message for condition in conditions)
+
     first = await plane.until(running)
+    for name in first:
+        await plane.until(lambda name=name: log_of(plane, name))
     assert sorted([await log_of(plane, name) for name in first]) == ["a= b=yes\n", "a=yes b=\n"]
     (third,) = {"one", "two", "three"} - {*first}
-    assert "cannot allocate all claims" in (await plane.pod(third)).status.conditions[0].message
+    await plane.until(lambda: is_unschedulable(third))
     await plane.client.delete(core.Pod, first[0], namespace="default")  # its device is for the third pod
     await plane.until(lambda: plane.running(third))
     assert [call for call, _ in driver.received].count("unprepare") == 1

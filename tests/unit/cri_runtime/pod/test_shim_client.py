@@ -71,6 +71,17 @@ async def test_a_pending_call_fails_when_the_peer_disconnects(ends: tuple[Connec
         await request
 
 
+async def test_the_end_is_reported_once_if_a_write_notices_it_first() -> None:
+    local, peer = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    reports: list[str] = []
+    connection = Connection(local, lambda event: None, lambda: reports.append("end"))
+    peer.close()
+    for _ in range(2):
+        with pytest.raises(SupervisorExited):
+            await connection.request("state")
+    assert reports == ["end"]
+
+
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_a_supervisor_that_gets_no_pod_exits_silently(capfd: pytest.CaptureFixture[str]) -> None:

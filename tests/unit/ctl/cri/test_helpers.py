@@ -182,6 +182,18 @@ def test_lines_written_just_before_a_rotation_are_read(tmp_path: Path) -> None:
     assert seen == [b"1\n", b"2\n", b"3\n"]
 
 
+def test_a_rotated_file_is_read_until_the_runtime_writes_to_the_new_one(tmp_path: Path) -> None:
+    log = tmp_path / "0.log"
+    with log.open("wb", buffering=0) as runtime, LogReader(log) as reader:
+        runtime.write(b"1\n")
+        log.rename(tmp_path / "0.log.1")
+        log.touch()
+        assert list(reader.lines()) == [b"1\n"]
+        runtime.write(b"2\n")
+        log.write_bytes(b"3\n")
+        assert list(reader.lines()) == [b"2\n", b"3\n"]
+
+
 @pytest.mark.parametrize("lines", [0, 1, 3, 4000, 9000])
 def test_the_last_lines_of_a_long_log(tmp_path: Path, lines: int) -> None:
     log = tmp_path / "0.log"
