@@ -27,7 +27,7 @@ WITHOUT_CONTAINERS = (
     "'ctl test-cluster --no-containers' or TemporaryCluster(containers=False)"
 )
 OVERRIDING_VARIABLES = ("KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT", *RUNTIME_CHOICES)
-DOCKER_VARIABLES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
+DOCKER_VARIABLES = ("DOCKER_HOST", "DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
 
 
 class TemporaryCluster:
@@ -147,11 +147,10 @@ class TemporaryCluster:
     @property
     def env(self) -> dict[str, str | None]:
         """The environment variables that point clients to this cluster. Those that must be unset are None."""
-        variables: dict[str, str | None] = dict.fromkeys(OVERRIDING_VARIABLES)
+        variables: dict[str, str | None] = dict.fromkeys((*OVERRIDING_VARIABLES, *DOCKER_VARIABLES))
         variables |= {"KUBECONFIG": str(self.kubeconfig), "KNARR_STATE_DIR": str(self.state_dir)}
         variables |= {"KNARR_KUBECONFIG": "no", "USE_EXISTING_CLUSTER": "true"}  # the latter is envtest's
         if self.containers:
-            variables |= dict.fromkeys(DOCKER_VARIABLES)
             variables["DOCKER_HOST"] = f"unix://{Layout(self.state_dir).engine_socket}"
             variables["TESTCONTAINERS_RYUK_DISABLED"] = "true"  # the containers are removed with the cluster
             variables["TESTCONTAINERS_HOST_OVERRIDE"] = "127.0.0.1"  # in a container, it would use a gateway

@@ -28,6 +28,7 @@ def test_cluster(
 
     The command gets KUBECONFIG, DOCKER_HOST and envtest's USE_EXISTING_CLUSTER, and its exit code is returned. Without
     a command, the variables are printed, and the cluster runs until Ctrl-C. Your own cluster is not changed.
+    With --no-containers there is no engine, so DOCKER_HOST is unset.
     """
     command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
     if context.state_dir:

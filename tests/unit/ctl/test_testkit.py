@@ -12,6 +12,7 @@ import pytest
 
 from control.api.codec import from_json
 from ctl.lib.errors import CtlError
+from ctl.testkit.cluster import TemporaryCluster
 from ctl.testkit.environment import client_environment
 from ctl.testkit.images import share_images
 from ctl.testkit.namespace import Namespace
@@ -114,6 +115,18 @@ def test_a_client_that_was_imported_earlier_does_not_use_the_users_cluster(monke
         assert "DOCKER_CONTEXT" not in os.environ
     assert module.KUBE_CONFIG_DEFAULT_LOCATION == os.environ["KUBECONFIG"] == "production"
     assert os.environ["DOCKER_CONTEXT"] == "remote"
+
+
+@pytest.mark.parametrize("containers", [True, False])
+def test_docker_host_is_set_only_if_the_cluster_has_an_engine(
+    monkeypatch: pytest.MonkeyPatch, containers: bool
+) -> None:
+    monkeypatch.setenv("DOCKER_HOST", "unix:///own/docker.sock")
+    monkeypatch.setenv("DOCKER_CONTEXT", "own")
+    with client_environment(TemporaryCluster(containers=containers).env):
+        assert ("DOCKER_HOST" in os.environ) == containers and "DOCKER_CONTEXT" not in os.environ
+        assert os.environ.get("DOCKER_HOST") != "unix:///own/docker.sock"
+    assert os.environ["DOCKER_HOST"] == "unix:///own/docker.sock"
 
 
 def test_the_plugin_and_the_helpers_load_little() -> None:
