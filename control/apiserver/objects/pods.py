@@ -5,10 +5,12 @@ from functools import cache
 from time import time
 
 from control.api import errors, meta
+from control.api.checks.field_errors import FieldErrors
 from control.api.cluster.events import scheduled
 from control.api.fieldmanager import managedfields
 from control.api.formats import selectors, times
 from control.api.kinds import by_name
+from control.api.validation.objectmeta import validate_annotations, validate_labels
 from control.apiserver.admission import strategy
 from control.apiserver.admission.admission import copy_topology_labels
 from control.apiserver.admission.noderestriction import restrict_node
@@ -23,6 +25,7 @@ from control.apiserver.store.preconditions import NOTHING, Basis, Companion
 from control.apiserver.store.storage import key_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
+from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 PODS, BUDGETS, EVENTS = by_name("pods"), by_name("poddisruptionbudgets"), by_name("events")
 
@@ -38,8 +41,11 @@ async def bind(
     user: User = LOCAL,
     with_event: bool = False,
     dry_run: bool = False,
+    metadata: ObjectMeta | None = None,
 ) -> bool:
-    """Assign a pod to a node. Raises Conflict when it has one already or is being deleted.
+    """Assign a pod to a node. Raises Conflict when it has one already, has scheduling gates or is being deleted.
+
+    ``metadata`` is that of a Binding. The pod gets its labels and annotations; the node's topology labels prevail.
 
     With ``with_event``, the event Scheduled is stored in the same transaction. Returns whether it was stored, which
     is not the case if a webhook, a policy or a quota may reject events.
@@ -52,10 +58,15 @@ async def bind(
             raise errors.conflict(PODS, pod, f"pod {pod} is being deleted, cannot be assigned to a host")
         if old.spec.nodeName:
             raise errors.conflict(PODS, pod, f"pod {pod} is already assigned to node {old.spec.nodeName!r}")
+        if old.spec.schedulingGates:
+            raise errors.conflict(PODS, pod, f"pod {pod} has non-empty .spec.schedulingGates")
         new: core.Pod = meta.copy_of(old)
         new.metadata.resourceVersion = ""
         new.metadata.uid = uid or new.metadata.uid
         new.spec.nodeName = node
+        new.status.ClearField("nominatedNodeName")
+        if metadata is not None:
+            _copy_metadata(metadata, new)
         copy_topology_labels(new, registry.feed)
         meta.set_condition(new.status.conditions, "PodScheduled", "True")
         return new
@@ -83,6 +94,17 @@ async def bind(
         WriteOptions("binding", user, dry_run, owned=True, extra_operations=scheduled_event),
     )
     return with_event
+
+
+def _copy_metadata(binding: ObjectMeta, pod: core.Pod) -> None:
+    """Raises Invalid, because a pod with invalid metadata could no longer be updated."""
+    pod.metadata.labels.update(binding.labels)
+    pod.metadata.annotations.update(binding.annotations)
+    found = FieldErrors()
+    validate_labels(binding.labels, "metadata.labels", found)
+    validate_annotations(pod.metadata.annotations if binding.annotations else {}, "metadata.annotations", found)
+    if found.causes:
+        raise errors.invalid(PODS, pod.metadata.name, found.causes)
 
 
 @cache

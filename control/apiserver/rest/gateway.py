@@ -383,7 +383,8 @@ class Gateway:
     async def _bind(self, request: web.Request, target: Target, user: User) -> web.Response:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
         bind_args = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
-        await pods.bind(self._registry, *bind_args, user, dry_run=is_dry_run(request.query, "CreateOptions"))
+        dry_run = is_dry_run(request.query, "CreateOptions")
+        await pods.bind(self._registry, *bind_args, user, dry_run=dry_run, metadata=binding.metadata)
         return responses.success_response(target.kind, target.name, code=201)
 
     async def _evict(self, request: web.Request, target: Target, user: User) -> web.Response:

@@ -345,6 +345,30 @@ async def test_scale_binding_and_dry_run(http: aiohttp.ClientSession) -> None:
     assert (await call(http, "POST", f"{PODS}/web/eviction", {"metadata": {"name": "web"}}))[0] == 201
 
 
+async def test_a_binding_adds_its_labels_and_annotations_to_the_pod(http: aiohttp.ClientSession) -> None:
+    async def bind(**metadata: Any) -> int:
+        binding = {"metadata": {"name": "web", **metadata}, "target": {"name": "n1"}}
+        return (await call(http, "POST", f"{PODS}/web/binding", binding))[0]
+
+    async def patch(path: str, body: Any) -> None:
+        assert (await call(http, "PATCH", f"{PODS}/{path}", body, Content_Type="application/merge-patch+json"))[
+            0
+        ] == 200
+
+    gated = pod("web")
+    gated["metadata"]["labels"] = {"kept": "pod", "both": "pod"}
+    gated["spec"]["schedulingGates"] = [{"name": "later"}]
+    await call(http, "POST", PODS, gated)
+    assert await bind() == 409
+    await patch("web", {"spec": {"schedulingGates": None}})
+    await patch("web/status", {"status": {"nominatedNodeName": "n2"}})
+    assert await bind(labels={"a b": ""}) == await bind(annotations={"a b": ""}) == 422
+    assert await bind(labels={"both": "binding", "added": "binding"}, annotations={"note": "binding"}) == 201
+    _, bound = await call(http, "GET", f"{PODS}/web")
+    assert bound["metadata"]["labels"] == {"kept": "pod", "both": "binding", "added": "binding"}
+    assert bound["metadata"]["annotations"] == {"note": "binding"} and "nominatedNodeName" not in bound["status"]
+
+
 async def test_invalid_requests_return_a_status(http: aiohttp.ClientSession) -> None:
     for method, path, headers, code in (
         ("GET", "/api/v1/nothing", {}, 404),
