@@ -11,6 +11,9 @@
 Node ports, IPv6 addresses, and external IPs that are addresses of this host are not redirected: they are bound as they
 are, and can conflict.
 
+Other clusters of this host may have the same external IP. An endpoint that one of them serves cannot be claimed, and
+its reservation has no effect meanwhile.
+
 The table outlives a proxy that is killed. The next one replaces it in one transaction, once it knows all services.
 """
 
@@ -75,6 +78,7 @@ class Redirects:
         self._reserved: dict[Hashable, frozenset[Endpoint]] = {}
         self._claims: dict[Hashable, Claim] = {}
         self._claimed: set[Endpoint] = set()  # the endpoints of the claims that are not borrowed
+        self._idle_external: set[Endpoint] = set()  # reserved, not claimed, and open to other clusters
         self._targets: set[Endpoint] = set()
         self._borrowed: dict[Endpoint, int] = {}
         self._written: Content | None = None  # None: unknown, so write everything
@@ -115,13 +119,18 @@ class Redirects:
     ) -> int:
         """Return the port on which ``owner`` must listen to serve ``port``. An owner has one claim until ``release``.
 
-        Raises OSError if another owner has the endpoint, or if no port is free.
+        Raises OSError if another owner or cluster has the endpoint, or if no port is free.
         """
         if owner in self._claims:
             return self._claims[owner].target
         if not (self._socket is not None if borrow else self._can_redirect(address)):
             return port
         endpoints = tuple(Endpoint(PROTOCOLS[name], address, port) for name in protocols)
+        if not borrow and not self._is_exclusive(address):
+            for cluster in self._served_elsewhere(endpoints).values():
+                holder = f"another cluster on this host, whose service range begins at {cluster}"
+                remedy = "choose another external IP or port in one of them"
+                raise OSError(errno.EADDRINUSE, f"{os.strerror(errno.EADDRINUSE)} by {holder}; {remedy}")
         for target in candidates(port) if borrow or self._claimed.isdisjoint(endpoints) else ():
             own = [endpoint._replace(port=target) for endpoint in endpoints]
             if self._targets.isdisjoint(own) and all(is_free(*endpoint) for endpoint in own):
@@ -153,6 +162,17 @@ class Redirects:
             return False
         return self._is_exclusive(address) or address not in routes.own_addresses()
 
+    def _served_elsewhere(self, endpoints: Collection[Endpoint]) -> dict[Endpoint, str]:
+        """The endpoints on which other clusters listen, each with the first address of that cluster's services."""
+        served = {}
+        with suppress(NetlinkError):
+            for name, targets in table.read_others(self._socket, self._name) if endpoints and self._socket else ():
+                for endpoint in endpoints:
+                    target = targets.get(endpoint, REFUSE)
+                    if target != REFUSE and not is_free(*endpoint._replace(port=target)):  # free: it was killed
+                        served[endpoint] = name.removeprefix(table.PREFIX).replace("_", ".")
+        return served
+
     async def keep(self) -> None:
         """Keep the table up to date, and restore it when another program changes it. Runs until cancelled."""
         if self._socket is None:
@@ -162,10 +182,18 @@ class Redirects:
             tasks.create_task(kernel.follow([self._name], self._verify), name="check of redirects")
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S if self._borrowed else None if self._written else RETRY_S):
+                    is_settled = self._written and not self._idle_external
+                    async with asyncio.timeout(POLL_S if self._borrowed else None if is_settled else RETRY_S):
                         await self._changed.wait()
-                if self._changed.is_set() or self._written is None or self._written.host != self._free_borrowed():
+                if self._changed.is_set() or self._is_outdated():
                     self._write()
+
+    def _is_outdated(self) -> bool:
+        """Whether the table must change because of other programs or clusters."""
+        if self._written is None or self._written.host != self._free_borrowed():
+            return True
+        omitted = {endpoint for endpoint in self._idle_external if endpoint not in self._written.services}
+        return omitted != self._served_elsewhere(self._idle_external).keys()
 
     async def _verify(self) -> None:
         if self._socket is not None and table.read(self._socket, self._name) != self._written:
@@ -177,6 +205,9 @@ class Redirects:
 
     def _desired_content(self) -> Content:
         services = {endpoint: REFUSE for endpoints in self._reserved.values() for endpoint in endpoints}
+        self._idle_external = {end for end in services.keys() - self._claimed if not self._is_exclusive(end.address)}
+        for endpoint in self._served_elsewhere(self._idle_external):
+            del services[endpoint]
         claims = (claim for claim in self._claims.values() if not claim.is_borrowed)
         services |= {endpoint: claim.target for claim in claims for endpoint in claim.endpoints}
         exclusive = filter(self._is_exclusive, {endpoint.address for endpoint in services})

@@ -126,6 +126,14 @@ def read_all(kernel: Netlink) -> dict[Endpoint, int]:
     return targets
 
 
+def read_others(kernel: Netlink, own: str) -> Iterator[tuple[str, dict[Endpoint, int]]]:
+    """Yield the name and the ``services`` of each proxy's table except ``own``. Raises NetlinkError."""
+    for table in tables(kernel.request(nft.dump(nft.GETTABLE))):
+        if table.name.startswith(PREFIX) and table.name != own:
+            with suppress(NetlinkError):  # the proxy has just stopped
+                yield table.name, _read_map(kernel, table.name, SERVICES)
+
+
 def _read_map(kernel: Netlink, table: str, name: str) -> dict[Endpoint, int]:
     return {
         Endpoint(key[4], socket.inet_ntoa(key[:4]), int.from_bytes(key[8:10])): int.from_bytes(value[4:6])

@@ -92,3 +92,23 @@ async def test_an_external_ip_does_not_take_a_port_of_the_hosts_own_address(ns, 
     assert await responses(ns, 22, ("192.0.2.1", "192.0.2.7")) == [b"sshd", b"pod"]
     failed = sorted(listener.address for listener in await proxy.listeners() if "already in use" in listener.error)
     assert failed == ["192.0.2.1:22", "192.0.2.7:22"], "only one of two services gets an address"
+
+
+async def test_only_one_of_two_clusters_serves_an_external_ip(ns, pods, start_proxy, service, slices):
+    await pods("10.244.0.2", named("first"))
+    await pods("10.244.0.3", named("second"))
+    first = await start_proxy(service(externalIPs=["192.0.2.7"]), slices("10.244.0.2"))
+    await until_async(lambda: ns.ask("192.0.2.7", 80), "the first cluster to serve the address", retry_on=OSError)
+    web = service(clusterIP="10.100.0.10", externalIPs=["192.0.2.7"])
+    second = await start_proxy(web, slices("10.244.0.3"), flags=("--service-cidr=10.100.0.0/16",))
+    await until_async(lambda: "10.100.0.10" in ns.run("nft", "list", "ruleset"), "the second cluster's redirects")
+    (error,) = (listener.error for listener in await second.listeners() if listener.error)
+    assert "192.0.2.7:80: Address already in use by another cluster" in error and "at 10.96.0.0" in error
+    assert not any(listener.error for listener in await first.listeners())
+    assert await responses(ns, 80, ("192.0.2.7", "10.100.0.10")) == [b"first", b"second"]
+
+    async def is_taken_over():
+        return await responses(ns, 80, ["192.0.2.7"]) == [b"second"]
+
+    rewrite(first, service(externalIPs=["192.0.2.7"]))  # without endpoints, it must not refuse the other's clients
+    await until_async(is_taken_over, "the second cluster to serve the address")
