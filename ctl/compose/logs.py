@@ -80,7 +80,8 @@ class Logs:
                 self._print(container, name, info["Config"]["Tty"], query)
                 query |= {"since": time.time(), "tail": None}
             state = self._client.get(f"{container.path}/json")["State"]
-            if not (query.get("follow") and (state["Running"] or state["Restarting"])) or query.get("until"):
+            has_more = state["Running"] or state["Restarting"] or state["StartedAt"] != info["State"]["StartedAt"]
+            if not (query.get("follow") and has_more) or query.get("until"):
                 return state
             time.sleep(RESTART_POLL_S)
 

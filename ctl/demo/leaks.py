@@ -9,6 +9,7 @@ In strict mode every new resource counts.
 
 import os
 import re
+import socket
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
@@ -153,8 +154,8 @@ def _namespace(pid: int) -> str:
 
 
 def _links() -> set[str]:
-    with IPRoute() as ip:
-        return {f"{link.get_attr('IFLA_IFNAME')} ({link['index']})" for link in ip.get_links()}
+    """Not with pyroute2, which raises if another program adds or removes a link during the dump."""
+    return {f"{name} ({index})" for index, name in socket.if_nameindex()}
 
 
 def _routes() -> set[str]:

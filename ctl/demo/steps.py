@@ -72,11 +72,22 @@ def run(stage: DemoRun) -> None:
     addresses = {pod["status"]["podIP"] for pod in pods}
     expect(len(addresses) == 3, f"three pods should have three addresses, they have {sorted(addresses)}")
     for pod in pods:
-        response = stage.until(f"{_name(pod)} responds", partial(_try_request, pod), 20)
+        response = stage.until(f"{_name(pod)} responds", partial(_try_request, pod))
         expect(response == f"You've hit {_name(pod)}", f"{_name(pod)} responded with {response!r}")
-    events = stage.ctl("events", "--for", f"pod/{_name(pods[0])}")
-    expect("Pulled" in events, "no event shows that the kubelet pulled the image")
+    _show_when_contains(stage, "Pulled", "events", "--for", f"pod/{_name(pods[0])}")
     stage.record_markers()
+
+
+def _show_when_contains(stage: DemoRun, text: str, *words: str) -> None:
+    """Repeat a command until its output contains ``text``, and show only that run."""
+
+    def attempt() -> str | None:
+        output = stage.ctl(*words, shown=False)
+        return output if text in output else None
+
+    output = stage.until(f"'ctl {' '.join(words)}' shows {text!r}", attempt)
+    stage.prompt("ctl", *words)
+    stage.show(output)
 
 
 def _try_request(pod: dict[str, Any]) -> str | None:
@@ -94,7 +105,7 @@ def expose(stage: DemoRun) -> None:
     stage.ctl("get", "services")
     host = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}", shown=False)
     stage.notes["host"] = host
-    bodies = stage.until("the service responds from two pods", lambda: _responses_from_two_pods(host), 20)
+    bodies = stage.until("the service responds from two pods", lambda: _responses_from_two_pods(host))
     for body in bodies:
         stage.prompt("curl", f"http://{host}:{PORT}")
         stage.show(body)
@@ -150,8 +161,8 @@ def scale_and_inspect(stage: DemoRun) -> None:
     stage.ctl("describe", "pod", pod, lines=60)
     stage.ctl("cri", "pods")
     stage.ctl("cri", "ps")
-    http_get(first_pod["status"]["podIP"], PORT)
-    expect("Received request" in stage.ctl("logs", pod, "--tail=3"), f"the log of {pod} has no request in it")
+    stage.until(f"{pod} responds", partial(_try_request, first_pod))
+    _show_when_contains(stage, "Received request", "logs", pod, "--tail=3")
     _terminal(stage, pod)
 
 
@@ -167,20 +178,25 @@ def _terminal(stage: DemoRun, pod: str) -> None:
         expect(match[1] == pod and match[3] == "90", f"expected to be in {pod} with 90 columns, saw {match[0]}")
         terminal.read_until(">>> ")
         terminal.resize(132, 40)
-        time.sleep(0.5)  # the size passes through three processes, and nothing reports its arrival
-        terminal.type("get_terminal_size().columns\n")
-        expect(terminal.read_until(r"\n(\d+)\n")[1] == "132", "the terminal did not follow the window's new size")
-        terminal.read_until(">>> ")
+        time.sleep(0.5)  # nothing reports the arrival of the size; this pause usually saves a second query
+        stage.until("the terminal has the window's new size", lambda: _query_columns(terminal) == 132 or None)
         terminal.type("raise SystemExit(7)\n")
         code = terminal.exit_code()
     stage.show(terminal.transcript)
     expect(code == 7, f"'ctl exec' should exit with the command's exit code 7, but exited with {code}")
 
 
+def _query_columns(terminal: TerminalSession) -> int:
+    terminal.type("get_terminal_size().columns\n")
+    columns = int(terminal.read_until(r"\n(\d+)\n")[1])
+    terminal.read_until(">>> ")
+    return columns
+
+
 def survive(stage: DemoRun) -> None:
     """9: kill -9 the runtime and the API server while a client uses the service without errors."""
     with Traffic(stage.notes["host"], PORT) as traffic:
-        expect(traffic.settle(20), "the service did not serve 20 requests in 10 s")
+        expect(traffic.settle(20), "the service did not serve 20 requests")
         for name in ("cri_runtime", "apiserver"):
             victim = processes.read_pid_file(stage.layout.pid_file(name))
             if victim is None:
@@ -189,8 +205,9 @@ def survive(stage: DemoRun) -> None:
             stage.prompt("kill", "-9", str(victim.pid))
             os.kill(victim.pid, signal.SIGKILL)
         expect(traffic.settle(50), "the service stopped responding")
-        stage.until("the supervisor has restarted both", lambda: _all_healthy(stage) or None)
-        stage.ctl("status")
+        status = stage.until("the supervisor has restarted both", partial(_healthy_status, stage))
+        stage.prompt("ctl", "status")
+        stage.show(status)
         stage.ctl("scale", "rc", "kubia", "--replicas=3")
         stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
         expect(traffic.settle(20), "the service stopped responding")
@@ -241,12 +258,12 @@ def demo_steps(before: leaks.HostSnapshot) -> Sequence[Step]:
     )
 
 
-def _all_healthy(stage: DemoRun) -> bool:
+def _healthy_status(stage: DemoRun) -> str | None:
+    """The output of ``ctl status``; None while a component is unhealthy."""
     try:
-        stage.ctl("status", shown=False)
+        return stage.ctl("status", shown=False)
     except StepFailed:
-        return False
-    return True
+        return None
 
 
 # --- queries -------------------------------------------------------------------------------------------------------

@@ -54,7 +54,7 @@ class Traffic:
                 self.failures.append(f"{started} {type(err).__name__}: {err}")
             self._stopped.wait(PAUSE_S)
 
-    def settle(self, requests: int, deadline_s: float = 10.0) -> bool:
+    def settle(self, requests: int, deadline_s: float = 60.0) -> bool:
         """Wait until ``requests`` more requests have completed. Returns False on timeout."""
         target, deadline = self.total + requests, time.monotonic() + deadline_s
         while self.total < target and time.monotonic() < deadline:

@@ -23,6 +23,8 @@ from versions.__main__ import NO_SOURCE
 from versions.interpreters import debian_root
 from waiting import until
 
+from ctl.local.host.processes import identify
+
 HERE = "here"
 DEBIANS = {"bookworm": "3.11", "trixie": "3.13"}
 CURL = "curl -s --fail --retry 90 --retry-all-errors --retry-delay 1 --max-time 10"
@@ -296,10 +298,11 @@ def test_the_cluster_survives_a_killed_namespace_keeper(one: User) -> None:
 
 
 def test_a_cluster_whose_sockets_were_removed_restarts_without_its_old_processes(one: User) -> None:
-    before = re.findall(r'"pid": ([1-9]\d+)', one.sh("ctl cri inspect $(ctl cri ps -q)"))
+    pids = re.findall(r'"pid": ([1-9]\d+)', one.sh("ctl cri inspect $(ctl cri ps -q)"))
+    before = [process for pid in pids if (process := identify(int(pid)))]  # a pid alone may be reused
     one.sh(f"rm -r {STATE}/run; ctl up")
     assert before and "You've hit web" in one.sh(f"{CURL} localhost:8080")
-    assert not any(Path("/proc", pid).exists() for pid in before)
+    assert not any(process.alive() for process in before)
 
 
 def test_root_is_refused_access_to_the_users_cluster(one: User) -> None:

@@ -17,7 +17,7 @@ from ctl.lib.parsing import cli
 EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
 POLL_S = 0.2
 SETTLE_S = 2.0
-"""How long to wait for an object's first address before a fallback is used, and before the wait is announced."""
+"""How long to wait for an object's first address once a fallback works, and before a wait is announced."""
 
 
 class Subject(Protocol):
@@ -41,12 +41,13 @@ async def wait_for_urls(
     subject: Subject, make_shell: Callable[[], Shell], name: str, advice: str, every: bool, timeout_s: float
 ) -> list[Url]:
     """The URLs of ``subject``. After the timeout, a problem is a warning if there are URLs, and else a CtlError."""
-    started, is_announced = time.monotonic(), False
+    started, is_announced, settled_after = time.monotonic(), False, timeout_s
     while True:
         waited = time.monotonic() - started
         urls, problem = await _check(subject, make_shell(), name, every)
-        is_settled = waited >= min(SETTLE_S, timeout_s) or not any(item.is_fallback for item in urls)
-        if not problem and is_settled:
+        if has_fallback := any(item.is_fallback for item in urls):
+            settled_after = min(settled_after, waited + SETTLE_S)
+        if not problem and (not has_fallback or waited >= settled_after):
             return urls
         if problem and time.monotonic() - started >= timeout_s:
             if not urls:

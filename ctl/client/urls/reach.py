@@ -17,6 +17,8 @@ CONNECT_S = 1.0
 RESET_S = 0.05
 """How long to watch a new connection. A proxy or the port forwarder accepts it first, and resets it if nothing is
 behind the port."""
+RESPONSE_S = 3.0
+"""How long to wait for the reaction to a half-close. On a busy host, a proxy's reset takes longer than RESET_S."""
 HOSTS = Path("/etc/hosts")
 
 
@@ -31,14 +33,18 @@ class Unreachable(Exception):
 class Shell:
     """The network of the user's shell at one moment. It connects to each socket at most once."""
 
-    def __init__(self, report_dir: Path | None = None, is_member: bool = False, is_remote: bool = False) -> None:
+    def __init__(
+        self, report_dir: Path | None = None, is_member: bool = False, is_remote: bool = False, is_quick: bool = False
+    ) -> None:
         """``report_dir`` has the port forwarder's report, if the shell is outside of a cluster without root.
 
         ``is_member``: this host runs a proxy of the cluster. ``is_remote``: it is known not to be part of the cluster,
-        so an address that it has belongs to another cluster.
+        so an address that it has belongs to another cluster. ``is_quick``: do not wait for a slow proxy to reset a
+        connection.
         """
         self._forwarded = forwarded_ports(report_dir) if report_dir else None
         self._report_dir, self._is_member, self._is_remote = report_dir, is_member, is_remote
+        self._is_quick = is_quick
         self._failures: dict[Socket, Unreachable | None] = {}
 
     def can_open(self, target: Target) -> bool:
@@ -123,7 +129,7 @@ class Shell:
 
     def _check(self, place: Socket) -> None:
         if place not in self._failures:
-            self._failures[place] = _connect(place)
+            self._failures[place] = _connect(place, self._is_quick)
         if failure := self._failures[place]:
             raise failure
 
@@ -134,18 +140,42 @@ def _cluster_port(target: Target) -> Port | None:
     return next((Port(socket.IPPROTO_TCP, *place) for place in places), None)
 
 
-def _connect(place: Socket) -> Unreachable | None:
+def _connect(place: Socket, is_quick: bool) -> Unreachable | None:
+    """Check that a server accepts connections at a socket, and not only a proxy in front of it."""
     try:
         with socket.create_connection(place, CONNECT_S) as connection:
-            connection.settimeout(RESET_S)
-            with suppress(TimeoutError):
-                if not connection.recv(1):
-                    raise ConnectionResetError
+            if _receives_data(connection, RESET_S) or is_quick or _accepts_half_close(connection):
+                return None
+        with socket.create_connection(place, CONNECT_S) as connection:  # some servers reset only at a half-close
+            _receives_data(connection, RESPONSE_S)
     except ConnectionError:
         return Unreachable(f"{place} refuses connections", is_refused=True)
     except OSError as err:
         return Unreachable(f"cannot connect to {place}: {err.strerror or err}")
     return None
+
+
+def _receives_data(connection: socket.socket, timeout_s: float) -> bool:
+    """Whether the server speaks first. Raises ConnectionError if the connection is closed instead."""
+    connection.settimeout(timeout_s)
+    try:
+        if not connection.recv(1):
+            raise ConnectionResetError
+    except TimeoutError:
+        return False
+    return True
+
+
+def _accepts_half_close(connection: socket.socket) -> bool:
+    """Half-close a connection, and return False if it is reset. A proxy passes on only a server's orderly close."""
+    connection.settimeout(RESPONSE_S)
+    try:
+        connection.shutdown(socket.SHUT_WR)
+        with suppress(TimeoutError):
+            connection.recv(1)
+    except OSError:
+        return False
+    return True
 
 
 def is_local(host: str) -> bool:

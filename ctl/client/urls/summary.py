@@ -28,7 +28,7 @@ async def url_text(context: Context, client: Client, kind: Kind, namespace: str,
     except (NotReady, CtlError, errors.ApiError):
         return ""
     report_dir = forwarder_report_dir(state_dir)
-    shell, failures, urls = Shell(report_dir, is_member=True), [], list[Url]()
+    shell, failures, urls = Shell(report_dir, is_member=True, is_quick=True), [], list[Url]()
     for target in targets:
         try:
             urls.append(shell.reach(target))

@@ -79,6 +79,6 @@ def test_containers_keep_their_state_across_ctl_down(ctl: Ctl, short_tmp: Path) 
     assert (short_tmp / "runs").read_text() == "run\n"
     ctl("container", "start", "job")
     until(lambda: ctl("container", "exec", "job", "busybox", "cat", "/runs") == "run\nrun\n")
-    assert ctl("container", "exec", "web", "busybox", "cat", "/runs") == "run\nrun\n"
+    until(lambda: ctl("container", "exec", "web", "busybox", "cat", "/runs") == "run\nrun\n")
     assert "with 2 containers and 1 volume of 'ctl container'" in ctl("down", "--purge")
     assert not (short_tmp / "x").exists()

@@ -22,11 +22,12 @@ def test_a_health_check_follows_its_command(node: Any) -> None:
 
 
 def test_addresses_and_names_on_several_networks(node: Any) -> None:
+    subnet = node.network[1].replace("10.240.", "10.243.")  # other engines of this host allocate the default subnets
     for name in ("front", "back"):
         node.container("network", "create", name)
-    subnet = node.container("network", "inspect", "-f", "{{(index .IPAM.Config 0).Subnet}}", "front").strip()
     node.container("network", "rm", "front")
     node.container("network", "create", "--subnet", subnet, "front")
+    assert node.container("network", "inspect", "-f", "{{(index .IPAM.Config 0).Subnet}}", "front").strip() == subnet
     address, mac = subnet.rpartition(".")[0] + ".77", "02:42:00:00:00:77"
     args = ("--network", "front", "--network", "name=back,alias=behind", "--ip", address, "--mac-address", mac)
     node.container("run", "-d", "--name", "web", *args, "--network-alias", "www", *SLEEP)

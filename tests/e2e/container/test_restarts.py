@@ -43,8 +43,9 @@ def test_policies_restart_with_the_layer_until_the_user_stops(node: Any) -> None
 def test_a_new_runtime_starts_the_containers_that_had_run(node: Any, killed: signal.Signals) -> None:
     for name, policy in (("al", "always"), ("un", "unless-stopped"), ("no", "no")):
         node.container("run", "-d", "--name", name, "--restart", policy, *BUSYBOX_SH, TICK)
+    for name in ("al", "un", "no"):
+        until(lambda name=name: runs(node, name) == 1)
     node.container("stop", "al", "un")  # a manual stop persists only for 'unless-stopped'
-    until(lambda: runs(node, "no") == 1)
     node.process.send_signal(killed)
     node.process.wait(20)
     node.start()

@@ -191,6 +191,7 @@ def test_cp_both_ways_without_tar(node: Any, tmp_path: Path, running: bool) -> N
     node.container(
         "run", "-d", "--name", "box", *B, "sh", "-c", "busybox mkdir /d; echo old >/d/f; exec busybox sleep 1000"
     )
+    until(lambda: node.run("container", "exec", "box", "busybox", "cat", "/d/f").stdout == "old\n")
     (tmp_path / "new").write_text("new\n")
     node.container("exec", "box", "busybox", "ln", "-s", str(tmp_path), "/escape")
     if not running:
@@ -305,8 +306,8 @@ def test_network_modes_none_and_container(node: Any) -> None:
     )
     joined = ("--rm", "--network", "container:web", *B, "sh", "-c")
     script = "busybox hostname; busybox cat /etc/hosts; until busybox nc 127.0.0.1 80; do :; done"
-    output = node.container("run", *joined, script)
     address = node.container("inspect", "-f", "{{.NetworkSettings.IPAddress}}", "web").strip()
+    output = node.container("run", *joined, script)  # web exits after this connection, and loses its address
     assert output.startswith("w\n") and f"{address}\tw\n" in output and output.endswith("hi\n")
     node.container("stop", "-t", "0", "web")
     result = node.run("container", "run", *joined, "true")

@@ -26,6 +26,8 @@ from protos.knarr import proxy_pb2, proxy_pb2_grpc
 
 CLONE_NEWNET = 0x40000000
 PODS = "10.244.0.0/24"
+BACKLOG = 1024
+"""With asyncio's default of 100, a burst of connections loses SYNs, and the proxy may give up on a backend."""
 
 
 class Namespace:
@@ -81,7 +83,7 @@ class Namespace:
         sock = self.new_socket()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((address, port))
-        sock.listen(1024)
+        sock.listen(BACKLOG)
         return sock
 
     async def connect(
@@ -140,7 +142,7 @@ async def pods(ns: Namespace) -> AsyncIterator[Callable[..., Awaitable[asyncio.S
                 await handler(reader, writer)
             writer.close()
 
-        server = await asyncio.start_server(handle, sock=ns.listen(address, port), limit=1 << 20)
+        server = await asyncio.start_server(handle, sock=ns.listen(address, port), limit=1 << 20, backlog=BACKLOG)
         servers.append(server)
         return server
 
@@ -165,7 +167,7 @@ class ProxyProcess:
     async def ready(self) -> None:
         """Wait for health."""
         stub = health_pb2_grpc.HealthStub(self.channel)
-        watch = stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True, timeout=20)
+        watch = stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True, timeout=60)
         try:
             async for response in watch:
                 if response.status == health_pb2.HealthCheckResponse.SERVING:

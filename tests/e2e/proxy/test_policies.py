@@ -64,7 +64,7 @@ def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_s
     listening = server.call(socket.socket, socket.AF_INET, kind)
     listening.bind((ADDRESSES["server"], 7))
     client_sock = client.call(socket.socket, socket.AF_INET, kind)
-    client_sock.settimeout(1)
+    client_sock.settimeout(10)
     if kind == socket.SOCK_STREAM:
         listening.listen()
         client_sock.connect((ADDRESSES["server"], 7))
@@ -79,6 +79,7 @@ def test_a_new_policy_blocks_an_established_connection_even_if_only_the_server_s
 
     node.call(packet_filter.keep, isolation_for(deny("server", "Ingress")), [])
     server_sock.send(b"b")
+    client_sock.settimeout(1)
     with pytest.raises(TimeoutError):
         client_sock.recv(1)
 

@@ -86,8 +86,8 @@ async def test_a_client_keeps_its_pod_and_clients_are_spread(ns, start_pod, star
         start_pod(f"10.244.0.{number}")
     proxy = await start_proxy(*dns("10.244.0.2", "10.244.0.3"))
     responses = []
-    for _ in range(4):
-        with contextlib.closing(ns.datagram_socket()) as client:
+    for sock in [ns.datagram_socket("0.0.0.0") for _ in range(4)]:  # bound together, so that their ports differ
+        with sock as client:
             client_responses = {(await ask(client, (VIP, 53), b"x"))[0] for _ in range(3)}
         assert len(client_responses) == 1
         responses += client_responses

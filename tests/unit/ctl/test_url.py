@@ -2,8 +2,12 @@
 
 import json
 import socket
+import struct
+import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -119,8 +123,9 @@ def test_an_ingress_that_redirects_has_only_https() -> None:
 
 
 @pytest.fixture
-def ports() -> Iterator[tuple[int, int]]:
-    """A port of 127.0.0.1 that accepts connections, and one that refuses them."""
+def ports(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[int, int]]:
+    """A port of 127.0.0.1 that accepts connections but never responds, and one that refuses them."""
+    monkeypatch.setattr(reach, "RESPONSE_S", 0.01)
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         yield server.getsockname()[1], closed.getsockname()[1]
@@ -137,8 +142,39 @@ def test_the_first_socket_that_accepts_a_connection_is_used(ports: tuple[int, in
     assert have_same_listener(opened, opened) and not have_same_listener(opened, closed)
 
 
+@contextmanager
+def scripted_server(*steps: str) -> Iterator[Target]:
+    """A server with one step per connection: it ends with "close" or "reset", after the client's EOF if "late"."""
+
+    def serve() -> None:
+        for step in steps:
+            with server.accept()[0] as connection:
+                if step.startswith("late"):
+                    connection.recv(1)
+                if step.endswith("reset"):
+                    connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        threading.Thread(target=serve, daemon=True).start()
+        yield Target("http", (Socket(*server.getsockname()),))
+
+
+def test_a_proxy_that_is_slow_to_reset_is_not_mistaken_for_a_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reach, "RESPONSE_S", 60)
+    with scripted_server("late reset", "reset") as target, pytest.raises(Unreachable, match="refuses connections"):
+        Shell().reach(target)
+    with scripted_server("late close") as target:
+        assert Shell().reach(target).target == target
+
+
+def test_a_server_that_resets_at_a_half_close_is_reachable(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reach, "RESPONSE_S", 0.2)
+    with scripted_server("late reset") as target:  # the second connection stays in the backlog
+        assert Shell().reach(target).target == target
+
+
 def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reach, "_connect", lambda address: None)
+    monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
     listeners, redirects = [Server("0.0.0.0", 80, 1), Server("0.0.0.0", 30080, 2)], {}
     monkeypatch.setattr("ctl.local.host.ports.servers", lambda protocol: listeners)
     monkeypatch.setattr(reach, "find_node_port_conflict", lambda port: "")
@@ -159,7 +195,7 @@ def test_a_program_on_a_node_port_is_not_mistaken_for_the_proxy() -> None:
 
 
 def test_rootless_urls_come_from_the_port_forwarder_report(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reach, "_connect", lambda address: None)
+    monkeypatch.setattr(reach, "_connect", lambda address, is_quick: None)
     forwarded = [
         ("127.0.0.1:20080", "10.98.0.1:80", ""),
         ("127.98.0.1:20080", "10.98.0.1:80", ""),
@@ -222,6 +258,20 @@ def test_the_command_waits_and_prefers_a_url_that_needs_no_options(ports: tuple[
     subject = Subject("has no status", [Target("http", closed)], ready)
     assert subject.urls(60) == [f"http://127.0.0.1:{ports[0]}/b"]
     assert len(subject.urls(60, every=True)) == 2
+
+
+def test_a_fallback_that_appears_late_is_not_used_at_once(
+    ports: tuple[int, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    clock.sleep = lambda seconds: setattr(clock, "now", clock.now + seconds)
+    monkeypatch.setattr(lookup, "time", clock)
+    opened, closed = (Socket("127.0.0.1", port) for port in ports)
+    fallback, first = [Target("http", (closed, opened), path="/fallback")], [Target("http", (opened,), path="/first")]
+    waiting = ["has no status"] * 20
+    assert Subject(*waiting, fallback, first).urls(60) == [f"http://{opened}/first"]
+    clock.now = 0.0
+    assert Subject(*waiting, fallback).urls(60) == [f"http://{opened}/fallback"] and clock.now < 10
 
 
 def test_a_timeout_fails_without_a_target_and_warns_without_backends(
