@@ -2,6 +2,7 @@
 
 import ipaddress
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,6 +20,8 @@ RESET_S = 0.05
 behind the port."""
 RESPONSE_S = 3.0
 """How long to wait for the reaction to a half-close. On a busy host, a proxy's reset takes longer than RESET_S."""
+PARALLEL_MAX = 64
+"""How many connections are attempted at once."""
 HOSTS = Path("/etc/hosts")
 
 
@@ -63,13 +66,31 @@ class Shell:
         wait_for_request(self._report_dir, str(port))
         self._forwarded = forwarded_ports(self._report_dir)
 
+    def prefetch(self, objects: Sequence[Sequence[Target]]) -> None:
+        """Check the targets of several objects in parallel, so that ``reach`` does not wait for one after another.
+
+        The other sockets of an object get a connection only if its first one fails.
+        """
+        from concurrent.futures import ThreadPoolExecutor  # imported late: 'ctl url' does not need it
+
+        with ThreadPoolExecutor(PARALLEL_MAX) as pool:
+
+            def check(places: list[Socket]) -> None:
+                new = [*{*places} - self._failures.keys()]
+                failures = pool.map(lambda place: _connect(place, self._is_quick), new)
+                self._failures.update(zip(new, failures, strict=True))
+
+            firsts = [(targets, self._place(targets[0], targets[0].sockets[0])) for targets in objects if targets]
+            check([place for _, place in firsts if place])
+            rest = (target for targets, place in firsts if not place or self._failures[place] for target in targets)
+            check([place for target in rest for inside in target.sockets if (place := self._place(target, inside))])
+
     def reach(self, target: Target) -> Url:
         """The URL at the first socket that accepts a connection. Raises the first socket's Unreachable."""
         failures = []
         for index, inside in enumerate(target.sockets):
             try:
-                places = self._translate(inside)
-                self._check_owner(inside, inside.port == target.node_port)
+                places = self._places(target, inside)
                 self._check(places[0])
             except Unreachable as err:
                 failures.append(err)
@@ -77,6 +98,17 @@ class Shell:
             named = self._find_by_name(target, inside, places)
             return Url(target, named or places[0], named is not None, index > 0 or target.is_provisional)
         raise failures[0]
+
+    def _place(self, target: Target, inside: Socket) -> Socket | None:
+        """The socket that ``reach`` connects to for one of a target's sockets, if there is one."""
+        with suppress(Unreachable):
+            return self._places(target, inside)[0]
+        return None
+
+    def _places(self, target: Target, inside: Socket) -> list[Socket]:
+        places = self._translate(inside)
+        self._check_owner(inside, inside.port == target.node_port)
+        return places
 
     def _translate(self, inside: Socket) -> list[Socket]:
         """The sockets of this host that lead to one of the cluster, the most stable first. Raises Unreachable."""

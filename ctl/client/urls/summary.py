@@ -1,6 +1,7 @@
 """The URL that ``describe``, ``why`` and ``tree`` show for an object. Unlike ``ctl url``, this never waits."""
 
 import socket
+from collections.abc import Sequence
 from pathlib import Path
 
 from control.api.kind import Kind
@@ -17,18 +18,36 @@ UNPRIVILEGED_PORTS = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
 async def url_text(context: Context, client: Client, kind: Kind, namespace: str, name: str) -> str:
-    """The object's first URL with what a request needs besides, or why this shell has none.
+    """``url_texts`` for one object."""
+    return (await url_texts(context, client, [(kind, namespace, name)]))[0]
+
+
+async def url_texts(context: Context, client: Client, objects: Sequence[tuple[Kind, str, str]]) -> list[str]:
+    """For each kind, namespace and name: the first URL with what a request needs besides, or why this shell has none.
 
     It is "" for an object without an address, and for one of a cluster on another host, where a check may take seconds.
     """
-    if not has_url(kind) or (state_dir := local_state_dir(context)) is None:
-        return ""
-    try:
-        targets = await ClusterObject(client, kind, f"{namespace}/{name}", LOCALHOST).targets()
-    except (NotReady, CtlError, errors.ApiError):
-        return ""
+    if not any(has_url(kind) for kind, _, _ in objects) or (state_dir := local_state_dir(context)) is None:
+        return [""] * len(objects)
+    found = [await _find_targets(client, *obj) for obj in objects]
     report_dir = forwarder_report_dir(state_dir)
-    shell, failures, urls = Shell(report_dir, is_member=True, is_quick=True), [], list[Url]()
+    shell = Shell(report_dir, is_member=True, is_quick=True)
+    shell.prefetch(found)
+    return [
+        _summarize(shell, targets, namespace, name, report_dir is not None)
+        for (_, namespace, name), targets in zip(objects, found, strict=True)
+    ]
+
+
+async def _find_targets(client: Client, kind: Kind, namespace: str, name: str) -> list[Target]:
+    try:
+        return await ClusterObject(client, kind, f"{namespace}/{name}", LOCALHOST).targets() if has_url(kind) else []
+    except (NotReady, CtlError, errors.ApiError):
+        return []
+
+
+def _summarize(shell: Shell, targets: list[Target], namespace: str, name: str, is_rootless: bool) -> str:
+    failures, urls = [], list[Url]()
     for target in targets:
         try:
             urls.append(shell.reach(target))
@@ -39,7 +58,7 @@ async def url_text(context: Context, client: Client, kind: Kind, namespace: str,
             elif target.internal_remedy and not err.is_refused:
                 failures.append(f"none, it has only a cluster IP. {target.internal_remedy}")
             else:
-                failures.append(f"{_expected_url(target, report_dir is not None)} (not reachable now: {err})")
+                failures.append(f"{_expected_url(target, is_rootless)} (not reachable now: {err})")
         if urls and urls[-1].is_sufficient:
             return str(urls[-1])
     return urls[0].with_command() if urls else next(iter(failures), "")

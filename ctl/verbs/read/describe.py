@@ -10,7 +10,7 @@ from control.commands.listing import list_all
 from ctl.client.context import Context
 from ctl.client.objects.manifests import requests_of
 from ctl.client.objects.resources import Request
-from ctl.client.urls.summary import url_text
+from ctl.client.urls.summary import url_texts
 from ctl.lib.errors import CtlError, Failure, explain
 from ctl.lib.parsing import cli
 from ctl.lib.printing import tabwriter
@@ -38,9 +38,11 @@ async def describe(
             failed = True
             cli.echo(explain(err) or str(err), err=True)
     with_events = len(targets) == 1 if show_events is None else show_events
-    for number, (kind, obj) in enumerate(targets):
+    urls = await url_texts(
+        context, client, [(kind, obj.metadata.namespace, obj.metadata.name) for kind, obj in targets]
+    )
+    for number, ((kind, obj), url) in enumerate(zip(targets, urls, strict=True)):
         name, *lines = await describe_object(client, kind, obj, with_events)
-        url = await url_text(context, client, kind, obj.metadata.namespace, obj.metadata.name)
         text = tabwriter.layout([name, *([f"URL:\t{url}"] if url else []), *lines])
         cli.echo(("\n\n" if number else "") + text, nl=False)
     if failed:

@@ -17,9 +17,10 @@ from control.api.codec import from_json
 from control.api.gateway import status
 from control.api.gateway.gateways import resolve_gateways
 from control.api.gateway.routes import attach_routes
+from control.api.kinds import by_name
 from control.api.serialization.custom_objects import content_of, set_content
 from control.insight import gatewayapi
-from ctl.client.urls import lookup, reach, targets
+from ctl.client.urls import lookup, reach, summary, targets
 from ctl.client.urls.model import NotReady, Socket, Target, Url
 from ctl.client.urls.reach import Shell, Unreachable, local_addresses
 from ctl.lib.errors import CtlError
@@ -186,6 +187,28 @@ def test_a_wildcard_listener_is_not_mistaken_for_the_proxy(monkeypatch: pytest.M
     listeners[0] = Server("127.98.0.1", 80, 1)
     redirects.clear()
     assert str(Shell(is_member=True).reach(target)) == "http://127.98.0.1"
+
+
+def test_unreachable_addresses_are_checked_in_parallel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    all_waiting, checked = threading.Barrier(3, timeout=60), []
+
+    def connect(place: Socket, is_quick: bool) -> Unreachable | None:
+        checked.append(place)
+        if place.host == "up.test":
+            return None
+        all_waiting.wait()
+        return Unreachable("timed out")
+
+    async def find_targets(client: Any, kind: Any, namespace: str, name: str) -> list[Target]:
+        return [Target("http", (Socket(f"{name}.test", port),)) for port in (80, 81)]
+
+    monkeypatch.setattr(reach, "_connect", connect)
+    monkeypatch.setattr(summary, "_find_targets", find_targets)
+    monkeypatch.setattr(summary, "local_state_dir", lambda context: tmp_path)
+    services = [(by_name("services"), "default", name) for name in ("a", "up", "b", "c")]
+    a, b, c = (f"http://{name}.test (not reachable now: timed out)" for name in "abc")
+    assert run_blocking(summary.url_texts(None, None, services)) == [a, "http://up.test", b, c]
+    assert len(checked) == 7 and Socket("up.test", 81) not in checked
 
 
 def test_a_program_on_a_node_port_is_not_mistaken_for_the_proxy() -> None:
