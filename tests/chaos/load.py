@@ -35,7 +35,13 @@ class Load:
     """All clients of one run. ``stopping`` stops the writers; watchers continue until they are cancelled."""
 
     def __init__(
-        self, cluster: Cluster, seed: int, clients: int = 6, lying_reads: bool = False, compacts: bool = True
+        self,
+        cluster: Cluster,
+        seed: int,
+        clients: int = 6,
+        lying_reads: bool = False,
+        compacts: bool = True,
+        checks_progress: bool = True,
     ) -> None:
         self.history = History()
         self.stopping = asyncio.Event()
@@ -45,6 +51,7 @@ class Load:
         self._lying_reads = lying_reads
         """Read locally but record the read as linearizable: a violation that the checks must find."""
         self._compacts = compacts
+        self._checks_progress = checks_progress
         self.kept_house: Counter[str] = Counter()
         """The counts of the operator's completed tasks."""
         self._seen: list[tuple[float, int]] = []
@@ -240,7 +247,7 @@ class Load:
             for event in events:
                 if event.value is None:
                     self._lease_ended(event.key)
-        elif not response.created:
+        elif not response.created and self._checks_progress:
             segment.promises.append((len(segment.responses), response.header.revision))
 
 

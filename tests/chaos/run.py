@@ -48,6 +48,7 @@ async def run(
     directory: Path,
     faults: list[str] | None = None,
     compacts: bool = True,
+    checks_progress: bool = True,
     puts: int = 0,
 ) -> Report:
     """Run the schedule for ``seed`` on new members of ``kind``; their logs stay in ``directory``. Without ``faults``,
@@ -62,7 +63,7 @@ async def run(
         await cluster.wait_ready()
         if not cluster.members[0].disk.can_be_slow:
             chosen = [fault for fault in chosen if fault != "slow disk"]
-        load = Load(cluster, seed, compacts=compacts)
+        load = Load(cluster, seed, compacts=compacts, checks_progress=checks_progress)
         watching = asyncio.create_task(load.watch())
         writing = asyncio.create_task(load.write())
         injector = Faults(cluster)

@@ -103,10 +103,24 @@ async def test_clock_jumps_violate_no_guarantee(tmp_path: Path) -> None:
 
 
 async def test_three_etcd_members_pass_the_checks(tmp_path: Path) -> None:
-    """Compaction is off: with it, etcd 3.4.23 drops delete events (etcd-io/etcd#18089), which the checks detect."""
+    """Two known bugs of etcd 3.4.23 are avoided, since the checks would detect them.
+
+    A compaction may drop delete events (etcd-io/etcd#18089), and a requested progress notification may overtake events
+    (etcd-io/etcd#15220).
+    """
     need_etcd()
     faults = ["kill", "partition", "one-way"]
-    report = await run("etcd", 3, seed=192, seconds=3, directory=tmp_path, faults=faults, compacts=False, puts=50)
+    report = await run(
+        "etcd",
+        3,
+        seed=192,
+        seconds=3,
+        directory=tmp_path,
+        faults=faults,
+        compacts=False,
+        checks_progress=False,
+        puts=50,
+    )
     assert not report.wrong, report
 
 

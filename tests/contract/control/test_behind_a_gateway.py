@@ -12,6 +12,7 @@ from typing import Any
 import preloaded
 import pytest
 from claims import free_port
+from waiting import until
 
 NGINX = """
 daemon off; master_process off; pid nginx.pid; error_log stderr;
@@ -75,10 +76,10 @@ def test_commands_keep_the_path_of_the_server_url(behind: Ctl) -> None:
 def test_impersonation_comes_from_the_kubeconfig_and_flags_override_it(behind: Ctl, workdir: Path) -> None:
     user = {"as": "ann", "as-groups": ["staff"], "as-uid": "7", "as-user-extra": {"scopes": ["view"]}}
     assert "ann" in (output := behind("auth", "whoami", **user).stdout) and "staff" in output
-    assert (workdir / "requests").read_text().endswith(" 7 view\n")
+    until(lambda: (workdir / "requests").read_text().endswith(" 7 view\n"))  # nginx logs after it has responded
     assert "bob" in (output := behind("auth", "whoami", "--as=bob", **user).stdout) and "staff" in output
     behind("get", "--raw", "/version", **user)
-    assert "/version 7 view\n" in (workdir / "requests").read_text()
+    until(lambda: "/version 7 view\n" in (workdir / "requests").read_text())
     assert "without a user: name one with --as" in behind("get", "pods", "--as-group=staff").stderr
 
 

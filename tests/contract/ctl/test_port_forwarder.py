@@ -7,6 +7,7 @@ import re
 import shutil
 import signal
 import socket
+import struct
 import sys
 import threading
 from collections.abc import Iterator
@@ -73,15 +74,27 @@ class Network:
         self, side: NetworkNamespace, protocol: int, address: str, port: int, user: int = USER
     ) -> socket.socket:
         """Return a client of the port, once that is open."""
-        table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}{'6' * (':' in address)}")
         if address not in (FAR, ROUTER):
-            watched = self.machine if side is self.world else side
-            until(lambda: re.search(f":{port:04X} 0+:0000", watched.call(table.read_text)))
+            wait_until_open(self.machine if side is self.world else side, protocol, address, port)
+        return self.connect_now(side, protocol, address, port, user)
+
+    def connect_now(
+        self, side: NetworkNamespace, protocol: int, address: str, port: int, user: int = USER
+    ) -> socket.socket:
         client = self.stack.enter_context(side.open(protocol, address))
         os.fchown(client.fileno(), user, user)
         client.settimeout(30)
         client.connect((address, port))
         return client
+
+
+def wait_until_open(side: NetworkNamespace, protocol: int, address: str, port: int) -> None:
+    """Wait for a socket on this address, or on all. The forwarder opens the addresses of a port one by one."""
+    is_ipv6 = ":" in address
+    table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}{'6' * is_ipv6}")
+    packed = socket.inet_pton(socket.AF_INET6 if is_ipv6 else socket.AF_INET, address)
+    digits = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", packed))
+    until(lambda: re.search(f" ({digits}|0+):{port:04X} 0+:0000", side.call(table.read_text)))
 
 
 def read(path: Path) -> bytes:
@@ -179,9 +192,10 @@ def test_the_hosts_address_for_containers_leads_only_to_servers_on_all_addresses
     plain.listen(plain.machine, TCP, "127.0.0.1", 8010)
     server = plain.listen(plain.machine, TCP, "0.0.0.0", 8011)
     until(lambda: plain.cluster.call(Path("/proc/thread-self/net/tcp").read_text).count(f":{8011:04X} ") == 3)
+    wait_until_open(plain.cluster, TCP, "127.0.0.1", 8010)
     assert talk(plain.connect(plain.cluster, TCP, FORWARDED_HOST, 8011), server) == ADDRESS
     with pytest.raises(ConnectionRefusedError):
-        plain.connect(plain.cluster, TCP, FORWARDED_HOST, 8010)
+        plain.connect_now(plain.cluster, TCP, FORWARDED_HOST, 8010)
 
 
 @BOTH
@@ -203,7 +217,7 @@ def test_a_loopback_server_can_identify_its_user_and_is_not_exposed_externally(p
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000), server) == "127.0.0.1"
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == OTHER_USER_ADDRESS
     with pytest.raises(ConnectionRefusedError):
-        plain.connect(plain.world, TCP, ADDRESS, 5000)
+        plain.connect_now(plain.world, TCP, ADDRESS, 5000)
 
 
 def test_a_load_balancer_responds_on_localhost_and_privileged_ports_are_shifted(plain: Network) -> None:

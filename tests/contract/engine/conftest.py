@@ -2,6 +2,7 @@
 
 import os
 import secrets
+import select
 import shutil
 import signal
 import subprocess
@@ -9,6 +10,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import claims
@@ -17,6 +19,8 @@ import preloaded
 import pytest
 from leftovers import pooled_sandboxes
 from waiting import TIMEOUT_FACTOR, until
+
+from knarr.linux import compat
 
 IMAGE = "busybox"
 
@@ -64,10 +68,9 @@ class Node:
 
     def stop(self, number: int = signal.SIGTERM) -> None:
         """Stop the runtime; its containers keep running."""
-        engines = self.engine_pids()
-        self.process.send_signal(number)
-        self.process.wait(60 * TIMEOUT_FACTOR)
-        until(lambda: not any(_command_of(pid) for pid in engines))
+        with _awaiting_exit(self.engine_pids()):
+            self.process.send_signal(number)
+            self.process.wait(60 * TIMEOUT_FACTOR)
 
     def ctl(self, *words: str) -> str:
         """Run ``ctl words...``, assert that it succeeds, and return its output."""
@@ -88,8 +91,8 @@ class Node:
     def kill_engine(self) -> None:
         """Kill the engine. The next connection starts another."""
         for pid in self.engine_pids():
-            os.kill(pid, signal.SIGKILL)
-            until(lambda pid=pid: not _command_of(pid))
+            with _awaiting_exit([pid]):
+                os.kill(pid, signal.SIGKILL)
 
     def clear(self) -> None:
         """Remove all containers, volumes and networks, and assert that nothing has leaked."""
@@ -122,6 +125,23 @@ class Node:
         subprocess.run([*self.command, "--teardown"], check=True, capture_output=True)
         self._number.close()
         shutil.rmtree(self.base)
+
+
+@contextmanager
+def _awaiting_exit(pids: list[int]) -> Iterator[None]:
+    """After the block, wait until the processes have exited, and so have closed their sockets.
+
+    The command line of an exiting process is empty earlier, when a client could still reuse a connection to it.
+    """
+    with ExitStack() as stack:
+        exits = []
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                stack.callback(os.close, pidfd := compat.pidfd_open(pid))
+                exits.append(poll := select.poll())
+                poll.register(pidfd, select.POLLIN)
+        yield
+        until(lambda: all(poll.poll(0) for poll in exits), "the engine to exit")
 
 
 def _command_of(pid: int) -> bytes:

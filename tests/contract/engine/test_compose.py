@@ -151,9 +151,9 @@ def test_ctrl_c_stops_the_containers_of_an_attached_up(node, client, tmp_path):
 def interrupt(node, request: bytes, command: list[str], number: int = signal.SIGINT, **options) -> int:
     """Run ``ctl command`` and signal it while a request is in flight. Return the exit code.
 
-    A relay delays the first request that contains the text ``request``.
+    A relay delays the first request that contains the text ``request`` until a second after the signal.
     """
-    arrived, path = threading.Event(), node.base / "relay/run/docker.sock"
+    arrived, signaled, path = threading.Event(), threading.Event(), node.base / "relay/run/docker.sock"
 
     class Relay(socketserver.BaseRequestHandler):
         def handle(self):
@@ -161,6 +161,7 @@ def interrupt(node, request: bytes, command: list[str], number: int = signal.SIG
                 data = self.request.recv(1 << 16)
                 if request in data.partition(b"\r\n")[0] and not arrived.is_set():
                     arrived.set()
+                    signaled.wait(60)
                     time.sleep(1)
                 engine.connect(str(node.socket))
                 engine.sendall(data)
@@ -176,6 +177,7 @@ def interrupt(node, request: bytes, command: list[str], number: int = signal.SIG
         try:
             assert arrived.wait(60)
             process.send_signal(number)
+            signaled.set()
             return process.wait(60)
         finally:
             process.kill()

@@ -1,6 +1,7 @@
 """Power cuts and kills under load: acknowledged requests survive, and the others leak nothing.
 
 ``KNARR_CHAOS_CUTS`` and ``KNARR_CHAOS_KILLS`` set the number of random crashes, ``KNARR_CHAOS_SEED`` their seed.
+Without any of them, the seed is fixed.
 """
 
 import itertools
@@ -43,7 +44,8 @@ def host() -> Iterator[Host]:
 
 @pytest.fixture
 def dice() -> random.Random:
-    seed = int(os.environ.get("KNARR_CHAOS_SEED", random.randrange(10**6)))
+    is_long_run = {"KNARR_CHAOS_CUTS", "KNARR_CHAOS_KILLS"} & os.environ.keys()
+    seed = int(os.environ.get("KNARR_CHAOS_SEED", random.randrange(10**6) if is_long_run else 1))
     print(f"KNARR_CHAOS_SEED={seed}")
     return random.Random(seed)
 

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import docker
+import pytest
 from waiting import until
 
 MS, HOUR = 10**6, 3600 * 10**9
@@ -30,8 +31,9 @@ def test_the_health_status_follows_the_check_across_engine_restarts(node: Any, c
     until(lambda: len(health(container)["Log"]) > 2)
     assert (health(container)["Status"], health(container)["FailingStreak"]) == ("starting", 0)
     container.exec_run("sh -c 'echo fine > /ok'")
-    until(lambda: health(container)["Status"] == "healthy")
-    assert health(container)["Log"][-1]["Output"] == "fine\n"
+    # A result is visible before it is saved, but the next check begins only after that.
+    until(lambda: [result["Output"] for result in health(container)["Log"][-2:]] == ["fine\n"] * 2)
+    assert health(container)["Status"] == "healthy"
     node.kill_engine()
     assert client.api.containers(filters={"health": "healthy"})[0]["Status"].endswith("(healthy)")
     container.exec_run("rm /ok")
@@ -50,6 +52,7 @@ def test_a_slow_check_is_killed(client: docker.DockerClient) -> None:
     until(lambda: len(container.top()["Processes"]) == 1)
 
 
+@pytest.mark.usefixtures("remove_added_images")
 def test_flags_extend_or_disable_an_images_check(node: Any, client: docker.DockerClient, tmp_path: Path) -> None:
     (tmp_path / "Dockerfile").write_text("FROM busybox\nHEALTHCHECK --interval=1h --retries=1 CMD exit 7\n")
     node.ctl("image", "build", "--tag", "checked", str(tmp_path))

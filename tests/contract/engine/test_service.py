@@ -1,5 +1,6 @@
 """When the engine runs, which clients may connect, and what outlives it."""
 
+import fcntl
 import os
 import random
 import shutil
@@ -9,6 +10,7 @@ import ssl
 import stat
 import subprocess
 import sys
+import termios
 import time
 from pathlib import Path
 
@@ -92,6 +94,8 @@ def test_a_container_exit_starts_the_engine_to_do_pending_work(node):
     until(lambda: once.logs() and again.logs())
     pids = [containers.get(container.id).attrs["State"]["Pid"] for container in (once, again)]
     [engine] = node.engine_pids()
+    with Path(f"/proc/{engine}/fd/0").open("rb") as activations:  # an unread one would start the next engine at once
+        until(lambda: fcntl.ioctl(activations, termios.FIONREAD, bytes(4)) == bytes(4))
     os.kill(engine, signal.SIGTERM)
     until(lambda: not node.engine_pids())
     for pid in pids:
@@ -188,7 +192,8 @@ def test_systemd_socket_activation_supports_half_closed_streams(node, tmp_path):
     path = node.base / "systemd.sock"
     with subprocess.Popen(["systemd-socket-activate", "-l", path, *start.split()]) as service:
         try:
-            until(path.exists)
+            with socket.socket(socket.AF_UNIX) as probe:
+                until(lambda: probe.connect_ex(str(path)) == 0)
             api = docker.APIClient(f"unix://{path}", version="auto")
             api.start(container := api.create_container("busybox", SLEEP))
             stream = api.exec_start(api.exec_create(container, "wc -c", stdin=True), socket=True)

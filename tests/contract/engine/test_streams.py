@@ -1,7 +1,6 @@
 """Attach, exec, logs, stats and top, with docker-py."""
 
 import asyncio
-import os
 import socket
 import time
 from collections.abc import Callable
@@ -123,7 +122,11 @@ def test_a_client_that_half_closes_and_then_disconnects_is_released(node: Any, c
     (pid,) = node.engine_pids()
 
     def pollers() -> int:
-        return sum("eventpoll" in os.path.realpath(fd) for fd in Path(f"/proc/{pid}/fd").iterdir())
+        count = 0
+        for fd in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(FileNotFoundError):  # the engine has just closed it
+                count += "eventpoll" in str(fd.readlink())
+        return count
 
     before, connection = pollers(), attach(container)
     connection._sock.shutdown(socket.SHUT_WR)

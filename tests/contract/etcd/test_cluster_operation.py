@@ -104,9 +104,10 @@ def test_metrics_report_leader_and_peers(new_cluster: Callable[..., Cluster], st
         member.start(cluster.initial, "new", "--listen-metrics-urls", urls[name])
     leader = cluster.await_leader()
     with grpc.insecure_channel(leader.address) as channel:
+        # First, because ``await_equal`` compares revisions, and a grant creates none.
+        rpc.LeaseStub(channel).LeaseGrant(pb.LeaseGrantRequest(TTL=600), timeout=20)
         for number in range(20):
             rpc.KVStub(channel).Put(pb.PutRequest(key=b"k%d" % number, value=bytes(1000)), timeout=20)
-        rpc.LeaseStub(channel).LeaseGrant(pb.LeaseGrantRequest(TTL=100), timeout=20)
     cluster.await_equal()
     ids = {name: member_id(member) for name, member in cluster.members.items()}
     for name in cluster.members:

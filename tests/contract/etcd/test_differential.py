@@ -17,6 +17,9 @@ import pytest
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 
+# Each test continues from the state that the previous one left, so a seed repeats its requests only in a fixed order.
+pytestmark = pytest.mark.xdist_group("etcd-differential")
+
 KEYS = [b"a", b"a\0", b"aa", b"ab", b"b", b"b\xff", b"c", b"\xff", b"\0"]
 RANGE_ENDS = [b"", b"", b"\0", b"b", b"c", b"\xff\xff", b"a"]
 LEASES = [0, 0, 0, 11, 12, 13]

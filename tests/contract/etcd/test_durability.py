@@ -69,15 +69,15 @@ async def test_a_lease_expires_through_the_log(start_knarr: Any) -> None:
     server = start_knarr("--heartbeat-interval", "10", "--election-timeout", "100")
     async with Client([server.url]) as client:
         lease = (await client.lease_grant(1)).ID
-        await client.put(b"a", b"1", lease=lease)
-        deleted = [event async for event in _first_event(client, b"a")]
+        revision = (await client.put(b"a", b"1", lease=lease)).header.revision
+        deleted = [event async for event in _first_event(client, b"a", revision + 1)]
         assert deleted[0].type == deleted[0].DELETE
         assert deleted[0].prev_kv.value == b"1"
         assert (await client.lease_time_to_live(lease)).TTL == -1
 
 
-async def _first_event(client: Client, key: bytes) -> Any:
-    async for response in client.watch(key):
+async def _first_event(client: Client, key: bytes, start_revision: int) -> Any:
+    async for response in client.watch(key, start_revision=start_revision):
         for event in response.events:
             yield event
             return

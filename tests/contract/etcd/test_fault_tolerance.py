@@ -6,7 +6,6 @@ import os
 import resource
 import socket
 import subprocess
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -286,8 +285,10 @@ def fragile_disk(tmp_path: Path) -> Iterator[Callable[[], None]]:
             error_trigger.write_text("1")
         else:
             subprocess.run(["umount", str(disk)], check=True)
-            while error_trigger.exists():  # a process that creates a container briefly holds a copy of all mounts
-                time.sleep(0.01)
+            # A mount namespace that another test has created meanwhile keeps the broken file system mounted.
+            broken_image = image.rename(tmp_path / "broken")
+            subprocess.run(["cp", "--sparse=always", str(broken_image), str(image)], check=True)
+            broken_image.unlink()
             subprocess.run(mount, check=True)
 
     yield toggle_fault

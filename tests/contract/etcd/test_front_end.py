@@ -8,6 +8,7 @@ from typing import Any
 
 import grpc
 import pytest
+from etcd_members import PATIENT
 
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
@@ -20,14 +21,14 @@ def test_etcdctl_reads_writes_watches_and_keeps_leases(start_knarr: Any, any_etc
     server = start_knarr("--front-end", front_end)
 
     def etcdctl(*words: str, **more: Any) -> str:
-        command = [any_etcdctl, "--endpoints", server.address, *words]
+        command = [any_etcdctl, "--endpoints", server.address, *PATIENT, *words]
         environment = {"ETCDCTL_API": "3", "PATH": "/usr/bin:/bin"}
         return subprocess.run(
             command, env=environment, check=True, capture_output=True, text=True, timeout=30, **more
         ).stdout
 
     watching = subprocess.Popen(
-        [any_etcdctl, "--endpoints", server.address, "watch", "--rev", "1", "a", "-w", "simple"],
+        [any_etcdctl, "--endpoints", server.address, *PATIENT, "watch", "--rev", "1", "a", "-w", "simple"],
         env={"ETCDCTL_API": "3"},
         stdout=subprocess.PIPE,
         text=True,

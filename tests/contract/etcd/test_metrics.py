@@ -38,6 +38,7 @@ REQUIRED_METRICS = {
 PREFIX_BYTES = 5
 """The prefix of every gRPC message, which etcd leaves out."""
 
+RECEIVED = "etcd_network_client_grpc_received_bytes_total"
 WATCH = 'grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}'
 
 
@@ -65,9 +66,11 @@ def use(any_etcdctl: str, ctl: Callable[..., str], tmp_path: Path) -> Callable[[
         ctl(server.address, "lease", "revoke", "1234", ok=False)
         ctl(server.address, "snapshot", "save", str(tmp_path / f"copy-{server.address}"))
         command = [any_etcdctl, "--endpoints", server.address, "watch", "a"]
+        received = fetch_series(server)[RECEIVED]
         watch = subprocess.Popen(command, env={**os.environ, "ETCDCTL_API": "3"})
         try:
             until(lambda: f"grpc_server_started_total{{{WATCH}" in count_calls(server), "it watches")
+            until(lambda: fetch_series(server)[RECEIVED] > received, "the request that follows the headers")
             assert not [series for series in count_calls(server) if "handled" in series and WATCH in series]
         finally:
             watch.kill()
@@ -88,7 +91,6 @@ def test_calls_are_counted_as_etcd_does(
     assert {
         re.split("[{ ]", series)[0] for series in reference
     } == REQUIRED_METRICS and reference.keys() <= actual.keys()
-    received = "etcd_network_client_grpc_received_bytes_total"
-    assert actual[received] == reference[received] + PREFIX_BYTES * sum(
+    assert actual[RECEIVED] == reference[RECEIVED] + PREFIX_BYTES * sum(
         "started" in series for series in count_calls(knarr_store)
     )

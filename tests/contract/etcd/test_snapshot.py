@@ -8,6 +8,7 @@ from typing import Any
 
 import preloaded
 import pytest
+from etcd_members import PATIENT
 
 from raftstore import snapshot
 from raftstore.client import Client, errors
@@ -31,7 +32,7 @@ async def fill(url: str) -> int:
 def test_etcdctl_saves_a_snapshot(any_etcdctl: str, start_knarr: Any, tmp_path: Path) -> None:
     server = start_knarr()
     file = tmp_path / "snapshot"
-    command = [any_etcdctl, "--endpoints", server.address, "snapshot", "save", str(file)]
+    command = [any_etcdctl, "--endpoints", server.address, *PATIENT, "snapshot", "save", str(file)]
     result = subprocess.run(command, env={"ETCDCTL_API": "3"}, capture_output=True, text=True, timeout=30)
     assert result.returncode == 0, result.stderr
     data = file.read_bytes()
