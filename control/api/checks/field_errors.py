@@ -149,7 +149,7 @@ def format_value(value: Any) -> str:
     if isinstance(value, str):
         return go_quote(value)
     data = encode(value) if isinstance(value, Message) else value
-    if not isinstance(data, dict | list | int | float | str):
+    if not isinstance(data, dict | list | int | float | str | None):
         data = [encode(item) if isinstance(item, Message) else item for item in data]
     text = json.dumps(data, ensure_ascii=False, separators=(",", ":"))
     return text.replace("&", r"\u0026").replace("<", r"\u003c").replace(">", r"\u003e")

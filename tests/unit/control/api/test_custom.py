@@ -133,6 +133,13 @@ def test_schema_violations_use_the_kubernetes_messages(spec: Any, field: str, me
     assert validation_errors(spec) == [f"{at}: {message.replace('{at}', f'{at} in body')}"]
 
 
+def test_null_is_reported_as_a_duplicate_or_unsupported_value() -> None:
+    assert "spec.tags[1]: Duplicate value: null" in validation_errors({"tags": [None, None]})
+    errors = FieldErrors()
+    errors.not_supported("mode", None, ["a"])
+    assert [cause.message for cause in errors.causes] == ['Unsupported value: null: supported values: "a"']
+
+
 def test_a_missing_required_field_is_reported() -> None:
     errors = FieldErrors()
     check({"spec": {}}, SCHEMA, "", errors)
