@@ -24,10 +24,19 @@ def pytest_collection_finish() -> None:
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """Configure Hypothesis only if a module uses it. Importing it takes half a second, or a minute in a guest."""
+    """Configure Hypothesis only if a module uses it. Importing it takes half a second, or a minute in a guest.
+
+    Every run tests the same examples, unless ``--hypothesis-seed`` is set.
+    """
     if isinstance(collector, pytest.Module) and b"hypothesis" in collector.path.read_bytes():
         from hypothesis import HealthCheck, settings
+        from hypothesis.internal.conjecture import providers
 
+        is_fixed = collector.config.getoption("hypothesis_seed", None) is None
+        if is_fixed:  # otherwise examples include constants of the modules that earlier tests happened to import
+            providers.is_local_module_file = lambda path: False
         # The time to generate or run an example depends on the host and its load.
-        settings.register_profile("knarr", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+        settings.register_profile(
+            "knarr", derandomize=is_fixed, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+        )
         settings.load_profile("knarr")

@@ -7,6 +7,7 @@ import os
 import shlex
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -23,6 +24,7 @@ KERNEL_TESTS = """
 """
 CAMPAIGNS = {
     "sim": "python -m tests.sim --seeds 1000",
+    "hypothesis": f"{PYTEST} -m hypothesis --hypothesis-seed={int(time.time())} tests/unit",
     "differential-store": f"KNARR_ETCD_SEEDS=1000 {PYTEST} -n 2 tests/contract/etcd/test_differential.py",
     "differential-runtime": f"KNARR_CRI_SEEDS=1000 {PYTEST} tests/contract/cri/test_differential.py",
     "chaos-store": "python -m tests.chaos --seconds 300",

@@ -31,9 +31,11 @@ _xattrs = st.dictionaries(st.sampled_from(["user.a", "security.capability"]), st
 
 @st.composite
 def entries(draw: st.DrawFn) -> tuple[tarfile.TarInfo, bytes]:
-    """Any entry that tarfile can write."""
+    """Any entry that tarfile can write and read back."""
     info = tarfile.TarInfo(draw(_paths))
     info.type = draw(st.sampled_from(TYPES))
+    if info.type == tarfile.AREGTYPE and len(info.name.encode()) > tarfile.LENGTH_NAME:
+        info.type = tarfile.REGTYPE  # tarfile would read a directory if the truncated name ends in a slash
     info.mode, info.uid, info.gid = draw(st.integers(0, 0o7777)), draw(st.integers(0, 1 << 31)), draw(st.integers(0, 9))
     info.mtime = draw(st.one_of(st.integers(0, 1 << 33), st.floats(0, 1 << 32)))  # type: ignore[assignment]
     info.uname = draw(st.text(_letters, max_size=20))
