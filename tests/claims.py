@@ -16,11 +16,16 @@ def free_port() -> int:
     bound socket that does not listen holds the port. A server with SO_REUSEADDR can still listen on it, even after it
     is killed and restarted. The reservation is released after two hundred later ones.
     """
+    _ports.append(sock := reserve_port())
+    return int(sock.getsockname()[1])
+
+
+def reserve_port() -> socket.socket:
+    """Like ``free_port``, for a server that outlives many tests: the port is reserved until the socket is closed."""
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     sock.bind(("", 0))
-    _ports.append(sock)
-    return int(sock.getsockname()[1])
+    return sock
 
 
 class NetworkNumber:

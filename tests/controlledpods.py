@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Any
 
+from waiting import until_async
+
 from control.api import meta
 from control.client import Client
 from protos.k8s import core_v1_pb2 as core
@@ -34,3 +36,12 @@ async def mark_running(client: Client, pod: core.Pod, ip: str) -> None:
 
 async def no_pods(client: Client) -> bool:
     return not await pods(client)
+
+
+async def wait_for_events(client: Client, *reasons: str) -> None:
+    """Wait for an event with each of these reasons. Controllers send their events in the background."""
+
+    async def are_recorded() -> bool:
+        return set(reasons) <= {event.reason for event in (await client.list(core.Event, "default")).items}
+
+    await until_async(are_recorded, f"events with the reasons {reasons}")

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from claims import free_port
+from claims import free_port, reserve_port
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -39,7 +39,8 @@ class Store:
 
     def __init__(self, kind: str, data: Path) -> None:
         self.kind, self.data = kind, data
-        self.client, self.peer = free_port(), free_port()
+        self.reservations = reserve_port(), reserve_port()
+        self.client, self.peer = (sock.getsockname()[1] for sock in self.reservations)
         self.url = f"http://127.0.0.1:{self.client}"
         self._process: subprocess.Popen[bytes] | None = None
 
@@ -119,6 +120,8 @@ def stores(workdir: Path) -> Iterator[dict[str, Store]]:
     yield by_kind
     for instance in by_kind.values():
         instance.stop()
+        for sock in instance.reservations:
+            sock.close()
 
 
 @pytest.fixture

@@ -45,12 +45,12 @@ def endpoint(machine: Machine) -> socket.socket:
     """Return a socket in the machine's network namespace, owned by this process."""
     sock = machine.socket(socket.SOCK_DGRAM)
     sock.bind((machine.address, PORT))
-    sock.settimeout(0.5)  # a packet may be delayed on a busy CPU
+    sock.settimeout(30)
     return sock
 
 
-def reachable_pairs(lab: Lab) -> set[str]:
-    """Return the pairs of machines that can communicate; ``ab`` means that a reaches b."""
+def assert_reachable(lab: Lab, expected: set[str]) -> None:
+    """Assert that exactly these pairs of machines can communicate; ``ab`` means that a reaches b."""
     pairs = set()
     running = [machine for machine in lab.machines().values() if machine.is_on]
     for receiver in running:
@@ -61,8 +61,10 @@ def reachable_pairs(lab: Lab) -> set[str]:
                         client.sendto(sender.name.encode(), (receiver.address, PORT))
             with suppress(TimeoutError):
                 for _ in running[1:]:
+                    if not any(pair[1] == receiver.name for pair in expected - pairs):
+                        listener.settimeout(0.5)  # only unexpected packets can still arrive
                     pairs.add(f"{listener.recv(10).decode()}{receiver.name}")
-    return pairs
+    assert pairs == expected
 
 
 ALL = {"ab", "ac", "ba", "bc", "ca", "cb"}
@@ -70,15 +72,15 @@ ALL = {"ab", "ac", "ba", "bc", "ca", "cb"}
 
 @pytest.mark.root
 def test_a_cut_link_drops_packets_until_it_is_healed(lab: Lab) -> None:
-    assert reachable_pairs(lab) == ALL
+    assert_reachable(lab, ALL)
     assert lab.cut("a", "b") == "a is cut off from b"
-    assert reachable_pairs(lab) == ALL - {"ab", "ba"}
+    assert_reachable(lab, ALL - {"ab", "ba"})
     assert lab.heal("a", "b") == "a and b reach each other again"
     assert lab.cut("c", one_way=True) == "nothing that c sends reaches a and b"
-    assert reachable_pairs(lab) == ALL - {"ca", "cb"}
+    assert_reachable(lab, ALL - {"ca", "cb"})
     assert "no link is cut there" in lab.heal("a", "b")
     assert lab.heal() == "all machines reach each other again"
-    assert reachable_pairs(lab) == ALL
+    assert_reachable(lab, ALL)
     assert lab.heal() == "no link is cut"
 
 
@@ -87,7 +89,8 @@ def test_a_killed_machine_starts_again_with_its_files(lab: Lab) -> None:
     machine = lab.machine("b")
     machine.run("sh", "-c", f"mkdir -p {machine.state_dir}/run; echo kept >{machine.state_dir}/file")
     assert lab.kill("b") == "machine b was killed"
-    assert (lab.status("b"), reachable_pairs(lab)) == ("Off", {"ac", "ca"})
+    assert lab.status("b") == "Off"
+    assert_reachable(lab, {"ac", "ca"})
     with pytest.raises(LabError, match="machine b is off: 'ctl lab start b' starts it"):
         lab.machine("b")
     assert lab.revive("b") == "machine b was started"
@@ -95,7 +98,7 @@ def test_a_killed_machine_starts_again_with_its_files(lab: Lab) -> None:
     assert machine.run("cat", f"{machine.state_dir}/file").stdout == "kept\n"
     assert machine.run("hostname").stdout == "b\n"
     assert not (machine.state_dir / "run").exists()  # as after a reboot
-    assert reachable_pairs(lab) == ALL
+    assert_reachable(lab, ALL)
 
 
 @pytest.mark.root

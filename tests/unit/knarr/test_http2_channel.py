@@ -6,6 +6,7 @@ from typing import Any
 
 import grpc
 import pytest
+from claims import free_port
 
 from knarr.rpc.http2 import Channel, Server, connection
 from knarr.rpc.targets import NOT_CONNECTED
@@ -108,7 +109,7 @@ async def test_errors_have_their_code_text_and_metadata(channel: Channel) -> Non
 
 async def test_the_channel_reconnects_after_a_server_restart() -> None:
     server = Server(1 << 20, 60, 20)
-    port = serve(server)
+    port = serve(server, free_port())
     await server.start()
     async with Channel(f"127.0.0.1:{port}") as channel:
         one, both = channel.unary_unary("/test/One", bytes, bytes), channel.stream_stream("/test/Both", bytes, bytes)

@@ -35,7 +35,8 @@ async def test_cancelling_kills_the_process_and_its_children(tmp_path: Path) -> 
         await task
     for pid in pids.read_text().split():
         await until_async(
-            lambda stat=Path("/proc", pid, "stat"): not stat.exists() or stat.read_text().split()[2] == "Z"
+            lambda stat=Path("/proc", pid, "stat"): not stat.exists() or stat.read_text().split()[2] == "Z",
+            retry_on=(FileNotFoundError, ProcessLookupError),  # it is reaped between the two checks
         )
 
 

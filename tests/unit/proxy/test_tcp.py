@@ -211,13 +211,15 @@ def test_pool_keeps_empty_pipes_only():
 
 
 def test_timers_run_in_order_and_cancelled_ones_never():
-    reactor = Reactor()
+    reactor = Reactor(lambda: 0.0)  # no time passes between the calls below
     calls = []
     reactor.call_later(0.02, lambda: calls.append("second"))
     reactor.call_later(0.01, lambda: calls.append("first"))
     reactor.call_later(0.015, lambda: calls.append("never")).cancel()
     reactor.call_later(0.03, reactor.stop)
     reactor.call_soon(calls.append, "at once")
+    started = time.monotonic()
+    reactor.clock = lambda: time.monotonic() - started
     reactor.run()
     reactor.close()
     assert calls == ["at once", "first", "second"]

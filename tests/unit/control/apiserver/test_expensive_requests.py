@@ -47,11 +47,13 @@ async def http(served: Any) -> AsyncIterator[aiohttp.ClientSession]:
 
 
 @pytest.fixture
-def frozen() -> Iterator[None]:
-    """Exclude existing objects from garbage collection, as the server process does at startup."""
+def frozen() -> None:
+    """Exclude existing objects from garbage collection, as the server process does at startup.
+
+    They stay frozen: ``gc.unfreeze`` would also undo the freeze of tests/conftest.py, and stall later tests.
+    """
+    gc.collect()
     gc.freeze()
-    yield
-    gc.unfreeze()
 
 
 def named(name: str, **members: Any) -> dict[str, Any]:

@@ -123,8 +123,10 @@ async def test_object_lifecycle_over_http(http: aiohttp.ClientSession, file: Pat
 
         assert (await call(http, "DELETE", f"{collection}?labelSelector=a%3Db"))[0] == 200
         assert (await call(http, "GET", object_path))[0] == 404
-        async with http.get(f"{collection}?watch=true&resourceVersion={version}&timeoutSeconds=1") as response:
-            events = [json.loads(line)["type"] async for line in response.content]
+        events: list[str] = []
+        async with http.get(f"{collection}?watch=true&resourceVersion={version}&timeoutSeconds=60") as response:
+            while "DELETED" not in events and (line := await response.content.readline()):
+                events.append(json.loads(line)["type"])
         assert events == ["MODIFIED"] * (4 if "status" in case else 3) + ["DELETED"]
 
 

@@ -59,6 +59,7 @@ def config(name: str) -> core.ConfigMap:
 
 def kill(server: Apiserver) -> None:
     server.process.kill()
+    server.process.wait()
 
 
 def stop(server: Apiserver) -> None:
@@ -122,7 +123,6 @@ async def test_calls_fail_over_immediately_when_a_server_dies(
         await early.create(config("a"))
         servers_file.write_text("\n".join(addresses))
         kill(servers[0])
-        servers[0].process.wait()
         with monkeypatch.context() as patch:
             for name in ("PAUSE_S", "CONNECT_S"):  # a client that needs either delay fails the test
                 patch.setattr(failover, name, 3600)

@@ -63,8 +63,9 @@ async def test_a_deployment_becomes_pods_on_nodes(store: Any, make_server: Any, 
         await client.update_status(from_json(NODE))
         await client.create(from_json(DEPLOYMENT))
         assert await _wait_for_events(client, core.Pod, "ADDED", "MODIFIED") == {"n1"}
+        since = (await client.list(apps.ReplicaSet)).resource_version  # the deletion may precede the watch
         await client.delete(apps.Deployment, "web", "default")
-        await _wait_for_events(client, apps.ReplicaSet, "DELETED")
+        await _wait_for_events(client, apps.ReplicaSet, "DELETED", since=since)
     for task in tasks:
         task.cancel()
         with suppress(asyncio.CancelledError):
@@ -72,10 +73,10 @@ async def test_a_deployment_becomes_pods_on_nodes(store: Any, make_server: Any, 
     await server.stop()
 
 
-async def _wait_for_events(client: Client, cls: Any, *types: str) -> set[str]:
+async def _wait_for_events(client: Client, cls: Any, *types: str, since: str = "") -> set[str]:
     """Wait for two pods with a node, or one other object, in events of these types. Returns the nodes."""
     nodes: dict[str, str] = {}
-    async with aclosing(client.watch(cls)) as events:
+    async with aclosing(client.watch(cls, resource_version=since)) as events:
         async for event in events:
             if event.type in types and (cls is not core.Pod or event.object.spec.nodeName):
                 nodes[event.object.metadata.name] = event.object.spec.nodeName if cls is core.Pod else ""

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
+from controlledpods import wait_for_events
 from waiting import until_async
 
 from control.api import meta
@@ -68,8 +69,7 @@ async def test_a_job_counts_deleted_pods_and_leaves_none_behind(client: Client, 
         return not (await client.list(kind, "default")).items
 
     await until_async(none_left, retry_on=errors.NotFound)
-    reasons = {event.reason for event in (await client.list(core.Event, "default")).items}
-    assert {"SuccessfulCreate", "Completed"} <= reasons
+    await wait_for_events(client, "SuccessfulCreate", "Completed")
     clock[0] = 61.0
     await client.patch(batch.Job, "pi", {"metadata": {"labels": {"look": "again"}}}, namespace="default")
     await until_async(lambda: none_left(batch.Job), retry_on=errors.NotFound)

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from controlledpods import exactly, mark_running, no_pods, pods
+from controlledpods import exactly, mark_running, no_pods, pods, wait_for_events
 from waiting import until_async
 
 from control.api import meta
@@ -32,8 +32,7 @@ async def test_replication_from_creation_to_cascade(client: Client, controllers:
     await client.patch(core.ReplicationController, "web", {"spec": {"replicas": 1}}, namespace="default")
     await until_async(lambda: exactly(client, 1), retry_on=errors.NotFound)
     await until_async(lambda: _status(client, ready=1, generation=2), retry_on=errors.NotFound)
-    reasons = {event.reason for event in (await client.list(core.Event, "default")).items}
-    assert {"SuccessfulCreate", "SuccessfulDelete"} <= reasons
+    await wait_for_events(client, "SuccessfulCreate", "SuccessfulDelete")
     await client.delete(core.ReplicationController, "web", "default")
     await until_async(lambda: no_pods(client), retry_on=errors.NotFound)
 

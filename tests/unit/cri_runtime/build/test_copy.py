@@ -85,11 +85,11 @@ def test_a_deep_tree_keeps_few_directories_open(tmp_path: Path, empty: Path) -> 
         (above / "f").write_text("deep")
         (above / "a").write_text("first")
     with Tree(tmp_path / "c") as context, Tree(empty) as stage:
-        items, max_open = 0, 0
+        items, max_open, open_before = 0, 0, open_files()
         for item in plan(context, stage, action(".")):
             items += 1
             max_open = max(max_open, open_files())
             assert item.directory_fd < 0 or item.source is None or os.stat(item.target[-1], dir_fd=item.directory_fd)
         assert items == 1 + 3 * 150
-        assert max_open < open_files() + 60
+        assert max_open < open_before + 60  # counted before, since garbage collection may close descriptors
         assert fingerprint(plan(context, stage, action(".")))

@@ -121,11 +121,13 @@ async def test_pods_stay_connected_through_a_firewall_reload(
     await attach(network, place)
     try:
         assert await asyncio.to_thread(place.unreachable) == []
+        network._thread.submit(lambda: None).result()  # a check in progress could repair the reload at once
         load(name)  # as a reload does
         assert not place.can_connect(place.one, WORLD, timeout_s=0.01)  # the network has not noticed the reload yet
         async with asyncio.timeout(40):
             while await asyncio.to_thread(place.unreachable, 0.1):
                 pass
+        network._thread.submit(lambda: None).result()  # the repair may be incomplete
         assert kernel.find_obstacles(pod_packets("ktest0", "10.250.1.2", "uplink0")) == []
     finally:
         monitor.cancel()

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from waiting import until
 
 from cri_runtime.linux.namespace import unshare
 from cri_runtime.shim import pause, volumes
@@ -73,7 +74,8 @@ def test_the_pause_program_sends_its_mounts_and_lives_as_long_as_its_input_is_he
                 assert Path(f"/proc/self/fd/{mounts}").readlink() != Path("/proc/self/ns/mnt").readlink()
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(0.05)
-            assert {int(fd.name) for fd in Path(f"/proc/{process.pid}/fd").iterdir()} == {0, 1, 2, file}
+            fds = Path(f"/proc/{process.pid}/fd")
+            until(lambda: {int(fd.name) for fd in fds.iterdir()} == {0, 1, 2, file}, "it to close the sent descriptor")
             local.close()
             assert process.wait(60) == 0
         finally:

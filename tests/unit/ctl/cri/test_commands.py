@@ -111,7 +111,8 @@ def test_exec_on_a_terminal_passes_size_and_keys(argv: list[str], container: str
     fcntl.ioctl(keyboard, termios.TIOCSWINSZ, struct.pack("HHHH", 37, 101, 0, 0))
     before = termios.tcgetattr(terminal)
     sized = 'until [ "$(stty size)" = "37 101" ]; do sleep 0.05; done'
-    shell = f'{sized}; trap "echo caught" INT; echo ready; read line; echo "<$line>"; exit 6'
+    read = "until read line; do :; done"  # the signal may interrupt it
+    shell = f'{sized}; trap "echo caught" INT; echo ready; {read}; echo "<$line>"; exit 6'
     process = subprocess.Popen(
         [*argv, "exec", "-it", container, "sh", "-c", shell], stdin=terminal, stdout=terminal, stderr=terminal
     )

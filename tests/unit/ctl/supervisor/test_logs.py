@@ -14,8 +14,11 @@ WRITE = """
 import os, sys, time
 log = os.open(sys.argv[1], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 for number in range(int(sys.argv[2])):
+    while number % 10_000 == 0 and os.fstat(log).st_size > 1_000_000:
+        time.sleep(0.001)
     os.write(log, b"line %d %s\\n" % (number, b"x" * (number % 300)))
 """
+"""Waits for a rotation that has fallen far behind, so that there are several, however the processes are scheduled."""
 
 
 def lines_of(log: Path) -> list[str]:

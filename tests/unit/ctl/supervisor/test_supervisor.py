@@ -99,8 +99,10 @@ def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -
 
 
 def test_the_last_log_line_of_a_component_is_reported(layout: Layout) -> None:
-    script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
+    os.mkfifo(gate := layout.state_dir / "gate")
+    script = f"open({str(gate)!r}).read(); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))
+    gate.write_text("")  # it must not exit before it is supervised
     history = until(
         lambda: (entry := supervisor_client.history(layout)["sad"])["reason"] and entry, "the process to exit"
     )
@@ -171,6 +173,7 @@ def test_a_component_waits_for_its_dependencies(layout: Layout) -> None:
     kill(process)
     kill(first.process)
     successor(layout, top, first.process)
+    until(lambda: "top was restarted" in layout.log("supervisor").read_text(), "the log entry after the pid file")
     started = [line.split()[3] for line in layout.log("supervisor").read_text().splitlines() if "started" in line]
     assert started == ["base", "top"]
 

@@ -1,7 +1,8 @@
 """Clusters of nodes in one loop, on real sockets and files."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+import tempfile
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,13 @@ from raftstore.replicated.replica import Replica
 def free_addresses(count: int) -> list[str]:
     """Unused addresses."""
     return [f"127.0.0.1:{free_port()}" for _ in range(count)]
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """A directory in memory. On a busy disk, one sync can outlast the election timeout, and the leader changes."""
+    with tempfile.TemporaryDirectory(prefix="knarr-replicated-", dir="/dev/shm") as directory:
+        yield Path(directory)
 
 
 @pytest.fixture
