@@ -9,6 +9,8 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
+from waiting import until
+
 from ctl.lab.lab import NETWORKS, Lab
 from ctl.lab.machine import Machine as Namespaces
 
@@ -50,6 +52,19 @@ class Machine:
         result = self.run("ctl", *words, check=False)
         assert result.returncode != 0, result.stdout
         return result.stderr
+
+    def wait_for_status(self, text: str, is_healthy: bool = False) -> str:
+        """Wait until ``ctl status`` prints ``text``, and return its output. With ``is_healthy``, it must also succeed.
+
+        The command omits what a busy server does not report within seconds, and shows an election as "no leader".
+        """
+
+        def status() -> str:
+            result = self.run("ctl", "status", check=False)
+            assert text in result.stdout and not (is_healthy and result.returncode), result.stdout + result.stderr
+            return result.stdout
+
+        return str(until(status, f"{text!r} in the status of {self.name}", retry_on=AssertionError))
 
     def cut(self, *others: "Machine", one_way: bool = False) -> None:
         """Silently drop all packets between this machine and ``others``; with ``one_way``, only outgoing ones."""

@@ -76,8 +76,8 @@ def selector_text(obj: Any) -> str:
 PHASES = {"Running": 0, "Unknown": 1, "Pending": 2}
 
 
-def _pod_rank(pod: core.Pod) -> tuple[bool, int, bool, int, int, int]:
-    """Sort key that puts the best pod first, in kubectl's order: scheduled, running, ready, ready for longest, most
+def _pod_rank(pod: core.Pod) -> tuple[bool, int, bool, bool, int, int, int]:
+    """Sort key that puts the best pod first: scheduled, running, ready, not terminating, ready for longest, most
     restarts, oldest."""
     ready = next(
         (condition for condition in pod.status.conditions if condition.type == "Ready" and condition.status == "True"),
@@ -88,6 +88,7 @@ def _pod_rank(pod: core.Pod) -> tuple[bool, int, bool, int, int, int]:
         not pod.spec.nodeName,
         PHASES.get(pod.status.phase, 3),
         ready is None,
+        pod.metadata.HasField("deletionTimestamp"),  # after a rollout, the old pods are still ready for a moment
         ready.lastTransitionTime.seconds if ready else 0,
         -restarts,
         pod.metadata.creationTimestamp.seconds,

@@ -84,7 +84,7 @@ class Site:
     def wait_until_all_works(self) -> None:
         until(self.serves_valid_certificates, timeout_s=120)
         until(lambda: bool(self.kubectl("get", "nodes")))
-        pods = self.kubectl("get", "pods", "-o", "name").split()
+        pods = until(lambda: self.kubectl("get", "pods", "-o", "name").split())
         assert len(pods) == 2
         for pod in pods:
             until(lambda: self.has_fresh_token(pod), timeout_s=120)  # noqa: B023
@@ -135,7 +135,7 @@ def test_certificates_are_renewed_before_they_expire(site: Site) -> None:
 def test_the_cluster_recovers_from_a_jump_past_the_expiry(site: Site) -> None:
     site.set_clock(START + 730)
     site.wait_until_all_works()
-    assert "ann" in site.kubectl("--context=ann", "auth", "whoami")
+    until(lambda: "ann" in site.kubectl("--context=ann", "auth", "whoami"), "the renewal of ann's certificate")
     assert not site.kubectl("--context=bob", "auth", "whoami")
 
 

@@ -1,13 +1,18 @@
 """A cluster with three control plane hosts survives the loss of any one, including the first."""
 
 import json
+import re
 import time
 from collections.abc import Iterator
+from functools import partial
+from typing import Any
 
 import pytest
 from machines import Machine, Machines
 from traffic import start_writing, stop_writing, stored
 from waiting import until
+
+from ctl.local.state.layout import STORE_CLIENT, Layout
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
 
@@ -48,6 +53,28 @@ def backup_of(machines: list[Machine]) -> str:
     return str(machines[0].state_dir.parents[1] / "backup.tar")
 
 
+def call_store(machine: Machine, method: str, **request: str) -> dict[str, Any]:
+    """Call a maintenance method of the host's own store member. Returns the response or the error."""
+    tls = Layout(machine.state_dir).tls(STORE_CLIENT)
+    login = ("--cacert", str(tls.ca), "--cert", str(tls.cert), "--key", str(tls.key))
+    url = f"https://127.0.0.1:2379/v3/maintenance/{method}"
+    return json.loads(machine.run("curl", "--silent", *login, "--data", json.dumps(request), url).stdout)
+
+
+def make_leader(target: Machine, *others: Machine) -> None:
+    """Transfer the store's leadership to ``target``. On a busy host, a leader may lose it at any time."""
+
+    def leads() -> bool:
+        status = call_store(target, "status")
+        if status.get("leader") == (member := status["header"]["member_id"]):
+            return True
+        for other in others:  # only the leader accepts this
+            call_store(other, "transfer-leadership", targetID=member)
+        return False
+
+    until(leads, f"{target.name} to lead")
+
+
 def test_hosts_join_as_control_planes(machines: list[Machine]) -> None:
     a, b, c = machines
     args = join_args(a)
@@ -62,9 +89,14 @@ def test_hosts_join_as_control_planes(machines: list[Machine]) -> None:
     assert "survives the loss of any one" in c.ctl(*join_args(b), "--kubeconfig")
     own = str(c.state_dir.parent / "kubeconfig")  # the machine's $KUBECONFIG
     assert "node/c" in c.run("kubectl", "--kubeconfig", own, "get", "nodes", "-o", "name").stdout
-    for machine in machines:
+
+    def lists_all_members(machine: Machine) -> bool:
         status = machine.ctl("status")
         assert status.count("control-plane") == 3 and status.count("member") == 2, status
+        return True
+
+    for machine in machines:  # during an election there are no members, only hosts with "no leader"
+        until(partial(lists_all_members, machine), "a leader and two members", retry_on=AssertionError)
 
 
 def test_undo_reverts_the_last_command_even_if_another_server_handled_it(machines: list[Machine]) -> None:
@@ -77,6 +109,7 @@ def test_undo_reverts_the_last_command_even_if_another_server_handled_it(machine
 
 def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list[Machine]) -> None:
     a, b, c = machines
+    make_leader(b, a, c)
     c.cut(a, b, one_way=True)  # c receives the leader's heartbeats, but nothing that c sends arrives
     writer = start_writing(a, "majority")
     started = time.monotonic()
@@ -85,7 +118,7 @@ def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list
     assert time.monotonic() - started < 60
     c.heal()
     _, written = stop_writing(a, writer)
-    until(lambda: {*written} <= {*stored(c)})
+    until(lambda: {*written} <= {*stored(c)}, retry_on=AssertionError)  # reads fail until c has reconnected
     c.run("ctl", "create", "configmap", "minority", check=False)  # the failed write may still have been in flight
     for machine in machines:
         assert stored(machine).count("minority") == 1
@@ -98,12 +131,18 @@ def test_a_killed_leader_loses_no_acknowledged_write_and_its_pods_run_elsewhere(
     (a.state_dir / "web.yaml").write_text(WEB)
     a.ctl("apply", "-f", str(a.state_dir / "web.yaml"))
     a.ctl("rollout", "status", "deployment/web", "--timeout=120s")
-    assert " leader " in next(line for line in b.ctl("status").splitlines() if line.startswith(a.address))
+    make_leader(a, b, c)
     writers = [(machine, start_writing(machine, machine.name)) for machine in (b, c)]
+
+    def is_listed_as_leader() -> bool:
+        make_leader(a, b, c)
+        return any(re.match(rf"{a.address} .* control-plane +leader ", line) for line in b.ctl("status").splitlines())
+
+    until(is_listed_as_leader, "a to be the leader")
     a.cut(b, c)  # a host that loses power does not close its connections
     a.kill()
     ready = ("get", "pods", "-l", "app=web", "--field-selector=spec.nodeName!=a", "--no-headers")
-    until(lambda: b.ctl(*ready).count("1/1") == 3, timeout_s=120)
+    until(lambda: b.ctl(*ready).count("1/1") == 3, timeout_s=120, retry_on=AssertionError)  # a read may time out
     for machine, writer in writers:
         longest, written = stop_writing(machine, writer)
         assert longest < 10, "3 s are the aim, on a machine that is not busy"
@@ -113,13 +152,12 @@ def test_a_killed_leader_loses_no_acknowledged_write_and_its_pods_run_elsewhere(
 
 def test_a_lost_host_is_replaced(machines: list[Machine]) -> None:
     _, b, c = machines
-    status = b.run("ctl", "status", check=False).stdout
-    assert "run 'ctl delete node a'" in status
+    b.wait_for_status("run 'ctl delete node a'")
     assert "run 'ctl delete node a'" in b.refused("leave")
     assert "'ctl leave' there" in b.refused("delete", "node", "c")
     assert "the cluster is still running on b: 'ctl leave' removes" in c.refused("down", "--purge")
     b.run("kubectl", "--kubeconfig", str(b.state_dir / "kubeconfig"), "delete", "node", "a")  # leaves its member
-    assert "run 'ctl delete node a'" in b.run("ctl", "status", check=False).stdout
+    b.wait_for_status("run 'ctl delete node a'")
     assert "the cluster needs both" in b.ctl("delete", "node", "a")
     assert "removed all files of node c" in c.ctl("leave")
     assert "it is the last control plane" in b.refused("leave")
@@ -156,7 +194,7 @@ def test_a_revoked_node_rejoins_and_a_survivor_recovers_in_place(machines: list[
     assert "the store has a leader" in survivor.refused("recover")
     lost.ctl("create", "configmap", "last")
     lost.ctl("down")
-    until(lambda: "'ctl recover' on" in survivor.run("ctl", "status", check=False).stdout, timeout_s=60)
+    survivor.wait_for_status("'ctl recover' on")
     (survivor.state_dir / "volumes" / "kept").touch()
     assert "deleted the nodes old" in survivor.ctl("recover")
     survivor.ctl("delete", "configmap", "last")

@@ -2,9 +2,11 @@
 
 import asyncio
 import importlib.util
+import json
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import tempfile
 import urllib.request
@@ -87,6 +89,13 @@ class Etcd:
                 self.processes[name] = subprocess.Popen(
                     [*command, *listen, *flags, *tls, *RELAXED_TIMEOUTS], stdout=log, stderr=log
                 )
+
+    def is_healthy(self, name: str) -> bool:
+        """Whether a member has a leader. Raises OSError if it has none, or does not listen yet."""
+        context = ssl.create_default_context(cafile=self.pki / "ca.crt")
+        context.load_cert_chain(self.pki / "admin.crt", self.pki / "admin.key")
+        with urllib.request.urlopen(f"{self.clients[name]}/health", timeout=10, context=context) as response:
+            return json.load(response)["health"] == "true"
 
     def kill(self, *names: str) -> None:
         for name in names:
@@ -197,6 +206,8 @@ def containerd() -> Iterator[Containerd]:
 
 @pytest.fixture(scope="module")
 def grown(etcd: Etcd, containerd: Containerd) -> Iterator[OnEngines]:
+    for name in etcd.peers:  # the first election takes seconds, and 'ctl up' refuses an etcd without a leader
+        until(lambda name=name: etcd.is_healthy(name), f"{name} to have a leader", retry_on=OSError)
     instance = OnEngines()
     instance.flags = [*etcd.flags, *containerd.flags]
     with instance:
@@ -299,6 +310,7 @@ def test_the_steps_of_the_demo_work_on_containerd(grown: OnEngines, containerd: 
     until(lambda: len(grown.get("pods")["items"]) == 2, "both pods")
     first = grown.get("pods")["items"][0]
     grown.ctl("wait", "--for=condition=Ready", "pods", "--all", "--timeout=120s")
+    grown.ctl("wait", "service/web", "--for=jsonpath={.status.loadBalancer.ingress[0].ip}")
     address = grown.get("service", "web")["status"]["loadBalancer"]["ingress"][0]["ip"]
     assert until(lambda: fetch(f"http://{address}:8080/"), "the service has its pods") == b"hello"
     name = first["metadata"]["name"]
@@ -320,15 +332,21 @@ def test_pods_outlive_containerd_and_status_reports_it_as_unhealthy(grown: OnEng
 
 
 def test_the_cluster_works_while_etcd_has_quorum(grown: OnEngines, etcd: Etcd) -> None:
+    def creates(name: str) -> bool:
+        result = grown.run("create", "configmap", name)
+        return (
+            result.returncode == 0 or "AlreadyExists" in result.stderr
+        )  # an attempt that timed out may have succeeded
+
     etcd.kill("m1")
-    until(lambda: grown.run("create", "configmap", "two").returncode == 0, "a write without one member")
+    until(lambda: creates("two"), "a write without one member")
     assert f"no response from {etcd.clients['m1']}" in grown.ctl("status")
     etcd.kill("m2")
     settings = read_settings(grown.layout)
     until(lambda: None if asyncio.run(health(LocalCluster(grown.layout, settings)))[0] else True, "etcd has no leader")
     assert "has no leader: more than half of its members must run" in refused(grown, "up")
     etcd.start("m1", "m2")
-    until(lambda: grown.run("create", "configmap", "three").returncode == 0, "a write after that")
+    until(lambda: creates("three"), "a write after that")
 
 
 def test_down_keeps_the_pods_of_other_clients(grown: OnEngines, containerd: Containerd) -> None:

@@ -289,6 +289,7 @@ def kubectl(populated: Any) -> Callable[..., "subprocess.CompletedProcess[str]"]
     ],
 )
 def test_ctl_prints_what_kubectl_prints(populated: Any, kubectl: Callable[..., Any], line: str) -> None:
+    closest = None
     for _ in range(ATTEMPTS):
         started = time.monotonic()
         actual, expected = populated.run(*line.split()), kubectl(*line.split())
@@ -297,7 +298,10 @@ def test_ctl_prints_what_kubectl_prints(populated: Any, kubectl: Callable[..., A
             actual.stdout, expected.stdout, time.monotonic() - started
         ):
             break
+        if actual.stderr == expected.stderr and mask_ages(actual.stdout) == mask_ages(expected.stdout):
+            closest = actual, expected
     else:  # on a busy host, the length of an age may change on every attempt
+        actual, expected = closest or (actual, expected)
         assert mask_ages(actual.stdout) == mask_ages(expected.stdout)
     assert actual.stderr == expected.stderr
     assert actual.returncode == expected.returncode
@@ -329,7 +333,7 @@ def test_events_are_the_same_in_the_order_of_their_seconds(populated: Any, kubec
     """kubectl's sort is unstable, so events within the same second have no particular order."""
     for _ in range(ATTEMPTS):
         actual, expected = populated.ctl("events").splitlines(), kubectl("events").stdout.splitlines()
-        if len(actual) == len(expected):
+        if actual[0] == expected[0] and sorted(map(mask_ages, actual)) == sorted(map(mask_ages, expected)):
             break
     assert actual[0] == expected[0]
     assert sorted(map(mask_ages, actual)) == sorted(map(mask_ages, expected))

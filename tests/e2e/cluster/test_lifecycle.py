@@ -89,6 +89,9 @@ def test_objects_images_containers_and_volumes_survive_down_and_up(cluster: Any)
     cluster.ctl("container", "rm", "writer")
     cluster.ctl("wait", "rc/keep", "--for=jsonpath={.status.readyReplicas}=1", "--timeout=60s")
     cluster.ctl("delete", "rc", "keep")
+    # A pod that has just started has no signal handler yet, and would outlast the next test.
+    cluster.ctl("delete", "pods", "-l", "run=keep", "--now", "--ignore-not-found")
+    until(lambda: not cluster.get("pods", "-l", "run=keep")["items"], "the pod to be deleted")
     assert cluster.ctl("logs", "finished") == "the result\n"
     cluster.ctl("delete", "pod", "finished")
 

@@ -4,6 +4,7 @@ import json
 import shlex
 import sys
 from collections.abc import Iterator
+from functools import partial
 from ipaddress import IPv4Network
 
 import gatewayapi
@@ -106,7 +107,7 @@ def test_a_host_joins_and_its_pods_are_reachable_from_everywhere(
     assert "node b is Ready" in b.ctl(*invitation)
     assert "b " in b.ctl("get", "nodes")
     for machine in machines:
-        assert f"{b.address}   b      Ready" in machine.ctl("status")
+        machine.wait_for_status(f"{b.address}   b      Ready", is_healthy=True)
     start_web(a.state_dir, a.ctl)  # the other host gets the image from this one
     output = a.ctl(
         "get", "pods", "-l", "app=web", "-o", "jsonpath={range .items[*]}{.spec.nodeName}={.status.podIP} {end}"
@@ -114,9 +115,14 @@ def test_a_host_joins_and_its_pods_are_reachable_from_everywhere(
     pods = dict(word.split("=") for word in output.split())
     assert pods.keys() == {"a", "b"}
     service = a.ctl("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")
+
+    def page(machine: Machine, host: str) -> str:
+        return machine.run(*fetch(host), check=False).stdout.strip()
+
     for machine in machines:
-        for node, address in pods.items():
-            assert machine.run(*fetch(address)).stdout.strip() == node
+        for node, address in pods.items():  # the pods have no readiness probe, and each proxy learns of them separately
+            assert until(partial(page, machine, address), f"the pod on {node} to listen") == node
+            until(lambda machine=machine, node=node: page(machine, service) == node, f"the endpoint on {node}")
         assert {machine.run(*fetch(service)).stdout.strip() for _ in range(12)} == {"a", "b"}
     for pod in a.ctl("get", "pods", "-l", "app=web", "-o", "name").split():
         responses = {a.ctl("exec", pod, "--", *fetch("web")).strip() for _ in range(4)}
@@ -240,8 +246,8 @@ def test_local_traffic_policy_preserves_the_client_ip_and_uses_only_the_pods_hos
     a.ctl("patch", "service", "web", "-p", '{"spec": {"selector": {"only": "a"}}}')
     until(lambda: responds(a))
     assert '"localEndpoints": 1' in neighbour.run(*fetch(f"{a.address}:{port}")).stdout
-    assert "503" in neighbour.run(*fetch(f"{b.address}:{port}"), check=False).stderr
-    assert b.run(*fetch(moving)).stdout.strip() == "a"
+    until(lambda: "503" in neighbour.run(*fetch(f"{b.address}:{port}"), check=False).stderr, "b's proxy to catch up")
+    until(lambda: b.run(*fetch(moving), check=False).stdout.strip() == "a", "b to send requests to a")
     a.ctl("patch", "service", "web", "-p", '{"spec": {"selector": {"only": null}}}')
     until(lambda: responds(b))
 

@@ -88,8 +88,8 @@ def test_each_node_has_its_own_host_network_and_host_ports(cluster: Cluster) -> 
         for pod in (first, second):
             assert pod["status"]["podIP"] == pod["status"]["hostIP"]
             until(lambda pod=pod: fetch(f"{pod['status']['hostIP']}:{host_port}") == pod["spec"]["nodeName"])
-        assert fetch(f"{first['status']['hostIP']}:{public}") not in ("", name)
-        assert fetch(f"{address}:{public}") == name
+        assert until(lambda: fetch(f"{first['status']['hostIP']}:{public}")) != name  # no probe checks this port
+        assert until(lambda: fetch(f"{address}:{public}")) == name
         until(lambda: fetch(f"{address}:{node_port}"))
 
     check_from_the_host()

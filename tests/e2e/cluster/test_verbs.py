@@ -112,8 +112,19 @@ def test_exec_of_a_missing_program_fails_with_its_path(cluster: Any, web: str) -
 def test_the_output_of_a_pod_that_exited_before_the_attach_is_shown(cluster: Any) -> None:
     image = ["--image=python:host", "--image-pull-policy=Never"]
     command = ["--restart=Never", "--command", "--", "sh", "-c", "echo all; exit 3"]
-    result = cluster.run("run", "quick", "-i", "--rm", *image, *command)
-    assert (result.stdout, result.returncode) == ('all\npod "quick" deleted\n', 3)
+    argv = [sys.executable, "-m", "ctl", "run", "quick", "-i", "--rm", *image, *command]
+    environment = {**os.environ, "KNARR_STATE_DIR": str(cluster.state_dir)}
+    node = cluster.get("nodes")["items"][0]["metadata"]["name"]
+    cluster.ctl("cordon", node)  # the pod must not start until ctl is stopped, or ctl could attach in time
+    with subprocess.Popen(argv, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as run:
+        try:
+            cluster.ctl("wait", "pod/quick", "--for=create", "--timeout=60s")
+            run.send_signal(signal.SIGSTOP)
+            cluster.ctl("uncordon", node)
+            cluster.ctl("wait", "pod/quick", "--for=jsonpath={.status.phase}=Failed", "--timeout=60s")
+        finally:
+            run.send_signal(signal.SIGCONT)
+        assert (run.communicate()[0], run.returncode) == ('all\npod "quick" deleted\n', 3)
 
 
 def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
@@ -132,7 +143,8 @@ def test_a_workload_name_resolves_to_its_diagnosis_logs_and_history(cluster: Any
     crash = ("sh", "-c", "echo password is hunter2; exit 3")
     cluster.ctl("create", "deployment", "bill", "--image=python:host", "--", *crash)
     until(lambda: "Last log line: password is hunter2" in cluster.ctl("why"), "the last line")
-    assert re.search("^deployment/bill +has 0 of 1 pod ready", cluster.ctl("why"), re.MULTILINE)
+    # Without a readiness probe, the pod is ready for a moment after each restart.
+    until(lambda: re.search("^deployment/bill +has 0 of 1 pod ready", cluster.ctl("why"), re.MULTILINE), "the problem")
     for verb in ("why", "logs"):
         result = until(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
         assert result.stderr == "No pod is named bill: using deployment/bill\n"
@@ -141,9 +153,14 @@ def test_a_workload_name_resolves_to_its_diagnosis_logs_and_history(cluster: Any
 
     cluster.ctl("create", "role", "lister", "--verb=get,list", "--resource=pods,deployments,replicasets")
     cluster.ctl("create", "rolebinding", "lister", "--role=lister", "--user=lisa")
-    for args in (["why"], ["why", "bill", "-o", "json"]):
-        without_logs = cluster.ctl(*args, "--as", "lisa")
-        assert "Pod bill-" in without_logs and "hunter2" not in without_logs
+
+    def names_the_pod_without_its_log(*args: str) -> bool:
+        output = cluster.ctl(*args, "--as", "lisa")
+        assert "hunter2" not in output
+        return "Pod bill-" in output
+
+    until(lambda: names_the_pod_without_its_log("why"), "the overview")
+    until(lambda: names_the_pod_without_its_log("why", "bill", "-o", "json"), "the diagnosis")
 
     cluster.ctl("scale", "deployment/bill", "--replicas=0")
     assert [line.split()[3] for line in cluster.ctl("history", "deployment/bill").splitlines()[1:]] == [
@@ -167,6 +184,7 @@ def test_a_pod_is_explained_traced_and_restored(cluster: Any) -> None:
     assert sorted(order, key=traced.index) == order, traced
     cluster.ctl("expose", "pod", "story", "--port=8000")
     address = cluster.get("service", "story")["spec"]["clusterIP"]
+    until(lambda: "service story sends requests to it" in cluster.ctl("trace", "pod/story"), "the EndpointSlice")
     subprocess.run(
         ["curl", "-sf", "--retry", "20", "--retry-delay", "1", "--retry-all-errors", address + ":8000"], check=True
     )
@@ -262,7 +280,8 @@ def test_a_drained_node_loses_its_pods_until_it_is_uncordoned(cluster: Any, web:
         assert refused.returncode == 1 and f"use --force to override): default/{web}" in refused.stderr
         drained = cluster.ctl("drain", node, "--pod-selector=app=guest", "--grace-period=1")
         assert "evicting pod default/guest-" in drained and drained.endswith(f"node/{node} drained\n")
-        assert [pod["status"]["phase"] for pod in cluster.get("pods", "-lapp=guest")["items"]] == ["Pending"]
+        replacements = until(lambda: cluster.get("pods", "-lapp=guest")["items"], "the replacement")
+        assert [pod["status"]["phase"] for pod in replacements] == ["Pending"]
     finally:
         cluster.ctl("uncordon", node)
     cluster.ctl("rollout", "status", "deployment/guest", "--timeout=60s")
@@ -298,10 +317,11 @@ def test_an_ingress_routes_to_services(cluster: Any, web: str) -> None:
         finally:
             connection.close()
 
-    assert until(lambda: status_of("/etc/hostname"), "a response at the address") == 200
+    interrupted = (ConnectionResetError, BrokenPipeError, TimeoutError)  # while the HTTP server starts or stops
+    until(lambda: status_of("/etc/hostname") == 200, "the pod to respond at the address", retry_on=interrupted)
     assert (status_of("/proc"), status_of("/etc/hostname", "other.test")) == (404, 404)
     cluster.ctl("delete", "ingress,service", "shop")
-    until(lambda: status_of("/") is None, "the address to stop responding")
+    until(lambda: status_of("/") is None, "the address to stop responding", retry_on=interrupted)
 
 
 def test_a_route_divides_requests_by_weight(cluster: Any, web: str) -> None:
@@ -318,11 +338,14 @@ def test_a_route_divides_requests_by_weight(cluster: Any, web: str) -> None:
     cluster.ctl("apply", "--server-side", "-f", "-", stdin=manifests)
 
     url = cluster.ctl("url", "httproute/shop", "--timeout=60s").strip()
-    responses = Counter[str]()
-    for _ in range(20):
+
+    def fetch_hostname() -> str:
         with urlopen(url, timeout=30) as response:
-            responses[response.read().decode().strip()] += 1
-    assert responses == {web: 15, "canary": 5}
+            return response.read().decode().strip()
+
+    for name in (web, "canary"):  # a pod without a readiness probe is ready before it listens
+        until(lambda name=name: fetch_hostname() == name, f"a response from {name}", retry_on=OSError)
+    assert Counter(fetch_hostname() for _ in range(20)) == {web: 15, "canary": 5}
     assert "25% of */etc/hostname: Service canary sends requests to 1 pod." in cluster.ctl("why", "httproute/shop")
 
     cluster.ctl("delete", "pod/canary", "service/canary", "service/stable", "gateway/main", "--now")
