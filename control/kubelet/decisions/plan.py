@@ -284,7 +284,8 @@ class _Planner:
         elif container is not None and container.state is State.CREATED:
             self._start(spec, container.attempt, container.backoff_s, created=container.id)
         elif last is None:
-            self._start(spec, _first_attempt(self.pod, spec.name), 0.0)
+            if self.restarts.final_exit_code(spec) is None:
+                self._start(spec, _first_attempt(self.pod, spec.name), 0.0)
         elif self.restarts.is_superseded(last):
             self._start(spec, last.attempt + 1, 0.0)
         elif container is None and (rerun or not last.over):

@@ -11,7 +11,7 @@ from control.api.pods.restarts import can_restart_all, should_restart
 from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral_specs, is_terminal
 from control.kubelet.decisions.qos import qos_class
 from control.kubelet.decisions.resize import applied_limits, in_effect, pod_needs_resize, quantities, total_resources
-from control.kubelet.decisions.restart import Restarts, is_backing_off, is_sidecar
+from control.kubelet.decisions.restart import LOST_EXIT_CODE, Restarts, is_backing_off, is_sidecar
 from control.kubelet.decisions.state import Container, PodRuntime, State
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import meta_v1_pb2 as meta
@@ -194,7 +194,7 @@ class _Status:
             status.ready, status.started = False, False
             if old.state.HasField("running"):
                 lost = status.state.terminated
-                lost.exitCode, lost.reason, lost.containerID = 137, "ContainerStatusUnknown", old.containerID
+                lost.exitCode, lost.reason, lost.containerID = LOST_EXIT_CODE, "ContainerStatusUnknown", old.containerID
                 lost.message = "The container could not be located when the pod was terminated"
                 lost.startedAt.CopyFrom(old.state.running.startedAt)
                 lost.finishedAt.CopyFrom(time_of(self.now))
@@ -358,6 +358,8 @@ def phase(pod: core.Pod, runtime: PodRuntime, restarts: Restarts) -> str:
         return "Failed"
     regular = [latest(runtime, spec.name) for spec in pod.spec.containers]
     if any(container is None for container in regular):
+        if restarts.pod_finished():  # the runtime has lost a container that may not run again
+            return "Failed" if any(map(restarts.final_exit_code, pod.spec.containers)) else "Succeeded"
         return "Running" if pod.status.phase == "Running" else "Pending"
     exited = [container for container in regular if container is not None and container.over]
     # Once the pod is being deleted, a container's own policy restarts nothing; a Job waits for the final phase.

@@ -26,6 +26,8 @@ BACKOFF_MAX_S = 300.0
 RESET_AFTER_S = 2 * BACKOFF_MAX_S
 CYCLE_MIN_S = 1.0
 """Restarts of all containers have no back-off, but a trigger's start and the next cycle are at least this far apart."""
+LOST_EXIT_CODE = 137
+"""The exit code of a container that was running when the runtime lost it."""
 
 
 def is_sidecar(spec: core.Container) -> bool:
@@ -63,6 +65,19 @@ class Restarts:
             return True
         return container.id not in self._replaced and not should_restart(spec, self._pod.spec, container.exit_code)
 
+    def final_exit_code(self, spec: core.Container) -> int | None:
+        """The exit code of a regular container that will not run again; otherwise None.
+
+        If the runtime has lost the container, as after a restart of the node, the pod's status has its last run.
+        """
+        if (newest := self._runtime.newest(spec.name)) is not None:
+            return newest.exit_code if self.is_final(spec, newest) else None
+        status = next((entry for entry in self._pod.status.containerStatuses if entry.name == spec.name), None)
+        if status is None or not status.containerID or status.state.HasField("waiting"):  # it is due to start
+            return None
+        code = status.state.terminated.exitCode if status.state.HasField("terminated") else LOST_EXIT_CODE
+        return None if should_restart(spec, self._pod.spec, code) else code
+
     def init_failed(self) -> bool:
         """Whether an init container has failed and will not be restarted."""
         last = ((spec, self._runtime.newest(spec.name)) for spec in self._run_once)
@@ -71,7 +86,7 @@ class Restarts:
     def pod_finished(self) -> bool:
         """Whether all regular containers have exited and will not restart, or an init container has finally failed."""
         regular = self._pod.spec.containers
-        return self.init_failed() or all(self.is_final(spec, self._runtime.newest(spec.name)) for spec in regular)
+        return self.init_failed() or all(self.final_exit_code(spec) is not None for spec in regular)
 
     def to_kill(self) -> list[Container]:
         """The superseded containers that still run."""

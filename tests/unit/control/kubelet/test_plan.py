@@ -244,3 +244,26 @@ def test_the_restart_count_continues_after_the_runtime_has_lost_the_containers(
     assert starts(plan_pod(web, state(sandbox()), EMPTY_VIEW, now)) == [("one", 1)]
     initialized = state(sandbox(), container("one", "exited", attempt=1))
     assert starts(plan_pod(web, initialized, EMPTY_VIEW, now)) == [("old", 4), ("new", 0)]
+
+
+def test_a_lost_container_runs_again_only_if_its_policy_allows_it(
+    pod: Any, state: Any, sandbox: Any, now: float
+) -> None:
+    def started(policy: str) -> list[str]:
+        job = pod("running", "succeeded", "failed", "new", restartPolicy=policy)
+        job.status.containerStatuses.add(name="running", containerID="knarr://a", state={"running": {}})
+        for name, code in (("succeeded", 0), ("failed", 1)):
+            job.status.containerStatuses.add(
+                name=name, containerID="knarr://b", state={"terminated": {"exitCode": code}}
+            )
+        return [name for name, _ in starts(plan_pod(job, state(sandbox()), EMPTY_VIEW, now))]
+
+    assert started("Never") == ["new"]
+    assert started("OnFailure") == ["running", "failed", "new"]
+    assert started("Always") == ["running", "succeeded", "failed", "new"]
+
+
+def test_a_pod_whose_lost_containers_may_not_run_again_gets_no_sandbox(pod: Any, state: Any, now: float) -> None:
+    job = pod("main", init=("one",), restartPolicy="Never")
+    job.status.containerStatuses.add(name="main", containerID="knarr://a", state={"running": {}})
+    assert plan_pod(job, state(), EMPTY_VIEW, now).actions == ()

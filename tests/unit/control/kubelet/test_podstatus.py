@@ -186,3 +186,12 @@ def test_a_run_that_the_runtime_has_lost_becomes_the_last_state(
     (main,) = web.status.containerStatuses
     last = main.lastState.terminated
     assert (main.restartCount, last.reason, last.containerID) == (2, "ContainerStatusUnknown", "knarr://main-1")
+
+
+def test_a_pod_fails_if_the_runtime_has_lost_a_container_that_may_not_restart(pod: Any, state: Any, now: float) -> None:
+    for policy, expected in (("Never", "Failed"), ("OnFailure", "Running"), ("Always", "Running")):
+        job = pod(restartPolicy=policy)
+        job.status.phase = "Running"
+        job.status.containerStatuses.add(name="main", containerID="knarr://a", state={"running": {}})
+        status = pod_status(job, state(), EMPTY_VIEW, now, "192.0.2.1")
+        assert (status.phase, status.containerStatuses[0].state.terminated.exitCode) == (expected, 137)
