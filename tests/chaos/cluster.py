@@ -86,6 +86,7 @@ class Member:
 
     def start(self) -> None:
         """Start the process with the existing data on the disk."""
+        self._remove_clock_files()
         urls = ["--listen-client-urls", self.client_url, "--advertise-client-urls", self.client_url]
         peers = ["--listen-peer-urls", self.peer_url, "--initial-advertise-peer-urls", self.peer_url]
         cluster = ["--initial-cluster", self.initial_cluster, "--initial-cluster-state", self.initial_state]
@@ -107,6 +108,7 @@ class Member:
         if self.process is not None:
             self.process.kill()
             self.process.wait()
+            self._remove_clock_files()
 
     def terminate(self) -> None:
         """Send SIGTERM, then SIGKILL if the process does not exit in time."""
@@ -139,6 +141,12 @@ class Member:
     def wipe(self) -> None:
         """Delete the member's data. The process must have exited."""
         shutil.rmtree(self.disk.path / "data", ignore_errors=True)
+
+    def _remove_clock_files(self) -> None:
+        """Remove the shared memory that libfaketime has created for the last process."""
+        if self.process is not None and self._kind.has_false_clock:
+            for name in ("faketime_shm", "sem.faketime_sem"):
+                Path(f"/dev/shm/{name}_{self.process.pid}").unlink(missing_ok=True)
 
     def _clock_environment(self) -> dict[str, str]:
         if not self._kind.has_false_clock:

@@ -2,7 +2,9 @@
 
 import asyncio
 import base64
+import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -123,9 +125,12 @@ async def test_failed_pulls(runtime: Any, registry: str, name: str, code: grpc.S
 
 
 async def test_a_pull_past_its_deadline_is_aborted(runtime: Any, registry: str, pushed: dict[str, str]) -> None:
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await runtime.cri.PullImage(cri.PullImageRequest(image=spec(f"{registry}/test/root:v1")), timeout=0.001)
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(grpc.aio.AioRpcError) as caught:
+        stalled = spec(f"127.0.0.1:{silent.getsockname()[1]}/test/root:v1")
+        await runtime.cri.PullImage(cri.PullImageRequest(image=stalled), timeout=0.1)
     assert caught.value.code() == grpc.StatusCode.DEADLINE_EXCEEDED
+    with suppress(grpc.aio.AioRpcError):  # usually aborted at its start, which must not affect the next pull
+        await runtime.cri.PullImage(cri.PullImageRequest(image=spec(f"{registry}/test/root:v1")), timeout=0.001)
     pulled = await runtime.cri.PullImage(cri.PullImageRequest(image=spec(f"{registry}/test/root:v1")))
     assert pulled.image_ref == pushed["root"]
 

@@ -121,7 +121,6 @@ async def test_additional_contexts(runtime: Any, kubia: Path, tmp_path: Path) ->
         (["build", "DIR/node_modules"], "cannot read the Dockerfile DIR/node_modules/Dockerfile: No such file"),
         (["build", "-f", "DIR/nosuch", "DIR"], "cannot read the Dockerfile DIR/nosuch"),
         (["build", "-t", "Bad", "DIR"], 'invalid image name "Bad": the repository must be lowercase'),
-        (["build", "DIR"], "Dockerfile:1: base: no such local image, and base:latest: registry registry-1.docker.io"),
         (
             ["build", "--build-arg", "NO_SUCH_VARIABLE", "DIR"],
             "--build-arg NO_SUCH_VARIABLE: NO_SUCH_VARIABLE is not set",
@@ -152,6 +151,13 @@ async def test_errors_get_a_message_and_exit_code_1(
     assert "Traceback" not in result.err
     assert runtime.subsystem.store.images() == []
     assert not (kubia / "x").exists()
+
+
+async def test_a_missing_base_image_is_named_with_its_line(runtime: Any, kubia: Path) -> None:
+    (kubia / "Dockerfile").write_text("FROM 127.0.0.1:1/base\n")
+    result = await runtime.ctl("build", kubia)
+    assert result.code == 1
+    assert "Dockerfile:1: 127.0.0.1:1/base: no such local image, and 127.0.0.1:1/base:latest: registry" in result.err
 
 
 async def test_an_unknown_instruction_is_named_with_its_line(runtime: Any, kubia: Path) -> None:
