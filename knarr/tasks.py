@@ -2,7 +2,9 @@
 
 import asyncio
 from collections.abc import Coroutine, Sequence
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
@@ -30,3 +32,26 @@ async def gather(work: Sequence[Coroutine[Any, Any, None]]) -> None:
                 tasks.create_task(coroutine)
     except BaseExceptionGroup as group:
         raise group.exceptions[0] from None
+
+
+async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
+    """Run the coroutines concurrently, each to completion even if others fail; then raise the first error in
+    argument order."""
+    for outcome in await asyncio.gather(*coroutines, return_exceptions=True):
+        if outcome is not None:
+            raise outcome
+
+
+async def shielded(work: Coroutine[Any, Any, T]) -> T:
+    """Await ``work`` to completion. If the caller is cancelled meanwhile, CancelledError is raised only afterwards.
+
+    Use it for a step that could not be undone if it were half finished, and for a thread that must not outlive a task.
+    """
+    task = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.wait([task])
+        if not task.cancelled():
+            task.exception()  # mark it as retrieved; the caller gets CancelledError
+        raise

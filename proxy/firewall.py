@@ -22,6 +22,7 @@ from typing import Self
 from knarr.linux import nft
 from knarr.linux.firewall import kernel, marks, packets, ruleset
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
+from knarr.tasks import shielded
 
 log = logging.getLogger(__name__)
 
@@ -94,7 +95,7 @@ class ServiceFilter:
         await kernel.follow([self._table, *self.others], self._keep)
 
     async def _keep(self) -> None:
-        existing = await asyncio.to_thread(self._check_logged)
+        existing = await shielded(asyncio.to_thread(self._check_logged))  # or it could restore what __exit__ removes
         for table, renew in self.others.items():
             if table not in existing:
                 renew()

@@ -31,9 +31,9 @@ from cri_runtime.images.layers.tree import Stack, Tree, split
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.oci.manifest import Platform, chain_ids
 from cri_runtime.linux.binfmt import can_run
-from cri_runtime.shielding import shielded
 from knarr.linux import resolver
 from knarr.linux.trees import remove_tree
+from knarr.tasks import shielded
 
 _NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m cri_runtime"
 _FOREIGN_ARCHITECTURE = (

@@ -32,10 +32,10 @@ from cri_runtime.pod.shim_client import Supervisor
 from cri_runtime.pod.spec_file import write_spec
 from cri_runtime.pod.state import RuntimeState
 from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
-from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Mount, Spec
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.trees import remove_tree
+from knarr.tasks import shielded
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)

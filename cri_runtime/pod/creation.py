@@ -21,12 +21,12 @@ from cri_runtime.pod.spec_file import read_spec, write_durable, write_spec
 from cri_runtime.pod.state import Container, ImageLike, RuntimeState, Sandbox
 from cri_runtime.pod.users import User, read_from_layers, resolve
 from cri_runtime.pod.validate import validate_container, validate_user_namespace_of
-from cri_runtime.shielding import shielded
 from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.status_file import reserve_space
 from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
+from knarr.tasks import shielded
 from protos.cri import runtime_pb2 as cri
 
 MACHINE = os.uname().machine

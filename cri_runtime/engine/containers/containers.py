@@ -33,8 +33,8 @@ from cri_runtime.engine.model.restarts import check_policy, has_policy
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
 from cri_runtime.pod.extensions import CONTAINER, is_restartable
-from cri_runtime.shielding import shielded
 from knarr.rpc.blocking_client import CallFailed
+from knarr.tasks import shielded
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
 

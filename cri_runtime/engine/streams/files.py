@@ -21,11 +21,11 @@ from cri_runtime.engine.runtime import Runtime, runtime_paths
 from cri_runtime.engine.volumes import Volumes
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layers.tree import Rel, resolve, split
-from cri_runtime.shielding import shielded
 from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
+from knarr.tasks import shielded
 
 T = TypeVar("T")
 KINDS = "CAD"

@@ -29,11 +29,11 @@ from cri_runtime.images.layers.unpack import Limits, Usage, unpack
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.worker_pool import Below, Job, WorkerLost, Workers
-from cri_runtime.shielding import shielded
 from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.trees import remove_tree
 from knarr.stored_records import from_stored
+from knarr.tasks import shielded
 
 log = logging.getLogger(__name__)
 

@@ -45,8 +45,8 @@ from cri_runtime.images.storage import catalog
 from cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, Removal
 from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name
 from cri_runtime.images.storage.snapshots import Snapshots
-from cri_runtime.shielding import shielded
 from knarr.files import make_directory
+from knarr.tasks import shielded
 
 log = logging.getLogger(__name__)
 

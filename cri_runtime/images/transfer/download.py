@@ -17,7 +17,7 @@ from cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
 from cri_runtime.images.oci.manifest import Descriptor
 from cri_runtime.images.transfer.progress import Progress, Report
-from cri_runtime.shielding import shielded
+from knarr.tasks import shielded
 
 if TYPE_CHECKING:
     import aiohttp

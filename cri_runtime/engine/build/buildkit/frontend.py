@@ -28,10 +28,9 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
 from cri_runtime.images.oci.reference import Reference, normalize
-from cri_runtime.shielding import shielded
 from knarr.redaction import redact
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import gather
+from knarr.tasks import gather, shielded
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
