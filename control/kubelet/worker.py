@@ -200,12 +200,12 @@ class PodWorker:
     async def _round(self, tasks: asyncio.TaskGroup) -> float | None:
         """Observe, plan, start the actions and report; returns when the next round is due."""
         stale = set(self._busy)
-        now = self.services.now()
         try:
             runtime = await self._observe()
         except RuntimeCallError as err:
             log.debug("runtime is not responding", extra={"pod": self.subject.key, "cause": str(err)})
-            return now + RETRY_S
+            return self.services.now() + RETRY_S
+        now = self.services.now()  # not earlier, or an exit could lie in the future and look like a back-off
         if runtime != self.subject.runtime:
             self._tried.clear()
         if self.subject.runtime is None:

@@ -4,7 +4,9 @@ from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
+from control.kubelet.config.settings import ContainerGCPolicy
 from control.kubelet.decisions.actions import RemoveContainer, StartContainer
 from control.kubelet.decisions.cri_config import Node
 from control.kubelet.execute import Executor
@@ -65,3 +67,25 @@ def test_changing_the_image_resets_the_pull_backoff(pod: Any) -> None:
         worker._fail(name, "ErrImagePull", "not found", 300.0)
     worker.update(pod({"name": "a", "image": "right:1"}, "b"))
     assert [*worker._failures] == ["b"]
+
+
+async def test_a_container_that_exits_during_the_observation_is_not_in_backoff(
+    pod: Any, state: Any, sandbox: Any, container: Any
+) -> None:
+    exited = container("main", "exited", code=1)
+    clock, reported = [exited.finished_s - 1], []
+
+    async def observe(uid: str) -> Any:
+        clock.append(exited.finished_s + 1)
+        return state(sandbox(), exited)
+
+    async def update_status(changed: Any) -> Any:
+        reported.append(changed.status.containerStatuses[0].state.waiting.reason)
+        return changed
+
+    services = MagicMock(now=lambda: clock[-1], node=Node("node"), runtime_name="knarr", dead=ContainerGCPolicy())
+    services.runtime.observe, services.client.update_status = observe, update_status
+    worker = PodWorker(services, "u1")
+    worker.update(pod())
+    await worker._round(SimpleNamespace(create_task=lambda work, name: work.close()))
+    assert (reported, worker._busy) == ([""], {("start", "main")})
