@@ -47,10 +47,9 @@ async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence
     import tempfile
 
     with tempfile.TemporaryFile() as archive:
-        source = Service(endpoint, IMAGES.services["Images"])
-        async for chunk in source.Save(IMAGES.SaveRequest(images=names)):
-            archive.write(chunk.data)
-        source.close()
+        with Service(endpoint, IMAGES.services["Images"]) as source:
+            async for chunk in source.Save(IMAGES.SaveRequest(images=names)):
+                archive.write(chunk.data)
         for other in others:
             archive.seek(0)
             try:
@@ -69,6 +68,5 @@ async def _load(endpoint: str, archive: IO[bytes]) -> None:
 
         containerd.load(endpoint, archive)
         return
-    target = Service(endpoint, IMAGES.services["Images"])
-    await target.Load(IMAGES.Chunk(data=data) for data in iter(lambda: archive.read(CHUNK_BYTES), b""))
-    target.close()
+    with Service(endpoint, IMAGES.services["Images"]) as target:
+        await target.Load(IMAGES.Chunk(data=data) for data in iter(lambda: archive.read(CHUNK_BYTES), b""))

@@ -8,6 +8,7 @@ so its ``await`` never suspends, and :func:`run_blocking` runs such functions wi
 from __future__ import annotations
 
 import sys
+from _warnings import warn  # the module warnings takes time to load
 
 from knarr.rpc.blocking_connection import Connection
 from knarr.rpc.lite_protobuf import Method
@@ -84,8 +85,10 @@ class Service:
     """The client stub of a service: ``await service.Method(request)``, or ``async for`` with a stream of responses.
 
     A method with a stream of requests takes an iterable. A call reuses the connection of the previous call if that has
-    ended. Abandoning a call closes its connection.
+    ended. Abandoning a call closes its connection. Close the stub, or use it in a ``with`` statement.
     """
+
+    _idle: Connection | None = None
 
     def __init__(
         self,
@@ -98,7 +101,18 @@ class Service:
         self._connect_timeout_s = () if connect_timeout_s is None else (connect_timeout_s,)
         self._endpoint, self._methods = endpoint, methods
         self._tls = None if tls is None else tls.client_context()
-        self._idle: Connection | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        """A connection is part of a reference cycle, so its socket would stay open until a garbage collection."""
+        if self._idle is not None:
+            self.close()
+            warn(f"unclosed gRPC client of {self._endpoint}", ResourceWarning, 2)
 
     def __getattr__(self, name: str) -> Any:
         """The method ``name``. Raises AttributeError."""

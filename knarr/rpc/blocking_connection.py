@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 RECEIVE_WINDOW_BYTES = frames.WINDOW_MAX
 """How much the service may send before we send a WINDOW_UPDATE."""
 READ_BYTES = 1 << 16
-"""How much to read at once. It is more than a TLS record, so the TLS library never buffers data that select misses."""
+"""How much to read at once. It is more than a TLS record, so the TLS library never buffers data that poll misses."""
 
 PORT_DEFAULT = "443"
 CONNECT_TIMEOUT_S = 10.0
@@ -44,7 +44,11 @@ def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any
     """Connect to ``endpoint``. Raises OSError."""
     if endpoint.startswith("unix:"):
         local = _socket.socket(_socket.AF_UNIX)
-        local.connect(endpoint.removeprefix("unix:").removeprefix("//"))
+        try:
+            local.connect(endpoint.removeprefix("unix:").removeprefix("//"))
+        except OSError:
+            local.close()
+            raise
         return local
     name, _, port = endpoint.rpartition(":")
     if not name or port.endswith("]"):
@@ -104,9 +108,11 @@ class Connection(Events):
 
     def can_reuse(self) -> bool:
         """Whether another call may use the connection. Bytes received after the last call may be a GOAWAY."""
-        from select import select
+        from select import POLLIN, poll  # select() fails for descriptors from 1024 on
 
-        return self._is_reusable and not select([self._socket], [], [], 0)[0]
+        poller = poll()
+        poller.register(self._socket, POLLIN)
+        return self._is_reusable and not poller.poll(0)
 
     def run(
         self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None

@@ -53,7 +53,11 @@ class Connection:
         self._socket = _Socket(plain.family, plain.type, plain.proto, fileno=plain.detach())
         self._socket.settimeout(_socket.getdefaulttimeout())
         self._tls = context._wrap_socket(self._socket, False, server_name)
-        self._tls.do_handshake()
+        try:
+            self._tls.do_handshake()
+        except OSError:
+            self._socket.close()
+            raise
         self.settimeout, self.fileno, self.close = self._socket.settimeout, self._socket.fileno, self._socket.close
 
     def sendall(self, data: bytes) -> None:

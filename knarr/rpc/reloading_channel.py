@@ -5,6 +5,7 @@ with the error of that attempt until its backoff has passed, even if the server 
 """
 
 import asyncio
+import warnings
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Self
@@ -25,6 +26,8 @@ class ReloadingChannel:
     Without ``backoff``, a call never starts on a channel that has failed to connect.
     """
 
+    _last_method: object = None
+
     def __init__(self, tls: TLS | None, connect: Connect, backoff: bool = True) -> None:
         """Raises OSError for an unreadable file."""
         self._connect, self._backoff = connect, backoff
@@ -34,6 +37,10 @@ class ReloadingChannel:
         self._calls: dict[grpc.aio.Channel, WeakSet[grpc.aio.Call]] = {self._channel: WeakSet()}
         self._closing: set[asyncio.Task[None]] = set()
         self._is_closed = False
+
+    def __del__(self) -> None:
+        if self._last_method and not self._is_closed:
+            warnings.warn(f"unclosed gRPC channel for {self._last_method}", ResourceWarning, stacklevel=2, source=self)
 
     async def __aenter__(self) -> Self:
         return self
@@ -54,7 +61,7 @@ class ReloadingChannel:
 
     def _bind(self, kind: str, *method: object, **codecs: object) -> Callable[..., Any]:
         def start(*arguments: object, **options: object) -> Any:
-            channel = self._current()
+            channel, self._last_method = self._current(), method[0]
             call = getattr(channel, kind)(*method, **codecs)(*arguments, **options)
             self._calls[channel].add(call)
             return call

@@ -61,6 +61,7 @@ class BlockingTransport:
             connection.endheaders(call.body)
             response = connection.getresponse()
         except (OSError, HTTPException) as err:
+            connection.close()
             raise connection_error(self.server, err) from err
         if response.status == 401 and is_first and self._credentials.forget():
             connection.close()
@@ -111,6 +112,9 @@ class Body:
                 yield chunk
         except (OSError, HTTPException) as err:
             raise connection_error(self._transport.server, err) from err
+        finally:
+            response.close()
+            self.cancel()
 
     def cancel(self) -> None:
         """Close the response."""

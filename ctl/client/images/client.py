@@ -38,5 +38,5 @@ class _Images(Service):
 
 
 def images_at(endpoint: str) -> Any:
-    """A client of the image service at ``endpoint``."""
+    """A client of the image service at ``endpoint``. The caller closes it."""
     return _Images(endpoint, _CONTRACT.services["Images"])

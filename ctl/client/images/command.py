@@ -45,5 +45,5 @@ def image_command(
 
 
 async def _run(function: Callable[..., Coroutine[Any, Any, Names]], endpoint: str, values: dict[str, Any]) -> Names:
-    with RpcErrorTranslator(endpoint):
-        return await function(images_at(endpoint), **values)
+    with RpcErrorTranslator(endpoint), images_at(endpoint) as images:
+        return await function(images, **values)

@@ -37,6 +37,6 @@ async def _ids_by_name(endpoint: str) -> dict[str, str]:
         except OSError as err:
             raise CtlError(f"cannot list the images of {endpoint}: {err}") from err
         return dict.fromkeys([*names, *map(familiar, names)], "")
-    with RpcErrorTranslator(endpoint):
-        images = (await images_at(endpoint).List(pb.ListRequest())).images
+    with RpcErrorTranslator(endpoint), images_at(endpoint) as client:
+        images = (await client.List(pb.ListRequest())).images
     return {name: image.id for image in images if not image.artifact_type for name in image.repo_tags}

@@ -362,7 +362,7 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
         return _from_repository(remote.clone(context, opened), dockerfile, start)
     path = Path(context)
     if path.is_file():
-        return _from_stream(path.open("rb"), dockerfile, start)
+        return _from_stream(opened.enter_context(path.open("rb")), dockerfile, start)
     if not path.is_dir():
         raise CtlError(f"there is no directory or archive {context} to build from")
     start.dockerfile = sys.stdin.buffer.read() if dockerfile == "-" else read_dockerfile(path, dockerfile)

@@ -116,8 +116,8 @@ def _is_protected(owner: str) -> bool:
 
 
 def _call(endpoint: str, method: str, request: object) -> Any:
-    with RpcErrorTranslator(endpoint):
-        return run_blocking(_result(getattr(images_at(endpoint), method)(request)))
+    with RpcErrorTranslator(endpoint), images_at(endpoint) as images:
+        return run_blocking(_result(getattr(images, method)(request)))
 
 
 T = TypeVar("T")

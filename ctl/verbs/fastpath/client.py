@@ -87,8 +87,8 @@ class Server:
         )
         trace = os.urandom(16).hex()
         call = getattr(service, method)(request, (("traceparent", f"00-{trace}-{trace[:15]}1-01"),), timeout_s)
-        yield from call.iter_messages()
-        service.close()
+        with service:
+            yield from call.iter_messages()
 
     def error(self, err: CallFailed) -> Exception:
         """The ApiError of a failed call."""

@@ -8,6 +8,7 @@ and the controllers to the API server.
 import asyncio
 import math
 import os
+import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Self
 
@@ -39,14 +40,20 @@ HEADS_MAX = 256
 class Channel:
     """Calls to one server. It connects when a call needs it, and again after a connection was lost."""
 
+    _caller: ClientConnection | None = None
+
     def __init__(self, address: str, tls: TLS | None = None) -> None:
         """``address``: ``host:port`` or ``unix:///path``. Raises OSError for certificates that cannot be used."""
         self._target = target_of(address)
         self._tls = Reloading(tls, tls.client_context) if tls is not None else None
-        self._caller: ClientConnection | None = None
         self._connecting: asyncio.Task[ClientConnection] | None = None
         self._heads: dict[tuple[Any, ...], bytes] = {}
         self._is_closed = False
+
+    def __del__(self) -> None:
+        """The event loop refers to the connection, so nothing else reports this leak while the loop runs."""
+        if self._caller is not None and self._caller.is_open:
+            warnings.warn(f"unclosed gRPC channel to {self._target}", ResourceWarning, stacklevel=2, source=self)
 
     async def __aenter__(self) -> Self:
         return self

@@ -46,8 +46,9 @@ async def test_a_login_serves_push_pull_and_build_until_the_logout(
 
     async def pull() -> None:
         """As 'ctl container run' does."""
-        async for _ in images_at(runtime.endpoint).Pull(contract.PullRequest(image=f"{guarded}/x")):
-            pass
+        with images_at(runtime.endpoint) as images:
+            async for _ in images.Pull(contract.PullRequest(image=f"{guarded}/x")):
+                pass
 
     await asyncio.to_thread(run_blocking, pull())
     (tmp_path / "Dockerfile").write_text(f"FROM {guarded}/x\nLABEL a=b\n")

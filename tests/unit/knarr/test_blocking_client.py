@@ -67,7 +67,8 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     await server.start()
 
     def run(function: Callable[[Any], Any]) -> Any:
-        return run_blocking(function(images_at(endpoint)))
+        with images_at(endpoint) as images:
+            return run_blocking(function(images))
 
     yield lambda function: asyncio.to_thread(run, function)
     await server.stop(None)
@@ -148,6 +149,14 @@ async def test_a_call_times_out_and_the_next_one_succeeds(ask: Ask) -> None:
 
 async def inspect(images: Any, timeout: float | None = None) -> Any:
     return await images.Inspect(pb.InspectRequest(image="x"), timeout=timeout)
+
+
+async def test_a_client_that_is_not_closed_warns_at_once(ask: Ask, tmp_path: Path) -> None:
+    def forget() -> None:
+        run_blocking(inspect(images_at(f"unix://{tmp_path}/socket")))
+
+    with pytest.warns(ResourceWarning, match="unclosed gRPC client of unix:"):
+        await asyncio.to_thread(forget)
 
 
 def test_a_missing_socket_is_reported(tmp_path: Path) -> None:

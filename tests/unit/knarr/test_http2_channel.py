@@ -1,6 +1,7 @@
 """Our gRPC client against our server and grpcio's: responses, errors, limits and server restarts."""
 
 import asyncio
+import gc
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 from support.reservations import free_port
 
 from knarr.rpc.http2 import Channel, Server, connection
+from knarr.rpc.serving import open_channel
 from knarr.rpc.targets import NOT_CONNECTED
 
 SIZES = [0, 1, 16_379, 16_380, 65_531, 300_000]
@@ -68,6 +70,18 @@ async def test_messages_of_all_sizes_are_echoed(channel: Channel) -> None:
         assert await call.read() == message
     await call.done_writing()
     assert await call.read() is grpc.aio.EOF
+
+
+@pytest.mark.parametrize("connect", [Channel, lambda address: open_channel(address, backoff=False)])
+async def test_a_channel_that_is_not_closed_warns(connect: Any) -> None:
+    server = Server(1 << 20, 60, 20)
+    channel = connect(f"127.0.0.1:{serve(server)}")
+    await server.start()
+    assert await channel.unary_unary("/test/One", bytes, bytes)(b"x") == b"x"
+    with pytest.warns(ResourceWarning, match="unclosed gRPC channel"):
+        del channel
+        gc.collect()
+    await server.stop(0)
 
 
 async def test_a_fast_writer_waits_for_a_slow_handler(monkeypatch: pytest.MonkeyPatch) -> None:
