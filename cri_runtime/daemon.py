@@ -53,6 +53,7 @@ from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import make_top
 from knarr.rpc.metrics_server import metrics_server
 from knarr.rpc.serving import running
+from knarr.tasks import in_thread, start_task
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import pods_pb2_grpc
 
@@ -156,7 +157,7 @@ async def serve(config: Config) -> None:
         runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(metrics.instrument(RuntimeService(parts)), server)
         pods_pb2_grpc.add_PodsServicer_to_server(PodsService(runtime, sandboxes), server)
         add_image_services(server, images, streaming)
-        await asyncio.to_thread(fill_reserve, config.root)
+        await in_thread(fill_reserve, config.root)
         with _private_files():
             await stack.enter_async_context(
                 running(server, [config.listen], services=[RUNTIME_SERVICE, *IMAGE_SERVICES])
@@ -164,12 +165,12 @@ async def serve(config: Config) -> None:
         log.info("serving", extra={"listen": config.listen, "cgroups": runtime.cgroups.version})
         stack.callback(runtime.events.close)  # otherwise the server would wait for the event streams
         stack.push_async_callback(images.workloads.aclose)  # and for the kubelet's prune stream
-        stack.callback(runtime.tasks.create_task(activator.serve(), name="aftercare").cancel)
+        stack.callback(start_task(runtime.tasks, activator.serve(), name="aftercare").cancel)
         if isinstance(runtime.cgroups, EmulatedCgroups):
-            runtime.tasks.create_task(runtime.cgroups.watch(), name="memory")
+            start_task(runtime.tasks, runtime.cgroups.watch(), name="memory")
         while True:
             await asyncio.sleep(RESERVE_S)
-            await asyncio.to_thread(fill_reserve, config.root)
+            await in_thread(fill_reserve, config.root)
 
 
 def _create_activator(runtime: RuntimeState, config: Config, stack: AsyncExitStack) -> EngineActivator:

@@ -1,9 +1,14 @@
-"""Runs and stops groups of asyncio tasks."""
+"""Runs and stops groups of asyncio tasks, and the work that they do in threads."""
 
 import asyncio
-from collections.abc import Coroutine, Sequence
-from typing import Any, TypeVar
+import contextvars
+from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import Executor
+from contextlib import suppress
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
 
+P = ParamSpec("P")
 T = TypeVar("T")
 E = TypeVar("E", bound=BaseException)
 
@@ -26,6 +31,22 @@ def _leaves(error: BaseException) -> list[BaseException]:
     if isinstance(error, BaseExceptionGroup):
         return [leaf for inner in error.exceptions for leaf in _leaves(inner)]
     return [error]
+
+
+def start_task(tasks: asyncio.TaskGroup, work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Future[T]:
+    """``tasks.create_task`` for code outside the group's own ``async with`` block.
+
+    A cancellation takes an iteration of the event loop for each level of nested groups, and never reaches timers or
+    the handlers of a server. So such code can still run when the group is shutting down or has finished. ``work`` is
+    then canceled like the group's other tasks: it never starts, and the result is a canceled future.
+    """
+    try:
+        return tasks.create_task(work, name=name)
+    except RuntimeError:  # a TaskGroup has no public attribute for its state
+        work.close()
+        refused: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        refused.cancel()
+        return refused
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
@@ -66,7 +87,7 @@ async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
 async def shielded(work: Coroutine[Any, Any, T]) -> T:
     """Await ``work`` to completion. If the caller is canceled meanwhile, CancelledError is raised only afterwards.
 
-    Use it for a step that could not be undone if it were half finished, and for a thread that must not outlive a task.
+    Use it for a step that could not be undone if it were half finished.
     """
     task = asyncio.ensure_future(work)
     try:
@@ -75,4 +96,27 @@ async def shielded(work: Coroutine[Any, Any, T]) -> T:
         await asyncio.wait([task])
         if not task.cancelled():
             task.exception()  # mark it as retrieved; the caller gets CancelledError
+        raise
+
+
+async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """``asyncio.to_thread`` that raises CancelledError only after ``function`` has returned.
+
+    A thread cannot be canceled. Use this for a function that changes files or the kernel's state, or that uses a
+    descriptor of the caller. Otherwise it would still run while the caller releases its locks and cleans up.
+    """
+    return await in_executor(None, contextvars.copy_context().run, partial(function, *args, **kwargs))
+
+
+async def in_executor(executor: Executor | None, function: Callable[..., T], *args: object) -> T:
+    """:func:`in_thread` in a thread of ``executor``."""
+    running = asyncio.get_running_loop().run_in_executor(executor, function, *args)
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        while not running.done():
+            with suppress(asyncio.CancelledError):  # a task can be canceled more than once
+                await asyncio.wait([running])
+        if not running.cancelled():
+            running.exception()  # mark it as retrieved; the caller gets CancelledError
         raise

@@ -13,7 +13,6 @@ process of the node becomes reachable. In nft's own language::
 :mod:`knarr.linux.firewall` makes the chains of other programs accept the mark.
 """
 
-import asyncio
 import errno
 import logging
 from collections.abc import Callable, Sequence
@@ -22,7 +21,7 @@ from typing import Self
 from knarr.linux import nft
 from knarr.linux.firewall import kernel, marks, packets, ruleset
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -95,7 +94,7 @@ class ServiceFilter:
         await kernel.follow([self._table, *self.others], self._keep)
 
     async def _keep(self) -> None:
-        existing = await shielded(asyncio.to_thread(self._check_logged))  # or it could restore what __exit__ removes
+        existing = await in_thread(self._check_logged)  # or it could restore what __exit__ removes
         for table, renew in self.others.items():
             if table not in existing:
                 renew()

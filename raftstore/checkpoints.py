@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO
 
+from knarr.tasks import in_executor
 from raftstore import limits, snapshot
 from raftstore.errors import DISK_FULL, DiskFull
 from raftstore.logwriter import LogWriter
@@ -149,17 +150,7 @@ class Checkpoints:
         gets the same descriptor next.
         """
         async with self.lock:
-            loop = asyncio.get_running_loop()
-            copying = loop.run_in_executor(self._thread, snapshot.copy, self._state_machine.backend, file.fileno())
-            cancelled = None
-            while not copying.done():
-                try:
-                    await asyncio.wait([copying])
-                except asyncio.CancelledError as err:
-                    cancelled = err
-            if cancelled is not None:
-                raise cancelled
-            copying.result()
+            await in_executor(self._thread, snapshot.copy, self._state_machine.backend, file.fileno())
 
 
 def _compact_log(node: Node, index: Index) -> None:

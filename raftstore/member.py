@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 from knarr.files import sync_directory
 from knarr.metrics import Histogram
+from knarr.tasks import in_thread
 from protos.etcd import rpc_pb2 as pb
 from protos.knarr import raft_pb2
 from raftstore import command, limits
@@ -71,9 +72,9 @@ async def open_member(config: Config) -> AsyncIterator[Member]:
     If the member fails, the block is canceled and the error is raised in an exception group.
     """
     with ExitStack() as resources:
-        directory = await asyncio.to_thread(lock_directory, config.data_dir, resources)
+        directory = await in_thread(lock_directory, config.data_dir, resources)
         owner = await find_identity(config, directory / "wal")
-        member = await asyncio.to_thread(Member, config, resources, directory, owner)
+        member = await in_thread(Member, config, resources, directory, owner)
         if not member.is_bootstrapped:
             for other in (await find_members(config)).members:
                 member.neighbors.learn_urls(other.ID, other.peerURLs)

@@ -19,6 +19,7 @@ import grpc
 
 from knarr.rpc.http2 import OutgoingStream, open_stream
 from knarr.rpc.serving import open_channel
+from knarr.tasks import start_task
 from protos.etcd.rpc_pb2 import Member as MemberInfo
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
@@ -114,7 +115,7 @@ class Link:
     connected_at: float = 0.0
     """When the current stream was opened; 0 if there is none."""
     traffic: Traffic = field(default_factory=Traffic)
-    task: "asyncio.Task[None] | None" = None
+    task: "asyncio.Future[None] | None" = None
     _stream: OutgoingStream | None = None
     _channel: grpc.aio.Channel | None = None
     _contacted: asyncio.Event = field(default_factory=asyncio.Event)
@@ -295,7 +296,7 @@ class Peers:
     def _add(self, link: Link) -> None:
         self.links[link.id] = link
         if self._tasks is not None:
-            link.task = self._tasks.create_task(link.run(), name=f"peer-{link.id:x}")
+            link.task = start_task(self._tasks, link.run(), name=f"peer-{link.id:x}")
 
     def send(self, message: Message) -> bool:
         """Send a message. Returns False if it is dropped."""
@@ -306,7 +307,7 @@ class Peers:
             return link.send(message)
         if self._tasks is None or not link.connected_at:
             return False
-        self._tasks.create_task(link.send_snapshot(message), name=f"snapshot-to-{link.id:x}")
+        start_task(self._tasks, link.send_snapshot(message), name=f"snapshot-to-{link.id:x}")
         return True
 
     def called_by(self, id: MemberId) -> None:

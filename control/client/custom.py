@@ -9,6 +9,7 @@ from control.api.custom.definitions import kinds_of
 from control.api.kinds import define
 from control.client.client import Client
 from control.client.informer import Informer
+from knarr.tasks import start_task
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 
@@ -46,7 +47,7 @@ class CustomInformers:
         definitions = Informer(self._client, CustomResourceDefinition, field_selector=f"metadata.name={resource}")
         changed = asyncio.Event()
         definitions.add_handler(lambda old, new: changed.set())
-        tasks.create_task(definitions.run(), name="definition")
+        start_task(tasks, definitions.run(), name="definition")
         await definitions.synced()
         watched, task = None, None
         while True:
@@ -63,7 +64,7 @@ class CustomInformers:
                 self._messages.pop(resource, None)
                 self._on_change()
             elif message is not watched:
-                task = tasks.create_task(self._watch_objects(resource, message), name="objects")
+                task = start_task(tasks, self._watch_objects(resource, message), name="objects")
             watched = message
             await changed.wait()
 

@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 from control.client.informer import Informer
+from knarr.tasks import start_task
 
 
 class LazyInformers:
@@ -18,6 +19,6 @@ class LazyInformers:
         if not self._is_running:
             self._is_running = True
             for informer in self._informers:
-                tasks.create_task(informer.run(), name="informer-late")
+                start_task(tasks, informer.run(), name="informer-late")
         for informer in self._informers:
             await informer.synced()

@@ -27,6 +27,7 @@ from control.client.shared_informer import SharedInformer
 from control.client.watchdog import Steps
 from control.controllers.indexers import SelectorIndex
 from knarr import clock
+from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference
 
@@ -47,7 +48,7 @@ class Environment:
         self.now = now
         self.queues: WeakSet[WorkQueue] = WeakSet()
         self._informers: dict[type[ApiObject], Informer[Any]] = {}
-        self._running: dict[type[ApiObject], asyncio.Task[None]] = {}
+        self._running: dict[type[ApiObject], asyncio.Future[None]] = {}
         self._tasks: asyncio.TaskGroup | None = None
 
     def informer(self, cls: type[T]) -> Informer[T]:
@@ -67,7 +68,7 @@ class Environment:
             task.cancel()
 
     def _start(self, tasks: asyncio.TaskGroup, cls: type[ApiObject]) -> None:
-        self._running[cls] = tasks.create_task(self._informers[cls].run(), name=f"informer-{cls.__name__}")
+        self._running[cls] = start_task(tasks, self._informers[cls].run(), name=f"informer-{cls.__name__}")
 
     def in_namespace(self, cls: type[T], namespace: str) -> list[T]:
         """The objects of a kind in a namespace."""

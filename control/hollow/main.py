@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, cast
 
 from control.api.cluster.nodes import HOLLOW
@@ -17,6 +18,7 @@ from control.kubelet.node.machine import Machine, parse_capacity, with_capacity
 from control.kubelet.node.nodestatus import Identity
 from control.kubelet.shared_state import Services
 from knarr.rpc.serving import new_server, running
+from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 FIRST_ADDRESS, ADDRESSES_PER_NODE = 0xC6120000, 128
@@ -75,7 +77,7 @@ async def simulate(
             services = _services(client, runtime, recorder, identity.name)
             machine = with_capacity(_machine(identity.name), capacities[index] if index < len(capacities) else {})
             reporter = HollowReporter(services, identity, machine, known, pacing)
-            nodes[identity.name] = HollowNode(services, runtime, reporter, tasks.create_task)
+            nodes[identity.name] = HollowNode(services, runtime, reporter, partial(start_task, tasks))
 
         def pod_changed(old: core.Pod | None, new: core.Pod | None) -> None:
             pod = new if new is not None else old

@@ -53,6 +53,7 @@ from control.kubelet.storage.envfiles import read_env_files
 from control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
 from control.kubelet.tokens import Tokens
 from knarr.stop_plan import MIN_GRACE_S
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.node_v1_pb2 import RuntimeClass
@@ -125,7 +126,7 @@ class Executor:
         config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
         if node.dns.missing and not (config.dns_config.servers or (pod.spec.hostNetwork and node.dns.shared)):
             self.subject.event("Warning", "DNSConfigForming", node.dns.missing)
-        await asyncio.to_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
+        await in_thread(Path(config.log_directory).mkdir, parents=True, exist_ok=True)
         request = cri.RunPodSandboxRequest(config=config, runtime_handler=handler)
         await self._call("RunPodSandbox", request)
 
@@ -173,7 +174,7 @@ class Executor:
         known = self.subject.runtime.containers if self.subject.runtime is not None else ()
         for container in known:
             if container.id == container_id and container.log_path:
-                await asyncio.to_thread(remove_log, Path(self.services.node.log_root), container.log_path)
+                await in_thread(remove_log, Path(self.services.node.log_root), container.log_path)
                 if container.message_path:
                     Path(container.message_path).unlink(missing_ok=True)
         self._stopped.pop(container_id, None)
@@ -183,7 +184,7 @@ class Executor:
     async def _create(self, pod: core.Pod, spec: core.Container, action: StartContainer) -> str:
         image, node = await self._image(pod, spec), self.services.node_now()
         sources, images = await self._sources(pod), await self._image_volumes(pod, spec)
-        inputs = await asyncio.to_thread(self._inputs, pod, spec, action.attempt, image, sources, images, node)
+        inputs = await in_thread(self._inputs, pod, spec, action.attempt, image, sources, images, node)
         if self.services.devices is not None:
             inputs = replace(inputs, devices=await self.services.devices.of(pod, spec))
         if self.services.device_plugins is not None:
@@ -365,7 +366,7 @@ class Executor:
         """Update the files of mounted ConfigMaps, Secrets and tokens. Raises ConfigError, ApiError, OSError."""
         pod = self._pod()
         sources = await self._sources(pod, is_running=True)
-        self.subject.volume_paths = await asyncio.to_thread(self.services.volumes.mount, pod, sources)
+        self.subject.volume_paths = await in_thread(self.services.volumes.mount, pod, sources)
 
     async def _sources(self, pod: core.Pod, is_running: bool = False) -> Sources:
         """Fetch the objects that the pod refers to, and mount its shared volumes."""

@@ -23,6 +23,7 @@ from control.kubelet.staticpods import StaticPods
 from control.kubelet.storage.provisioner import Provisioner
 from control.kubelet.worker import PodWorker
 from knarr import clock
+from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -99,7 +100,7 @@ class Kubelet:
 
     def _mirror_changed(self, mirror: core.Pod, is_gone: bool) -> None:
         assert self._tasks is not None
-        self._tasks.create_task(self.statics.on_mirror_change(mirror, is_gone), name="mirror")
+        start_task(self._tasks, self.statics.on_mirror_change(mirror, is_gone), name="mirror")
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if old is not None and is_mirror(old):
@@ -165,7 +166,7 @@ class Kubelet:
             assert self._tasks is not None
             worker = self.workers[uid] = PodWorker(services or self.services, uid)
             worker.admit_resize = self._admit_resize
-            self._tasks.create_task(self._run_worker(worker), name=f"pod-{uid}")
+            start_task(self._tasks, self._run_worker(worker), name=f"pod-{uid}")
         return worker
 
     async def _run_worker(self, worker: PodWorker) -> None:

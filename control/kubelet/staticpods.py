@@ -15,6 +15,7 @@ from control.api import meta
 from control.api.pods.staticpods import MIRROR, is_mirror
 from control.client import Client, errors
 from control.kubelet.worker import PodWorker
+from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -199,7 +200,7 @@ class StaticPods:
                 mirror = self._mirrors[key] = Mirror(self._client, meta.copy_of(pod))
                 client = cast(Client, StaticClient(self._client, mirror))
                 mirror.worker = self._start(meta.copy_of(pod), client)
-                tasks.create_task(mirror.run(), name=f"mirror-{key}")
+                start_task(tasks, mirror.run(), name=f"mirror-{key}")
 
     def _read(self) -> None:
         """Read the files that have changed since the last scan."""

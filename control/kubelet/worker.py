@@ -55,6 +55,7 @@ from control.kubelet.shared_state import PodState, Services
 from control.kubelet.storage.csi.mounter import DriverError
 from control.kubelet.storage.volumes import referenced_objects
 from control.kubelet.tokens import required_tokens
+from knarr.tasks import in_thread, start_task
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -184,7 +185,7 @@ class PodWorker:
             if await self._release():
                 break
             await asyncio.sleep(RETRY_S)
-        await asyncio.to_thread(self._clean)
+        await in_thread(self._clean)
         self.disk_released.set()
 
     def _is_finished(self) -> bool:
@@ -225,7 +226,7 @@ class PodWorker:
         view = replace(self._view(), refusal=refusal)
         is_done = pod is not None and runtime.empty and should_discard(pod, view) and is_terminal(pod)
         if is_done and not self.disk_released.is_set() and await self._release():
-            await asyncio.to_thread(self._clean)
+            await in_thread(self._clean)
             self.disk_released.set()
         if pod is not None and is_terminal(pod) and not any(container.running for container in runtime.containers):
             await self._unmount()
@@ -240,7 +241,7 @@ class PodWorker:
             await self._report(pod, runtime, view, now)
         for action in fresh:
             self._busy.add(action.key)
-            tasks.create_task(self._perform(action), name=" ".join(action.key))
+            start_task(tasks, self._perform(action), name=" ".join(action.key))
         replacements = self._replacement_deadlines(runtime, stale | self._busy, now)
         if pod is not None and not destroys and not replacements:
             await self._report(pod, runtime, view, now)
@@ -466,7 +467,7 @@ class PodWorker:
         if not self._unmounted:
             self._unmounted = await self._release()
             try:
-                await asyncio.to_thread(self.services.volumes.unmount, self.uid)
+                await in_thread(self.services.volumes.unmount, self.uid)
             except OSError as err:
                 log.warning("cannot unmount the pod's volumes", extra={"pod": self.subject.key, "cause": str(err)})
 

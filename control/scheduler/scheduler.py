@@ -28,6 +28,7 @@ from control.scheduler.preemptor import Preemptor
 from control.scheduler.queue import Queue
 from control.scheduler.storage import Storage
 from control.scheduler.volume_binder import VolumeBinder
+from knarr.tasks import start_task
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
@@ -136,17 +137,17 @@ class Scheduler:
         self.metrics.record_decision(decision.node is not None, time.perf_counter() - started_at)
         if decision.node is None:
             if plan := self.preemptor.plan(pod, record, seen):
-                tasks.create_task(self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")
+                start_task(tasks, self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")
             self._report_unschedulable(pod, decision, tasks)
             if claimed is not None and claimed.allocated:
-                tasks.create_task(self._deallocate(pod, claimed), name=f"devices-{record.key}")
+                start_task(tasks, self._deallocate(pod, claimed), name=f"devices-{record.key}")
             return
         self.cache.assume(replace(bare, node=decision.node))
         self.binder.assume(pod, record.storage, decision.node)
         if claimed is not None:
             self.devices.assume(claimed, decision.node)
         await self._slots.acquire()
-        tasks.create_task(self._bind(pod, decision.node, record.storage, claimed), name=f"bind-{record.key}")
+        start_task(tasks, self._bind(pod, decision.node, record.storage, claimed), name=f"bind-{record.key}")
 
     @property
     def devices(self) -> "DeviceBinder":
@@ -173,7 +174,7 @@ class Scheduler:
         node = self.preemptor.node_of(key)
         written = condition and (condition.message, condition.observedGeneration, pod.status.nominatedNodeName)
         if written != (decision.message, pod.metadata.generation, node):
-            tasks.create_task(self._write_condition(pod, decision.message, node), name=f"condition-{key}")
+            start_task(tasks, self._write_condition(pod, decision.message, node), name=f"condition-{key}")
 
     async def _write_condition(self, pod: core.Pod, message: str, node: str) -> None:
         """Write to the pod's status why it waits, and which node is reserved for it. Runs during the next decision."""

@@ -3,7 +3,6 @@
 :mod:`.files` plans the files that an instruction adds, and the runner runs commands.
 """
 
-import asyncio
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack
@@ -35,7 +34,7 @@ from knarr import single_id
 from knarr.linux import resolver
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
 _NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m cri_runtime"
 _FOREIGN_ARCHITECTURE = (
@@ -137,8 +136,8 @@ class ActionExecutor:
         files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
         record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
-            record = self._to_record(await asyncio.to_thread(self._write, items), diff_ids)
-            await asyncio.to_thread(self._tools.cache.put, key, record)
+            record = self._to_record(await in_thread(self._write, items), diff_ids)
+            await in_thread(self._tools.cache.put, key, record)
         return record
 
     async def _fingerprint(self, context_key: str, compute: Callable[[], T]) -> T:
@@ -148,8 +147,8 @@ class ActionExecutor:
         """
         if (kept := self._tools.cached_context) and context_key:
             # The context must stay locked until the thread has stored its result.
-            return await shielded(asyncio.to_thread(kept.remember, context_key, compute))
-        return await asyncio.to_thread(compute)
+            return await in_thread(kept.remember, context_key, compute)
+        return await in_thread(compute)
 
     def _write(self, items: Items) -> WrittenLayer:
         with LayerWriter(self._store.blobs) as writer:
@@ -177,7 +176,7 @@ class ActionExecutor:
                 hosts, shm_bytes = tuple(self._request.hosts), self._request.shm_bytes
                 action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
                 record = await self._run_uncached(step, action, chain, diff_ids, mounts)
-                await asyncio.to_thread(self._tools.cache.put, key, record)
+                await in_thread(self._tools.cache.put, key, record)
             return record
 
     def _network(self, action: RunCommand) -> str:
@@ -313,7 +312,7 @@ class ActionExecutor:
                     await self._offer_debug_shell(step, result, failure)
                     raise failure
                 targets = [mount.target for mount in mounts]
-                layer = await asyncio.to_thread(layer_of, self._store.blobs, result.upper, lower, targets, self._epoch)
+                layer = await in_thread(layer_of, self._store.blobs, result.upper, lower, targets, self._epoch)
         except RunError as err:
             raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
         return Record(self._now) if layer is None else self._to_record(layer, diff_ids)

@@ -5,7 +5,6 @@ file per key below ``root``. A record is valid only while its layer is in the st
 layers of :meth:`BuildCache.digests`.
 """
 
-import asyncio
 import json
 import os
 import secrets
@@ -26,6 +25,7 @@ from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import disk_usage, remove_tree
+from knarr.tasks import in_thread
 
 
 @dataclass(frozen=True)
@@ -152,7 +152,7 @@ class CacheMounts:
             finally:  # otherwise later builds would trust the empty files that a power failure leaves
                 self._sizes.pop(name, None)
                 self.uses += 1
-                await asyncio.to_thread(sync_tree, path, start_ns)
+                await in_thread(sync_tree, path, start_ns)
 
     def _directory(self, name: str, mount: RunMount) -> Path:
         path = self._root / name

@@ -12,6 +12,7 @@ from cri_runtime.build.cache import BuildCache, CacheMounts
 from cri_runtime.build.context_cache import ContextCache
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
+from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -69,9 +70,9 @@ class CacheLimit:
             try:
                 if not (names := select_evictions(await asyncio.to_thread(self._entries, shared), self.bytes_max)):
                     return 0
-                await asyncio.to_thread(self._cache.clear, names)
-                freed = await asyncio.to_thread(self._contexts.clear, names)
-                return freed + await asyncio.to_thread(self._mounts.clear, names) + await self._store.sweep()
+                await in_thread(self._cache.clear, names)
+                freed = await in_thread(self._contexts.clear, names)
+                return freed + await in_thread(self._mounts.clear, names) + await self._store.sweep()
             except OSError as err:
                 log.warning("cannot limit the build cache", extra={"cause": str(err)})
                 return 0

@@ -3,7 +3,6 @@
 Both add one layer at most, and accept the instructions of a Dockerfile that change only the config.
 """
 
-import asyncio
 import lzma
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -31,6 +30,7 @@ from cri_runtime.images.oci.manifest import (
 from cri_runtime.images.oci.reference import normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
+from knarr.tasks import in_thread
 
 CHANGES = (
     *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),
@@ -66,7 +66,7 @@ async def commit(
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
-        layer = await asyncio.to_thread(layer_of, store.blobs, upper, lower, mount_points)
+        layer = await in_thread(layer_of, store.blobs, upper, lower, mount_points)
         return await _add(store, config, layers, layer, " ".join(config.cmd or ()), new, names)
 
 
@@ -77,7 +77,7 @@ async def import_archive(store: ImageStore, archive: Path, platform: Platform, n
         apply_changes(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes),
     )
     async with store.holding():
-        layer = await asyncio.to_thread(_copy_archive, store, archive)
+        layer = await in_thread(_copy_archive, store, archive)
         return await _add(store, config, [], layer, "", new, names)
 
 

@@ -1,6 +1,5 @@
 """Download the URLs of ADD into blobs of the store."""
 
-import asyncio
 from email.utils import parsedate_to_datetime
 from urllib.parse import unquote, urlsplit
 
@@ -13,6 +12,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
 from knarr.http_proxy import split_login
 from knarr.redaction import redact
+from knarr.tasks import in_thread
 
 _CHUNK_BYTES = 1 << 20
 _COMPRESSED_SUFFIXES = (".gz", ".tgz", ".taz", ".svgz")
@@ -51,9 +51,9 @@ async def download(session: Session, store: ImageStore, url: str, checksum: str 
             content = response.content.iter_chunked(_CHUNK_BYTES) if is_compressed else chunks(response, _CHUNK_BYTES)
             with store.blobs.writer() as writer:
                 async for chunk in content:
-                    await asyncio.to_thread(writer.write, chunk)
+                    await in_thread(writer.write, chunk)
                 try:
-                    digest = await asyncio.to_thread(writer.commit, expected)
+                    digest = await in_thread(writer.commit, expected)
                 except ContentMismatch as err:
                     raise ContentMismatch(f"{url}: --checksum: {err}") from err
             return Download(name, digest, _parse_last_modified(response.headers.get("Last-Modified", "")))

@@ -31,6 +31,7 @@ from cri_runtime.images.oci.reference import Reference, normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import Hold, ImageStore
 from knarr.linux.trees import remove_tree
+from knarr.tasks import in_thread
 
 Fetch = Callable[[str, Platform, Auth | None], Awaitable[Image]]
 """Pulls an image from a registry, with the given login or the runtime's own."""
@@ -108,7 +109,7 @@ class Builder:
         body = dump(
             {"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [manifest.to_json() for manifest in manifests]}
         )
-        index = Descriptor(OCI_INDEX, await asyncio.to_thread(self._store.blobs.put, body), len(body))
+        index = Descriptor(OCI_INDEX, await in_thread(self._store.blobs.put, body), len(body))
         try:
             native = Index(OCI_INDEX, tuple(manifests)).choose(Platform.host())
         except InvalidManifest:
@@ -127,11 +128,11 @@ class Builder:
             return
         scratch = self._store.blobs.scratch()
         try:
-            await asyncio.to_thread(_unpack_context, request.context, scratch)
+            await in_thread(_unpack_context, request.context, scratch)
             with Tree(scratch) as tree:
                 yield tree, None
         except BaseException:
-            await asyncio.to_thread(remove_tree, scratch)
+            await in_thread(remove_tree, scratch)
             raise
         asyncio.get_running_loop().run_in_executor(None, remove_tree, scratch)  # takes seconds for a large context
 

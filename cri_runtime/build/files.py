@@ -3,7 +3,6 @@
 :mod:`.copy` selects the files of a COPY, and :mod:`.attributes` decides their owners, modes and times.
 """
 
-import asyncio
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack
@@ -22,6 +21,7 @@ from cri_runtime.build.request import BuildServices
 from cri_runtime.build.state import CopyFiles, MakeDirectory
 from cri_runtime.images.layers.tree import Rel, Stack, Tree, split
 from knarr.linux.trees import remove_tree
+from knarr.tasks import in_thread
 
 _URL_MODE = 0o600
 _FILE_BYTES_MAX = 4 << 20
@@ -84,8 +84,8 @@ class Files:
         """The items of files in the context or an image. ``unpacks``: unpack the archives among them."""
         unpacked: dict[Rel, Items] = {}
         if unpacks:
-            unpacked = await asyncio.to_thread(self._archives, opened, action, source, stage, flags)
-        return [await asyncio.to_thread(copy.plan_copy, action, source, stage, flags, unpacked), *unpacked.values()]
+            unpacked = await in_thread(self._archives, opened, action, source, stage, flags)
+        return [await in_thread(copy.plan_copy, action, source, stage, flags, unpacked), *unpacked.values()]
 
     def _archives(
         self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: CopyFlags
@@ -129,7 +129,7 @@ class Files:
             action, sources=(f"/{repository.subdirectory}",), documents=(), target=action.target.rstrip("/") + "/"
         )
         source = replace(self._downloaded_source(opened, directory, repository.url), mtime_ns=time_s * 10**9)
-        return await asyncio.to_thread(copy.plan_copy, copy_all, source, stage, flags)
+        return await in_thread(copy.plan_copy, copy_all, source, stage, flags)
 
     def _downloaded_source(self, opened: ExitStack, directory: Path, title: str) -> copy.Source:
         """The files that were downloaded into ``directory``, as a source."""

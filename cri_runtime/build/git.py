@@ -6,7 +6,6 @@ of the commit, and a kept ``.git`` has an index without timestamps and inode num
 Source: the Dockerfile reference, "Adding files from a Git repository".
 """
 
-import asyncio
 import os
 import re
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from knarr import subprocesses
 from knarr.http_proxy import UrlLogin, normalize_proxy, split_login
 from knarr.linux.trees import directories, remove_tree
 from knarr.redaction import redact
+from knarr.tasks import in_thread
 
 _REPOSITORY = re.compile(
     r"(https?://[^#?]+\.git|git://[^#?]+|ssh://[^#?]+|[\w.-]+@[\w.-]+:[^#?]+)(?:\?([^#]*))?(?:#(.*))?\Z"
@@ -86,7 +86,7 @@ async def clone(repository: Repository, target: Path) -> int:
     time_s = int(await git.run("show", "--no-patch", "--format=%ct", "HEAD"))
     if repository.submodules:
         await git.run("submodule", "--quiet", "update", "--init", "--recursive", "--depth=1")
-    await asyncio.to_thread(_clean_git_metadata, target, repository.keep_git)
+    await in_thread(_clean_git_metadata, target, repository.keep_git)
     if repository.keep_git:
         await git.run("read-tree", "HEAD")
     return time_s

@@ -37,7 +37,7 @@ from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux import host_access
 from knarr.linux.addresses import source_address
 from knarr.linux.trees import remove_tree
-from knarr.tasks import shielded
+from knarr.tasks import in_thread, shielded
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -96,7 +96,7 @@ class PodRunner:
 
 async def _clean_up_shielded(run: "_Run") -> None:
     """Clean up completely, even if the build is canceled meanwhile."""
-    await asyncio.shield(run.clean_up())
+    await shielded(run.clean_up())
 
 
 class _Run:
@@ -150,7 +150,7 @@ class _Run:
         self._write_files(())
         await self._attach()
         mounts = [*self._mounts, *_script(self._command)]
-        self._binds = await asyncio.to_thread(make_binds, mounts, self.home, self._state)
+        self._binds = await in_thread(make_binds, mounts, self.home, self._state)
 
     async def shell(self) -> Shell:
         """Start a shell as another container of the pod, with the same layers (:data:`.runner.OpenShell`)."""
@@ -160,7 +160,7 @@ class _Run:
         config.tty = config.stdin = True
         # A volatile overlay can be mounted only once, which a mark in its work directory ensures. Recreate that
         # directory; the upper directory with the command's changes is intact.
-        await asyncio.to_thread(remove_tree, self.home / "work")
+        await in_thread(remove_tree, self.home / "work")
         (self.home / "work").mkdir()
         read, write = os.pipe2(os.O_CLOEXEC)
         os.set_blocking(read, False)
@@ -304,8 +304,8 @@ class _Run:
         parent = self._cgroups[self.id].rpartition("/")[0]
         if not self._runtime.cgroups.children(parent):
             self._runtime.cgroups.remove(parent)
-        await asyncio.to_thread(remove_tree, self._state)
-        await asyncio.to_thread(remove_tree, self.home)
+        await in_thread(remove_tree, self._state)
+        await in_thread(remove_tree, self.home)
 
 
 class _Shell(Session):

@@ -4,7 +4,6 @@ Between the installation of a new release and ``ctl upgrade``, an old runtime st
 engine read the runtime's spec, move layers in its directory, and parse its error messages.
 """
 
-import asyncio
 import errno
 import json
 import os
@@ -13,6 +12,7 @@ from pathlib import Path
 
 from cri_runtime.pod.layout import layout_of, move_layer
 from knarr.rpc.blocking_client import CallFailed
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 from protos.knarr.pods_pb2 import ContainerLayout, StartFailure
 
@@ -28,7 +28,7 @@ def parse_layout(response: cri.ContainerStatusResponse) -> ContainerLayout:
 
 async def move_writable_layer(root: str, from_id: str, to_id: str) -> None:
     """MoveWritableLayer, in the runtime's directory ``root``. Raises OSError."""
-    await asyncio.to_thread(move_layer, Path(root, "containers", from_id), Path(root, "containers", to_id))
+    await in_thread(move_layer, Path(root, "containers", from_id), Path(root, "containers", to_id))
 
 
 def parse_start_failure(message: str) -> StartFailure:

@@ -27,7 +27,7 @@ from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2
 from knarr.linux.trees import disk_usage, remove_tree
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
 DATA, METADATA_FILE = "_data", "volume.json"
 ANONYMOUS = "com.docker.volume.anonymous"
@@ -96,7 +96,7 @@ class Volumes:
         """Remove the incomplete volumes that a killed engine left, and unmount those that no container uses."""
         for directory in list(self._directory.glob("*")):
             if directory.name.startswith(_REMOVED):
-                await asyncio.to_thread(remove_tree, directory)
+                await in_thread(remove_tree, directory)
             elif self._exists(directory.name):
                 await self.unmount(directory.name, "")
             elif _is_half_created(directory):
@@ -161,7 +161,7 @@ class Volumes:
                     # Do not mount it here: deleting the state directory would then delete the user's files.
                     source = str(Path(volume.options["device"]).resolve(strict=True))
                 elif volume.options:
-                    await asyncio.to_thread(_mount, volume)
+                    await in_thread(_mount, volume)
             except OSError as err:
                 raise EngineError(
                     f"error while mounting volume '{volume.data}': failed to mount local volume: mount "
@@ -195,7 +195,7 @@ class Volumes:
         renamed = volume.data.parent.rename(self._directory / f"{_REMOVED}{secrets.token_hex(8)}")
         self._mounting.pop(name, None)
         self._publish("destroy", name)
-        await shielded(asyncio.to_thread(_remove_renamed, renamed))
+        await in_thread(_remove_renamed, renamed)
 
     async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
         """Remove unused anonymous volumes, or all unused volumes. Return their names and the bytes freed.

@@ -34,6 +34,7 @@ from knarr.linux.firewall import kernel as firewall
 from knarr.linux.firewall import packets
 from knarr.linux.firewall.ruleset import Table
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
+from knarr.tasks import in_executor, in_thread
 
 log = logging.getLogger(__name__)
 
@@ -144,7 +145,7 @@ class BridgeNetwork:
         try:
             return await self._run(self._attach, owner, netns, requested, interface, list(port_mappings))
         except asyncio.CancelledError:
-            self._thread.submit(self._undo, owner)  # runs after the attach, which a cancel cannot stop
+            await self._run(self._undo, owner)  # a cancellation cannot stop the attach
             raise
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
@@ -196,7 +197,7 @@ class BridgeNetwork:
         """
         if not self._state[0]:
             return known
-        return await asyncio.get_running_loop().run_in_executor(self._thread, self._open_firewalls, known)
+        return await in_executor(self._thread, self._open_firewalls, known)
 
     async def teardown(self) -> None:
         """Remove the bridge, its table, and what :meth:`setup` changed on the node."""
@@ -205,8 +206,8 @@ class BridgeNetwork:
 
     async def aclose(self) -> None:
         """Wait for deletions and close the sockets; pods keep their network. Idempotent."""
-        await asyncio.to_thread(self._deleter.shutdown)
-        await asyncio.to_thread(self._thread.shutdown)
+        await in_thread(self._deleter.shutdown)
+        await in_thread(self._thread.shutdown)
         self._pod_ports = []
         self._reserved.replace(())
         self._close()
@@ -215,7 +216,7 @@ class BridgeNetwork:
 
     async def _run(self, work: Callable[..., T], *args: object) -> T:
         try:
-            return await asyncio.get_running_loop().run_in_executor(self._thread, self._work, work, *args)
+            return await in_executor(self._thread, self._work, work, *args)
         except NetlinkError as err:
             raise KernelRefused(f"bridge {self._bridge}: cannot {err.filename}: {err.strerror}") from err
         except OSError as err:

@@ -27,7 +27,7 @@ from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr import stop_plan
 from knarr.linux.privileges import PRIVILEGES
 from knarr.linux.trees import remove_tree
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 
 MACHINE = os.uname().machine
@@ -98,7 +98,7 @@ async def _create(
         for name in ("upper", "work"):
             os.chown(home / name, ids["uid"], ids["gid"])
         if PRIVILEGES.is_confined:
-            lower = await asyncio.to_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
+            lower = await in_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
     paths = spec.HostPaths(
         container=home,
@@ -141,7 +141,7 @@ async def _create(
         document["hooks"] = device_hooks
         cdi.write_bundle(home, document)
     if is_restartable(pod):
-        await shielded(asyncio.to_thread(write_durable, home, document))
+        await in_thread(write_durable, home, document)
     else:
         write_spec(home, document)
     # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they

@@ -22,6 +22,7 @@ from cri_runtime.pod.events import Kind, Lagging
 from cri_runtime.pod.socket_activation import LISTEN_FDS
 from cri_runtime.pod.state import RuntimeState
 from knarr.subprocesses import start, wait_for_exit, wait_readable
+from knarr.tasks import start_task
 
 log = logging.getLogger(__name__)
 
@@ -93,7 +94,7 @@ class _Program:
                     self.call(tasks)
 
         for listener in self._sockets:
-            tasks.create_task(watch(listener), name="engine")
+            start_task(tasks, watch(listener), name="engine")
 
     def call(self, tasks: asyncio.TaskGroup) -> None:
         """Notify the program that there is work; start it if it is not running."""
@@ -101,7 +102,7 @@ class _Program:
             os.write(self._caller, b"\n")
         if self._is_idle.is_set():
             self._is_idle.clear()
-            tasks.create_task(self._run(), name="aftercare")
+            start_task(tasks, self._run(), name="aftercare")
 
     async def _run(self) -> None:
         failures = 0

@@ -7,7 +7,6 @@ unused addresses. Afterwards a task keeps the packet filter rules in place.
 A container's files are never removed because its record or spec is unreadable: see :func:`_set_aside_damaged`.
 """
 
-import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -27,6 +26,7 @@ from cri_runtime.shim.status_file import read as read_report
 from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.privileges import may_isolate
 from knarr.linux.trees import remove_tree
+from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 
@@ -50,7 +50,7 @@ async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Conta
         for sandbox_id in live:  # an earlier release may have started it
             with _log_errors(sandbox_id):
                 await sandboxes.protect(runtime.sandboxes[sandbox_id].record)
-        runtime.tasks.create_task(runtime.network.keep(), name="packet filters")
+        start_task(runtime.tasks, runtime.network.keep(), name="packet filters")
 
 
 def _set_aside_damaged(runtime: RuntimeState, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:
@@ -181,4 +181,4 @@ async def _discard_incomplete(runtime: RuntimeState, containers: Containers, pre
         return
     for directory in home.iterdir():
         if directory.name not in runtime.containers and directory.name not in preserved:
-            await asyncio.to_thread(remove_tree, directory)
+            await in_thread(remove_tree, directory)

@@ -22,6 +22,7 @@ from cri_runtime.pod.hooks import Hooks
 from cri_runtime.pod.records import ContainerRecord, Record, Records, SandboxRecord
 from cri_runtime.pod.shim_client import Supervisor, Zygote
 from knarr.linux.trees import remove_tree
+from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 
@@ -152,13 +153,14 @@ class RuntimeState:
         self.state = self.state.resolve()  # the shim follows no links
         self.ancestors = CgroupParents(self.state, self.cgroups)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None] | None":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Future[None] | None":
         """Run ``work`` in the background; returns None, without running it, if the daemon does not run. Errors are
         logged: a failure in one pod must not stop the daemon."""
-        if self.tasks is None:
+        if self.tasks is None or (task := start_task(self.tasks, _log_errors(work))).cancelled():
             work.close()
             return None
-        return self.tasks.create_task(_log_errors(work))
+        task.add_done_callback(lambda _: work.close())  # it has not started if the task was canceled immediately
+        return task
 
     async def erase(self, *records: Record) -> None:
         """Remove records, and then, in the background, their directories. If the daemon crashes before, its next start
@@ -168,16 +170,13 @@ class RuntimeState:
             is_sandbox = isinstance(record, SandboxRecord)
             directory = self.sandbox_state(record.id) if is_sandbox else self.container_home(record.id)
             await self.removals.acquire()
-            removal = self._remove_tree(directory)
-            if self.tasks is None:
-                await removal
-            else:
-                self.spawn(removal)
+            if self.spawn(self._remove_tree(directory)) is None:
+                await self._remove_tree(directory)
 
     async def _remove_tree(self, directory: Path) -> None:
         try:
             # Not in the records' threads: a large tree takes long, and would delay other records.
-            await asyncio.to_thread(remove_tree, directory)
+            await in_thread(remove_tree, directory)
         finally:
             self.removals.release()
 

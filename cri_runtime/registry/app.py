@@ -19,6 +19,7 @@ from cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from cri_runtime.registry.uploads import Upload, Uploads
 from cri_runtime.registry.users import Users
 from knarr.linux.socket_owner import owner_of
+from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -162,7 +163,7 @@ class Registry:
             digest = _digest(request.query["mount"])
             with self._repositories.linking(digest):
                 if await asyncio.to_thread(self._may_mount, digest, request.query.get("from")):
-                    await asyncio.to_thread(repository.link_blob, digest)
+                    await in_thread(repository.link_blob, digest)
                     return self._created_response(request, repository, digest)
         if "digest" in request.query:
             return await self._upload_monolithic(request, repository)
@@ -227,17 +228,17 @@ class Registry:
     @staticmethod
     async def _receive(request: web.Request, upload: Upload) -> None:
         async for chunk in request.content.iter_chunked(_CHUNK_BYTES):
-            await asyncio.to_thread(upload.writer.write, chunk)
+            await in_thread(upload.writer.write, chunk)
 
     async def _commit(
         self, request: web.Request, repository: Repository, upload: Upload, digest: Digest
     ) -> web.Response:
         with self._repositories.linking(digest):
             try:
-                await asyncio.to_thread(upload.writer.commit, digest)
+                await in_thread(upload.writer.commit, digest)
             except ContentMismatch as err:
                 raise errors.digest_invalid(str(err)) from err
-            await asyncio.to_thread(repository.link_blob, digest)
+            await in_thread(repository.link_blob, digest)
         return self._created_response(request, repository, digest)
 
     @staticmethod
@@ -270,8 +271,8 @@ class Registry:
         with self._repositories.linking(digest):
             async with self._repositories.locks(repository.name):
                 self._check_references(repository, manifest)
-                await asyncio.to_thread(self._blobs.put, data, digest)
-                await asyncio.to_thread(repository.put_manifest, digest, manifest.media_type, tags, manifest.subject)
+                await in_thread(self._blobs.put, data, digest)
+                await in_thread(repository.put_manifest, digest, manifest.media_type, tags, manifest.subject)
         headers = {"Location": f"/v2/{repository.name}/manifests/{digest}", "Docker-Content-Digest": digest}
         if manifest.subject is not None:
             headers["OCI-Subject"] = manifest.subject
@@ -298,7 +299,7 @@ class Registry:
                 repository.delete_tag(reference)
             else:
                 manifest = read_manifest(self._blobs.read(digest), repository.media_type(digest))
-                await asyncio.to_thread(repository.delete_manifest, digest, manifest.subject)
+                await in_thread(repository.delete_manifest, digest, manifest.subject)
         return web.Response(status=202)
 
     # --- lists

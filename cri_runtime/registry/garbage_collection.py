@@ -20,6 +20,7 @@ from cri_runtime.images.oci.digest import Digest
 from cri_runtime.registry.errors import RegistryRefusal
 from cri_runtime.registry.manifests import ManifestInfo, read_manifest
 from cri_runtime.registry.repositories import Repositories, Repository
+from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -65,12 +66,12 @@ class Collector:
             for repository in await asyncio.to_thread(lambda: [*self._repositories.all()]):
                 try:
                     async with self._repositories.locks(repository.name):
-                        removed = await asyncio.to_thread(self._prune, repository)
+                        removed = await in_thread(self._prune, repository)
                 except (ImageError, RegistryRefusal) as err:  # an unreadable manifest may refer to any of the blobs
                     log.error("repository not collected", extra={"repository": repository.name, "cause": str(err)})
                     continue
                 manifests, links = manifests + removed[0], links + removed[1]
-            freed = await asyncio.to_thread(sweep)
+            freed = await in_thread(sweep)
         self._manifests.clear()
         collected = CollectionResult(manifests, links, freed)
         log.info("garbage collected", extra=vars(collected))

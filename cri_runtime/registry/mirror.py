@@ -29,6 +29,7 @@ from cri_runtime.images.oci.manifest import INDEXES, MANIFEST_BYTES_MAX, MANIFES
 from cri_runtime.registry.errors import RegistryRefusal
 from cri_runtime.registry.manifests import read_manifest
 from cri_runtime.registry.repositories import Repositories, Repository, is_tag
+from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 
@@ -87,7 +88,7 @@ class Download:
                 raise self.failure
             if offset == self._ready:
                 return
-            chunk = await asyncio.to_thread(self._read, offset, min(_CHUNK_BYTES, self._ready - offset))
+            chunk = await in_thread(self._read, offset, min(_CHUNK_BYTES, self._ready - offset))
             offset += len(chunk)
             yield chunk
 
@@ -146,9 +147,9 @@ class Mirror:
         manifest = read_manifest(data, media_type)
         with self._repositories.linking(digest):
             async with self._repositories.locks(repository.name):
-                await asyncio.to_thread(self._repositories.blobs.put, data, digest)
+                await in_thread(self._repositories.blobs.put, data, digest)
                 tag = None if expected else reference
-                await asyncio.to_thread(repository.put_upstream, digest, manifest.media_type, tag, manifest.subject)
+                await in_thread(repository.put_upstream, digest, manifest.media_type, tag, manifest.subject)
         log.info("mirrored", extra={"repository": repository.name, "reference": reference, "digest": digest})
 
     @staticmethod
@@ -169,8 +170,9 @@ class Mirror:
         """
         key = (repository.name, digest)
         if key not in self._downloads:
+            if start_task(self._tasks, self._fetch(repository, digest), name=f"mirror-{digest[:19]}").cancelled():
+                raise RegistryUnavailable(self._endpoint.url, "the mirror is stopping")
             self._downloads[key] = asyncio.get_running_loop().create_future()
-            self._tasks.create_task(self._fetch(repository, digest), name=f"mirror-{digest[:19]}")
         downloaded = await asyncio.shield(self._downloads[key])
         downloaded.hold()
         return downloaded
@@ -199,7 +201,7 @@ class Mirror:
                 if not is_wrapped:
                     started.set_result(Download(response.content_length, writer))
                 async for chunk in response.content.iter_chunked(_CHUNK_BYTES):
-                    await asyncio.to_thread(writer.write, chunk)
+                    await in_thread(writer.write, chunk)
                     if not is_wrapped:
                         await started.result().note(writer.size)
                 if is_wrapped:
@@ -208,13 +210,13 @@ class Mirror:
                     if not writer.has(digest):
                         content = writers.enter_context(self._repositories.blobs.writer(digest.algorithm))
                         async for piece in decompress(_read_chunks(writer.path), encoding_of(response)):
-                            await asyncio.to_thread(content.write, piece)
+                            await in_thread(content.write, piece)
                         writer = content
                     started.set_result(Download(writer.size, writer))
                     await started.result().note(writer.size)
                 with self._repositories.linking(digest):
-                    await asyncio.to_thread(writer.commit, digest)
-                    await asyncio.to_thread(repository.link_blob, digest)
+                    await in_thread(writer.commit, digest)
+                    await in_thread(repository.link_blob, digest)
 
 
 async def _read_chunks(path: Path) -> AsyncIterator[bytes]:

@@ -20,6 +20,7 @@ from cri_runtime.registry.repositories import Repositories
 from cri_runtime.registry.users import load_users
 from knarr.process import DRAIN_S
 from knarr.rpc.tls import TLS
+from knarr.tasks import in_thread, start_task
 
 log = logging.getLogger(__name__)
 
@@ -75,7 +76,7 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
     host, port = split_address(listen)
     tls = _tls(options)
     users = load_users(options.users) if options.users else None
-    repositories = await asyncio.to_thread(Repositories, root)
+    repositories = await in_thread(Repositories, root)
     collector = Collector(repositories, options.collect)
     async with AsyncExitStack() as stack:
         tasks = await stack.enter_async_context(_task_group())
@@ -93,7 +94,7 @@ async def open_registry(root: Path, listen: str, options: Options) -> AsyncItera
             raise ListenError(
                 f"cannot listen on {listen}: {err.strerror or err}; stop the process using it, or choose another"
             ) from err
-        tasks.create_task(collector.run(), name="collector")
+        start_task(tasks, collector.run(), name="collector")
         bound_port = runner.addresses[0][1]
         yield f"[{host}]:{bound_port}" if ":" in host else f"{host}:{bound_port}", collector
 

@@ -1,6 +1,5 @@
 """Creates the image store and its services, and adds the services to the CRI socket's server."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from cri_runtime.images.transfer.push import Pusher
 from cri_runtime.service.images_cri import ImageService
 from cri_runtime.service.images_knarr import Images
 from cri_runtime.service.streaming import StreamingServer
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import images_pb2_grpc
 
@@ -43,7 +43,7 @@ async def open_images(root: Path, registries: Path | None = None) -> AsyncIterat
     ``registries`` is the ``--registries`` file. Raises RegistriesFileError, OSError, ValueError.
     """
     hosts = load_registries(registries)
-    store = await asyncio.to_thread(ImageStore, root)
+    store = await in_thread(ImageStore, root)
     async with Session() as session:
         puller = Puller(store, hosts, session)
         builder = Builder(store, puller.pull_base, session)

@@ -1,6 +1,5 @@
 """``runtime.v1.ImageService``: CRI's rpcs for the image store. Only translates messages."""
 
-import asyncio
 import base64
 import binascii
 import json
@@ -16,6 +15,7 @@ from cri_runtime.images.storage.store import ImageStore
 from cri_runtime.images.storage.workloads import WorkloadImages
 from cri_runtime.images.transfer.pull import Puller
 from cri_runtime.service.image_errors import translate_cri_errors
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc
 
@@ -102,7 +102,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
             others = [other for other in self._store.images() if other.id != image.id]
             if self._cache is not None:
                 in_use = {layer.chain_id for other in others for layer in other.layers}
-                await asyncio.to_thread(self._cache.forget_unused, in_use)
+                await in_thread(self._cache.forget_unused, in_use)
             await self._store.remove_image(image)
         return pb.RemoveImageResponse()
 

@@ -36,6 +36,7 @@ from cri_runtime.service.image_messages import (
 )
 from cri_runtime.service.progress import Offer, stream_progress
 from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
+from knarr.tasks import in_thread
 from protos.knarr import images_pb2 as pb
 from protos.knarr import images_pb2_grpc
 
@@ -121,9 +122,9 @@ class Images(images_pb2_grpc.ImagesServicer):
         """Remove nameless or unused images, the build cache, and unreferenced content."""
         mounts, entries = 0, frozenset(request.cache_entries)
         if entries or not request.images:
-            await asyncio.to_thread(self._builder.cache.clear, entries)
-            mounts = await asyncio.to_thread(self._builder.cache_mounts.clear, entries)
-            mounts += await asyncio.to_thread(self._builder.contexts.clear, entries)
+            await in_thread(self._builder.cache.clear, entries)
+            mounts = await in_thread(self._builder.cache_mounts.clear, entries)
+            mounts += await in_thread(self._builder.contexts.clear, entries)
         if entries:
             return pb.PruneResponse(freed_bytes=await self._store.sweep() + mounts)
         await self._workloads.refresh()
@@ -291,7 +292,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         selected = archive.select_for_save(self._store, request.images, request.referrers)
         async with self._store.holding(digest for named in selected for digest in named.digests):
             chunks = archive.save(self._store, selected, docker)
-            while data := await asyncio.to_thread(_read_batch, chunks):
+            while data := await in_thread(_read_batch, chunks):
                 await context.write(pb.Chunk(data=data))
 
     @translate_image_errors
@@ -300,7 +301,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         image = self._store.get(request.image)
         async with self._store.holding(layer.chain_id for layer in image.layers):
             chunks = export(await self._store.lower_dirs(image.id))
-            while data := await asyncio.to_thread(_read_batch, chunks):
+            while data := await in_thread(_read_batch, chunks):
                 await context.write(pb.Chunk(data=data))
 
     @translate_image_errors
@@ -360,7 +361,7 @@ async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:
     """Write a client's stream to a file."""
     with path.open("xb") as file:
         async for chunk in chunks:
-            await asyncio.to_thread(file.write, chunk)
+            await in_thread(file.write, chunk)
 
 
 def _read_batch(chunks: Iterator[bytes]) -> bytes:

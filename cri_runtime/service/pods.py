@@ -14,6 +14,7 @@ from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.spec_file import read_spec
 from cri_runtime.pod.state import RuntimeState
 from cri_runtime.service.errors import translate_errors
+from knarr.tasks import in_thread
 from protos.knarr import pods_pb2
 from protos.knarr.pods_pb2_grpc import PodsServicer
 
@@ -72,4 +73,4 @@ class PodsService(PodsServicer):
                 for container in filter(None, map(self._runtime.containers.get, ids)):
                     if container.record.status.state == "running":
                         raise WrongState(f'container "{container.record.id[:13]}" is running: stop it first')
-            await asyncio.to_thread(move_layer, source_home, target_home)
+            await in_thread(move_layer, source_home, target_home)

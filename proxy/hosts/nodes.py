@@ -10,6 +10,7 @@ from contextlib import suppress
 from control.api import meta
 from control.api.cluster.nodes import HOLLOW, ROOTLESS, TUNNEL, host_address
 from control.client import Client, Informer
+from knarr.tasks import in_executor
 from protos.k8s.core_v1_pb2 import Node
 from proxy.hosts.lan import LanAddresses
 from proxy.hosts.offline import OfflineAddress
@@ -117,7 +118,7 @@ class NodeRoutes:
                         await self._wake.wait()
 
     async def _match(self, here: list[Host], others: list[Host]) -> bool:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, self._routes.match, here, others)
+        return await in_executor(self._thread, self._routes.match, here, others)
 
 
 def zone_of(node: Node) -> str:

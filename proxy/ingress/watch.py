@@ -14,6 +14,7 @@ from control.api.gateway.gateways import certificate_secrets, resolve_gateways, 
 from control.api.networking.ingress import TLS_SECRET, is_served, secrets_of
 from control.client import Client, Informer
 from control.client.custom import CustomInformers
+from knarr.tasks import start_task
 from protos.k8s.core_v1_pb2 import Namespace, Secret
 from protos.k8s.networking_v1_pb2 import Ingress, IngressClass
 from proxy.ingress.addresses import Addresses
@@ -57,7 +58,7 @@ class IngressWatch:
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
         self._gateway_api = CustomInformers(client, names.RESOURCES, self.wake)
         self._has_gateways = asyncio.Event()
-        self._watches: dict[Scope, tuple[Informer[Any], asyncio.Task[None]]] = {}
+        self._watches: dict[Scope, tuple[Informer[Any], asyncio.Future[None]]] = {}
         self._watched: dict[str, dict[str, Any]] = {"secrets": {}, "namespaces": {}}
         self._wake = asyncio.Event()
 
@@ -121,7 +122,7 @@ class IngressWatch:
         for cls, namespace, selector in scopes - self._watches.keys():
             informer = Informer(self._client, cls, namespace, field_selector=selector)
             informer.add_handler(lambda old, new: self.wake())
-            self._watches[cls, namespace, selector] = informer, tasks.create_task(informer.run(), name=cls.__name__)
+            self._watches[cls, namespace, selector] = informer, start_task(tasks, informer.run(), name=cls.__name__)
             started.append(informer)
         with suppress(TimeoutError):
             async with asyncio.timeout(SYNC_S):

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from knarr.subprocesses import Process, start, wait_for_exit
+from knarr.tasks import start_task
 
 log = logging.getLogger(__name__)
 
@@ -211,7 +212,7 @@ class Workers:
         is_busy = min(worker.load for worker in workers) >= BUSY <= idle
         if is_busy and len(workers) < self._processes_max and not self._is_growing:
             self._is_growing = True
-            tasks.create_task(self._run_another(tasks), name="data-plane-other")
+            start_task(tasks, self._run_another(tasks), name="data-plane-other")
 
     async def _run_another(self, tasks: asyncio.TaskGroup) -> None:
         try:

@@ -1,6 +1,5 @@
 """knarr.raft.v1.Raft: the service for other members, on the peer URLs."""
 
-import asyncio
 import hashlib
 import os
 from collections.abc import AsyncIterator
@@ -9,6 +8,7 @@ from typing import NoReturn
 
 import grpc
 
+from knarr.tasks import in_thread
 from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
 from raftstore import snapshot
@@ -79,7 +79,7 @@ class Raft(rpc.RaftServicer):
         path = self._member.directory / f"incoming-{self._received}"
         try:
             await _receive(requests, path, head.size_bytes)
-            contents = await asyncio.to_thread(snapshot.contents, path)
+            contents = await in_thread(snapshot.contents, path)
             self._member.neighbors.receive_snapshot(head.message, contents, path)
         except BaseException as err:
             path.unlink(missing_ok=True)
@@ -133,9 +133,9 @@ async def _receive(requests: AsyncIterator[pb.SnapshotRequest], path: Path, size
 
         async for request in requests:
             sent = request.digest
-            await asyncio.to_thread(write, request.data)
+            await in_thread(write, request.data)
         file.flush()
-        await asyncio.to_thread(os.fsync, file.fileno())
+        await in_thread(os.fsync, file.fileno())
     if path.stat().st_size != size:
         raise OSError(f"received {path.stat().st_size} of {size} bytes")
     if sent and sent != digest.digest():

@@ -49,6 +49,15 @@ async def until_async(
         await asyncio.sleep(_next_delay(started, timeout_s, what, last))
 
 
+async def run_ready_tasks() -> None:
+    """Let the other tasks run until they wait for a timer, a thread or another process.
+
+    This counts iterations of the event loop, so the load of the host has no effect.
+    """
+    for _ in range(100):
+        await asyncio.sleep(0)
+
+
 def _next_delay(started: float, timeout_s: float, what: str, last: Any) -> float:
     """A quarter of the time waited so far, so that short waits are precise and long ones are cheap."""
     waited = time.monotonic() - started

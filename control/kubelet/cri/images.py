@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 from control.kubelet.cri.keyring import credentials
 from control.kubelet.cri.pullrecords import PullRecords
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -182,7 +183,7 @@ class Images:
         records = self._records
         is_first = records is not None and bool(auths) and not records.is_pulling(name)
         if records is not None and is_first:
-            await asyncio.to_thread(records.begin, name)
+            await in_thread(records.begin, name)
         try:
             auth = await self._pull_with(name, auths)
         except RuntimeCallError as err:

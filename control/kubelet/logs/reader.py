@@ -12,6 +12,7 @@ from pathlib import Path
 from control.kubelet.logs.rotation_plan import rotated_files
 from knarr.crilog import BLOCK, STREAMS, Formatter, parse, stamp_ns
 from knarr.logreader import LogReader
+from knarr.tasks import in_thread
 
 FOLLOW_S = 0.1
 """Polling interval of a followed file, seconds."""
@@ -63,7 +64,7 @@ async def read_log(
         while True:
             is_last = not (query.follow and alive())  # checked before reading, so that the last output is not lost
             chunks = _chunks(reader, formatter)
-            while (text := await asyncio.to_thread(next, chunks, None)) is not None:
+            while (text := await in_thread(next, chunks, None)) is not None:
                 if text:
                     if position is not None:
                         position.time_ns = stamp_ns(formatter.last_stamp)

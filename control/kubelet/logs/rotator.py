@@ -12,6 +12,7 @@ from pathlib import Path
 from control.kubelet.config.settings import LogPolicy
 from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.logs.rotation_plan import Rotation, plan_rotation
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
@@ -75,7 +76,7 @@ class Rotator:
             plan = plan_rotation(path.name, names, self._policy.files_max, self._now())
             if plan is None:
                 return False
-            await asyncio.to_thread(_clean_up, path.parent, plan)
+            await in_thread(_clean_up, path.parent, plan)
             rotated = path.rename(path.with_name(plan.target))
         try:
             await self._runtime.call("ReopenContainerLog", cri.ReopenContainerLogRequest(container_id=container_id))

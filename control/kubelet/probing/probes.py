@@ -25,6 +25,7 @@ from control.kubelet.probing import redirects
 from control.kubelet.probing.http import Http
 from control.kubelet.probing.loopback import from_node
 from control.relay import http_error
+from knarr.tasks import start_task
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.intstr_pb2 import IntOrString
@@ -90,7 +91,7 @@ class Prober:
             on_failure,
             warn,
         )
-        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._tasks: dict[str, asyncio.Future[None]] = {}
         self.results: dict[str, ProbeState] = {}
         self.result_counts: Counter[tuple[str, str, str]] = Counter()
         """How often each probe had which result, by container and kind: for metrics."""
@@ -109,7 +110,7 @@ class Prober:
             if container is not None and container.id not in self._tasks and _has_probe(spec):
                 self.results[container.id] = _initial_state(pod, spec, container)
                 probing = self._probe(spec, container, ip)
-                self._tasks[container.id] = tasks.create_task(probing, name=f"probe-{spec.name}")
+                self._tasks[container.id] = start_task(tasks, probing, name=f"probe-{spec.name}")
 
     def stop(self) -> None:
         """Stop all probes."""

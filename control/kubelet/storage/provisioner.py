@@ -17,6 +17,7 @@ from control.client.events import EventRecorder
 from control.kubelet.storage.cloning import clone_directory
 from knarr.files import make_directory, sync_directory
 from knarr.linux.trees import remove_tree
+from knarr.tasks import in_thread
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import StorageClass
 
@@ -98,19 +99,19 @@ class Provisioner:
         if claims.has_data_source(claim):
             await self._clone(claim, path)
         else:
-            await asyncio.to_thread(_create_directory, path)
+            await in_thread(_create_directory, path)
 
     async def _remove_storage(self, path: Path) -> None:
-        await asyncio.to_thread(remove_tree, path)
+        await in_thread(remove_tree, path)
         with suppress(FileNotFoundError):
-            await asyncio.to_thread(sync_directory, self.root)
+            await in_thread(sync_directory, self.root)
 
     async def _clone(self, claim: core.PersistentVolumeClaim, path: Path) -> None:
         """Copy the claim's data source to ``path``. Raises DataSourceError and OSError, after recording an event."""
         namespace = claim.metadata.namespace
         try:
             source = claims.clone_source(claim, lambda name: self.claims.get(f"{namespace}/{name}"), self.volumes.get)
-            await asyncio.to_thread(clone_directory, self.root / source.metadata.name, path)
+            await in_thread(clone_directory, self.root / source.metadata.name, path)
         except (claims.DataSourceError, OSError) as err:
             self.recorder.warning(claim, "ProvisioningFailed", f"cannot clone on node {self.node}: {err}")
             raise

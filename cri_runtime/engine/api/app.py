@@ -5,7 +5,6 @@ A handler is canceled when its client disconnects. Operations that must not be i
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 from pathlib import Path
@@ -40,6 +39,7 @@ from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
 from knarr.disk_reserve import make_room
 from knarr.redaction import redact
+from knarr.tasks import in_thread
 
 if TYPE_CHECKING:
     from aiohttp.typedefs import Handler
@@ -98,7 +98,7 @@ async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamRe
         _check_version(request)
         discarded_input(request).extend(parameters.unsupported(_route_of(request), request.query.items()))
         if request.method == "DELETE" or request.path.endswith("/prune"):
-            await asyncio.to_thread(make_room, Path(request.app[ENGINE].runtime.config["root"]))
+            await in_thread(make_room, Path(request.app[ENGINE].runtime.config["root"]))
         return await handler(request)
     except NotModified:
         return web.Response(status=304)

@@ -4,7 +4,6 @@ CRI starts a container only once, so every start is a new attempt: a pod sandbox
 the writable layer of the previous attempt.
 """
 
-import asyncio
 import json
 import os
 from collections.abc import Iterator, Sequence
@@ -28,6 +27,7 @@ from knarr.files import make_directory, replace_file
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.constants import MNT_DETACH, MS_NOATIME, MS_NODEV, MS_NOEXEC, MS_NOSUID
 from knarr.linux.mount import mount, umount2
+from knarr.tasks import in_thread
 from protos.cri import runtime_pb2 as cri
 
 RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
@@ -159,9 +159,9 @@ class Attempts:
         try:
             paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
             if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
-                await asyncio.to_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
+                await in_thread(fill_volumes, await self._runtime.layout(container.cri_id), empty)
                 for _, path in empty:
-                    await asyncio.to_thread(sync_tree, Path(path))
+                    await in_thread(sync_tree, Path(path))
         finally:
             await self._unmount_volumes(container)
 

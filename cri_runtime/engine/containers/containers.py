@@ -34,7 +34,7 @@ from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
 from cri_runtime.pod.extensions import CONTAINER, is_restartable
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import shielded
+from knarr.tasks import in_thread, shielded
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
 
@@ -253,7 +253,7 @@ class Containers(Lifecycle):
             self.spawn(container, self._converge(container))
         await asyncio.gather(*self._tasks)
         for id, entry in self._interrupted.items():  # those without a sandbox
-            await asyncio.to_thread(remove_directory, self._directory / id)
+            await in_thread(remove_directory, self._directory / id)
             await self._finish_removal(id, entry)
 
     async def _converge(self, container: Container) -> None:

@@ -19,6 +19,7 @@ from cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
 from cri_runtime.network.node import remove_user_bridge
 from knarr.linux import forwarding, locks, resolver
 from knarr.linux.netlink import Netlink
+from knarr.tasks import in_thread
 
 
 class Bridges:
@@ -93,7 +94,7 @@ class Bridges:
         """Remove the bridge ``name`` of the network ``id``, if this engine owns it. Raises OSError."""
         await self._close(id)
         if (self._directory / name).exists():
-            await asyncio.to_thread(remove_user_bridge, self._directory / name)
+            await in_thread(remove_user_bridge, self._directory / name)
 
     async def remove_orphans(self, networks: Iterable[Network]) -> None:
         """Remove the bridges of networks whose creation or removal was interrupted. Raises OSError."""

@@ -1,6 +1,5 @@
 """The networks of one running container: reconciles its devices, routes and published ports with its endpoints."""
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from ipaddress import ip_address, ip_interface, ip_network
@@ -22,6 +21,7 @@ from cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
 from knarr.linux.netlink import Netlink
 from knarr.linux.netns import entered
+from knarr.tasks import in_thread
 from protos.knarr import pods_pb2
 
 
@@ -95,10 +95,10 @@ class Member:
         has_pods = any(network.name in POD_NETWORKS for network in desired)
         if self._pod_ips and not has_pods:
             await self._set_pod_network(False)
-            await asyncio.to_thread(_delete, self._sandbox_id)
+            await in_thread(_delete, self._sandbox_id)
         for network in [network for network in self.networks if network not in desired]:
             if await self.leave(network):
-                await asyncio.to_thread(_delete, self.owner(network))
+                await in_thread(_delete, self.owner(network))
         for network in desired:
             endpoint, is_missing = self.container.endpoints[network.name], not self.ips(network)
             if is_missing and network.name in POD_NETWORKS:

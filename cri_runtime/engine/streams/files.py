@@ -6,11 +6,11 @@ import os
 import posixpath
 import stat
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 from cri_runtime.engine.containers.attempts import resolve_subpath
 from cri_runtime.engine.containers.rootfs import Bind, mount_root, root_of_running
@@ -25,9 +25,8 @@ from knarr.linux.archives import BadArchive, pack, unpack
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.layer_diff import changes_in
 from knarr.linux.paths import Held, openat2
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
-T = TypeVar("T")
 KINDS = "CAD"
 """Changed, added and deleted, in the order of Docker's numbers."""
 GO_TYPES = {
@@ -68,7 +67,7 @@ class Files:
                 if root is None:
                     if durable:
                         layer = Path((await self._runtime.layout(container.cri_id)).upper_dir)
-                        stack.push_async_callback(_in_thread, partial(sync_tree, layer, time.time_ns()))
+                        stack.push_async_callback(in_thread, partial(sync_tree, layer, time.time_ns()))
                     root = await self._mount_root(container, stack)
                 else:
                     await locked.aclose()
@@ -103,7 +102,7 @@ class Files:
                 raise BadRequest("extraction point is not a directory") from None
             owner = await self._user_of(container) if as_user and container.config["User"] else None
             try:
-                await _in_thread(lambda: unpack(root, clean_path(path), archive, owner, replace, durable=True))
+                await in_thread(lambda: unpack(root, clean_path(path), archive, owner, replace, durable=True))
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 
@@ -130,19 +129,14 @@ class Files:
 async def stream_archive(root: int, path: str, name: str) -> AsyncGenerator[bytes, None]:
     """The chunks of :func:`pack`, read in a thread. Close it before ``root``."""
     with closing(pack(root, path, name)) as chunks:
-        while chunk := await _in_thread(lambda: next(chunks, b"")):
+        while chunk := await in_thread(lambda: next(chunks, b"")):
             yield chunk
 
 
 async def _open_tree(stack: AsyncExitStack, tree: AbstractContextManager[int]) -> int:
     """Open a tree until ``stack`` closes. Mounting and unmounting block, so both run in threads."""
-    stack.push_async_callback(_in_thread, (inner := ExitStack()).close)
-    return await _in_thread(lambda: inner.enter_context(tree))
-
-
-async def _in_thread(work: Callable[[], T]) -> T:
-    """Wait for the thread even when canceled: the caller would close descriptors that it still uses."""
-    return await shielded(asyncio.to_thread(work))
+    stack.push_async_callback(in_thread, (inner := ExitStack()).close)
+    return await in_thread(lambda: inner.enter_context(tree))
 
 
 def clean_path(path: str) -> str:

@@ -26,6 +26,7 @@ from cri_runtime.images.oci.manifest import HistoryEntry, ImageConfig, Platform
 from cri_runtime.images.oci.reference import normalize
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
+from knarr.tasks import in_thread
 
 _DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Libraries that others open by name at run time."""
@@ -186,7 +187,7 @@ async def from_host(
     plan = await asyncio.to_thread(plan_image, programs, include, search)
     report(f"packing {len(plan.layout.nodes)} files")
     async with store.holding():
-        layer, newest = await asyncio.to_thread(_write_layer, store, plan.layout)
+        layer, newest = await in_thread(_write_layer, store, plan.layout)
         return await store.add_config(_config(plan, layer.diff_id, newest), [layer.descriptor], [name])
 
 

@@ -33,7 +33,7 @@ from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux.bulk_sync import sync_tree
 from knarr.linux.trees import remove_tree
 from knarr.stored_records import from_stored
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -158,7 +158,7 @@ class Snapshots:
                 else:
                     on_start()  # it occupies no process, so it cannot block the layers above
                     await below()
-                    snapshot = await asyncio.to_thread(self._unpack, layer, diff_id, chain)
+                    snapshot = await in_thread(self._unpack, layer, diff_id, chain)
                 self._known[chain_id] = snapshot
             on_start()
             return snapshot
@@ -183,10 +183,10 @@ class Snapshots:
         try:
             async with self.workers.one() as worker:
                 usage, actual = await worker.unpack(job, below)
-            return await shielded(asyncio.to_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage))
+            return await in_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage)
         finally:
             if scratch.exists():
-                await asyncio.to_thread(_remove_trees, [scratch])
+                await in_thread(_remove_trees, [scratch])
 
     def _scratch(self) -> Path:
         scratch = self._unpacking / secrets.token_hex(8)

@@ -46,7 +46,7 @@ from cri_runtime.images.storage.image import Artifact, DiskUsage, Image, Layer, 
 from cri_runtime.images.storage.lookup import find_artifact, find_image, find_name
 from cri_runtime.images.storage.snapshots import Snapshots
 from knarr.files import make_directory
-from knarr.tasks import shielded
+from knarr.tasks import in_thread, shielded
 
 log = logging.getLogger(__name__)
 
@@ -240,10 +240,10 @@ class ImageStore:
         Raises OSError.
         """
         data = config.to_bytes()
-        config_digest = await asyncio.to_thread(self.blobs.put, data)
+        config_digest = await in_thread(self.blobs.put, data)
         manifest = Manifest(OCI_MANIFEST, Descriptor(OCI_CONFIG, config_digest, len(data)), tuple(map(_as_oci, layers)))
         body = manifest.to_bytes()
-        return Descriptor(OCI_MANIFEST, await asyncio.to_thread(self.blobs.put, body), len(body))
+        return Descriptor(OCI_MANIFEST, await in_thread(self.blobs.put, body), len(body))
 
     async def add_artifact(self, manifest: Descriptor, names: Mapping[str, Descriptor]) -> Artifact:
         """Add a stored artifact, or any manifest with a subject, with or without full names. The caller holds it.
@@ -366,7 +366,7 @@ class ImageStore:
             await self._forget_removed()
             await self._forget_referrers()
             keep = self._roots()
-            return await asyncio.to_thread(lambda: self.snapshots.sweep(keep) + self.blobs.sweep(keep))
+            return await in_thread(lambda: self.snapshots.sweep(keep) + self.blobs.sweep(keep))
 
     async def _forget_removed(self) -> None:
         removed = {key: row for key, row in self._table.images.items() if row.removed and not self._pins.get(key)}
@@ -426,8 +426,8 @@ class ImageStore:
             table = change(self._table)
             if table != self._table:
                 if table.lacks_part_of(self._table):
-                    await asyncio.to_thread(self.make_room)
-                await asyncio.to_thread(catalog.save, self._catalog, table)
+                    await in_thread(self.make_room)
+                await in_thread(catalog.save, self._catalog, table)
                 self._table = table
 
     async def _unpack(self, layers: tuple[Layer, ...]) -> None:

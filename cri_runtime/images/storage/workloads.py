@@ -15,7 +15,7 @@ from cri_runtime.images.errors import ImageError
 from cri_runtime.images.oci.digest import Digest
 from cri_runtime.images.storage.store import ImageStore
 from knarr.files import replace_file
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
 log = logging.getLogger(__name__)
 
@@ -65,7 +65,7 @@ class WorkloadImages:
             if self._names != self._stored:
                 try:
                     text = json.dumps({"version": 1, "names": self._names})
-                    await shielded(asyncio.to_thread(replace_file, self._path, text))
+                    await in_thread(replace_file, self._path, text)
                     self._stored = self._names
                 except OSError as err:  # the kubelet must stay connected: on a full disk, a prune is likely to follow
                     log.warning("cannot store the images of workloads", extra={"cause": str(err)})

@@ -6,7 +6,6 @@
 file as a blob, then reads the index to find the images. A sweep removes the other blobs.
 """
 
-import asyncio
 import posixpath
 import tarfile
 from collections.abc import Iterator, Mapping, Sequence
@@ -39,6 +38,7 @@ from cri_runtime.images.oci.manifest import (
 from cri_runtime.images.oci.reference import normalize, parse
 from cri_runtime.images.storage.image import Image
 from cri_runtime.images.storage.store import ImageStore
+from knarr.tasks import in_thread
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"
@@ -180,9 +180,9 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
     Raises InvalidArchive, InvalidManifest, UnsafeLayer, ContentMismatch, OSError.
     """
     async with store.holding():
-        files = await asyncio.to_thread(_ingest, store, archive)
+        files = await in_thread(_ingest, store, archive)
         loaded = []
-        images = await asyncio.to_thread(_images, store, files)
+        images = await in_thread(_images, store, files)
         in_archive = {manifest.digest for manifest, _ in images}
         for manifest, names in images:
             try:

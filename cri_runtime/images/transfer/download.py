@@ -7,7 +7,6 @@ is not trusted: the digest of the complete blob is verified.
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
@@ -17,7 +16,7 @@ from cri_runtime.images.content.blobs import BlobStore, BlobWriter
 from cri_runtime.images.errors import ContentMismatch, RegistryUnavailable
 from cri_runtime.images.oci.manifest import Descriptor
 from cri_runtime.images.transfer.progress import Progress, Report
-from knarr.tasks import shielded
+from knarr.tasks import in_thread
 
 if TYPE_CHECKING:
     import aiohttp
@@ -37,7 +36,7 @@ async def download(blobs: BlobStore, remote: Remote, url: str, blob: Descriptor,
     """
     # Every thread is awaited even if the task is canceled: it would otherwise work on the file of the next download.
     with ExitStack() as stack:
-        writer = await shielded(asyncio.to_thread(lambda: stack.enter_context(blobs.resume(blob.digest))))
+        writer = await in_thread(lambda: stack.enter_context(blobs.resume(blob.digest)))
         is_resumed = writer.size > 0
         try:
             await _complete(remote, url, blob, writer, report)
@@ -70,7 +69,7 @@ async def _complete(remote: Remote, url: str, blob: Descriptor, writer: BlobWrit
                     f"{blob.digest}: registry {remote.host} keeps interrupting the download after {writer.size} of "
                     f"{blob.size} bytes ({str(err) or type(err).__name__}); pull again to continue",
                 ) from err
-    await shielded(asyncio.to_thread(writer.commit, blob.digest, blob.size))
+    await in_thread(writer.commit, blob.digest, blob.size)
 
 
 async def _request_rest(remote: Remote, url: str, blob: Descriptor, writer: BlobWriter, report: Report) -> None:
@@ -86,7 +85,7 @@ async def _request_rest(remote: Remote, url: str, blob: Descriptor, writer: Blob
             skip -= min(skip, len(data))
             if writer.size + len(chunk) > blob.size:
                 raise ContentMismatch(f"{blob.digest}: received more than the expected {blob.size} bytes")
-            await shielded(asyncio.to_thread(writer.write, chunk))
+            await in_thread(writer.write, chunk)
             report(Progress(blob.digest, "downloading", writer.size, blob.size))
         if writer.size < blob.size and not _claims_whole_blob(response):
             raise ConnectionError("the response ended early")

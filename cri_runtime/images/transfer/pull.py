@@ -43,7 +43,7 @@ from cri_runtime.images.storage.store import Hold, ImageStore
 from cri_runtime.images.transfer.download import download
 from cri_runtime.images.transfer.progress import Progress, Report, ignore_progress
 from cri_runtime.images.transfer.referrers import list_referrers
-from knarr.tasks import gather
+from knarr.tasks import gather, in_thread
 
 _Result = TypeVar("_Result")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
@@ -336,7 +336,7 @@ class Puller:
         digest = Digest.of(data, expected.algorithm if expected else "sha256")
         if expected is not None and digest != expected:
             raise ContentMismatch(f"{what}: the registry sent the manifest {digest} for {expected}")
-        await asyncio.to_thread(self._store.blobs.put, data, digest)
+        await in_thread(self._store.blobs.put, data, digest)
         return Descriptor(media_type, digest, len(data)), data
 
     async def _fetch_content(self, resolved: _Resolved, report: Report) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from knarr.streams.forwarding import INBOX_CHUNKS, ForwardConnection
 from knarr.streams.spdy.codec import REFUSED_STREAM, Data, Opened, Reset
 from knarr.streams.spdy.link import SpdyLink
+from knarr.tasks import start_task
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +39,7 @@ class SpdyForwarder:
         self._forward_connection = carry
         self._pairs: dict[str, Pair] = {}
         self._by_stream: dict[int, Pair] = {}
-        self._running: set[asyncio.Task[None]] = set()
+        self._running: set[asyncio.Future[None]] = set()
 
     async def serve(self) -> None:
         """Run until the client disconnects. Raises ConnectionError if the connection breaks."""
@@ -65,7 +66,7 @@ class SpdyForwarder:
         self._by_stream[event.stream] = pair
         await self._link.send(self._link.codec.reply(event.stream))
         if len(pair.streams) == 2:
-            task = tasks.create_task(self._forward(request, pair), name=f"forward-{port}")
+            task = start_task(tasks, self._forward(request, pair), name=f"forward-{port}")
             self._running.add(task)
             task.add_done_callback(self._running.discard)
         if event.fin:

@@ -266,11 +266,11 @@ class Service:
 
     async def stop(self) -> None:
         """Stop the task and check that it exits cleanly."""
-        if self.task is not None:
-            self.task.cancel()
+        task, self.task = self.task, None  # first, so that a failure is raised only once
+        if task is not None:
+            task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
-                await self.task
-            self.task = None
+                await task
 
 
 class Plane:
@@ -287,6 +287,20 @@ class Plane:
         await self.services["kubelet"].stop()
         self._kubelet_flags[:] = flags
         self.services["kubelet"].start()
+
+    async def restore(self) -> None:
+        """Start what a test has left stopped or crashed, and remove its static pods. Raises the error of a crash."""
+        if self.runtime.process is not None and self.runtime.process.poll() is not None:
+            await self.runtime.start()
+        for flag in self._kubelet_flags:
+            if flag.startswith("--pod-manifest-path="):  # a static pod cannot be deleted through the API
+                for file in Path(flag.partition("=")[2]).glob("*.yaml"):
+                    file.unlink()
+        async with contextlib.AsyncExitStack() as restarts:
+            for service in self.services.values():
+                if service.task is None or service.task.done():
+                    restarts.callback(service.start)
+                    restarts.push_async_callback(service.stop)
 
     async def until(self, condition: Callable[[], Any], timeout_s: float = 60.0) -> Any:
         """``until_async`` that retries on NotFound, fails if a component crashes, and shows the pods on a timeout."""
@@ -349,28 +363,30 @@ async def shared_plane(runtime: RuntimeProcess) -> AsyncIterator[Plane]:
         "controllers": Service(lambda: controllers.serve(_args(controllers, *where, "--listen", "127.0.0.1:0"))),
         "kubelet": Service(lambda: kubelet.serve(_args(kubelet, *where, *node, *housekeeping))),
     }
-    for service in services.values():
-        service.start()
-    try:
-        async with Client(server) as client:
-            plane = Plane(client, services, runtime, housekeeping)
-            await plane.until(lambda: _up(client))
-            yield plane
-    finally:
-        for service in reversed(services.values()):
-            await service.stop()
-        store.terminate()
-        store.wait()
-        data.cleanup()
+    async with contextlib.AsyncExitStack() as stack:
+        stack.callback(data.cleanup)
+        stack.callback(store.wait)
+        stack.callback(store.terminate)
+        for service in services.values():
+            service.start()
+            stack.push_async_callback(service.stop)
+        client = await stack.enter_async_context(Client(server))
+        plane = Plane(client, services, runtime, housekeeping)
+        await plane.until(lambda: _up(client))
+        yield plane
 
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def plane(shared_plane: Plane) -> AsyncIterator[Plane]:
-    """The control plane for one test, which leaves no pod behind."""
+    """The control plane for one test. Even if the test fails, the next one finds all components and no pod."""
     yield shared_plane
-    for kind in (core.ReplicationController, core.Pod, core.Event):
-        await shared_plane.client.delete_collection(kind, "default", grace_period_seconds=1)
-    await shared_plane.until(shared_plane.empty)
+    try:
+        await shared_plane.restore()
+    finally:
+        await shared_plane.until(lambda: _up(shared_plane.client))
+        for kind in (core.ReplicationController, core.Pod, core.Event):
+            await shared_plane.client.delete_collection(kind, "default", grace_period_seconds=1)
+        await shared_plane.until(shared_plane.empty)
 
 
 async def _up(client: Client) -> bool:

@@ -13,6 +13,7 @@ from control.api.pods.staticpods import MIRROR
 from control.client import errors
 from control.kubelet import worker
 from control.kubelet.cri import cgroups
+from control.kubelet.cri.pleg import Listener
 from protos.k8s import core_v1_pb2 as core
 
 # One worker runs all these tests: they share a control plane per runtime, and need exclusive use of the pod CIDRs.
@@ -105,8 +106,11 @@ spec:
 """
 
 
-async def test_a_static_pod_runs_as_long_as_its_manifest_exists(plane: Any, manifest: Manifest, tmp_path: Path) -> None:
+async def test_a_static_pod_runs_as_long_as_its_manifest_exists(
+    plane: Any, manifest: Manifest, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     image = manifest("any", []).spec.containers[0].image
+    caplog.set_level("INFO", "control.kubelet.staticpods")
     file, name = tmp_path / "steady.yaml", "steady-test-node"
     file.write_text(STATIC.format(image=image, word="one"))
     (tmp_path / "broken.yaml").write_text("kind: Pod\napiVersion: v1\nmetadata: {name: broken}\nspec: {}\n")
@@ -131,13 +135,38 @@ async def test_a_static_pod_runs_as_long_as_its_manifest_exists(plane: Any, mani
     await plane.restart_kubelet(*CALM, f"--pod-manifest-path={tmp_path}")
     await plane.until(lambda: has_logged("one"))
     assert (await plane.pod(name)).status.containerStatuses[0].containerID == container
+    caplog.clear()
     file.write_text("kind: Po")  # partially written: the pod stays
-    await asyncio.sleep(1.5)
+    await plane.until(lambda: any(str(file) in vars(record).values() for record in caplog.records))
+    assert "stopping static pod" not in caplog.text  # the scan that has rejected the file would have logged it
     assert await has_logged("one")
     file.write_text(STATIC.format(image=image, word="two"))
     await plane.until(lambda: has_logged("two"))
     file.unlink()
     await plane.until(plane.empty)
+
+
+async def test_the_kubelet_stops_cleanly_while_it_finds_an_unknown_pod(
+    plane: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_listing = asyncio.Event()
+
+    async def relist(listener: Listener) -> None:
+        """Report a pod after the kubelet's cancellation, like a list whose response arrives at the same time."""
+        try:
+            await asyncio.Event().wait()
+        finally:
+            listener._on_change("unknown")
+
+    with monkeypatch.context() as patch:
+        await plane.services["kubelet"].stop()
+        patch.setattr(Listener, "_relist", relist)
+        patch.setattr(Listener, "report_all", lambda _: is_listing.set())  # called once the API's pods are known
+        plane.services["kubelet"].start()
+        await plane.until(is_listing.is_set)
+        kubelet = plane.services["kubelet"].task
+        await plane.services["kubelet"].stop()
+    assert kubelet.cancelled()
 
 
 async def test_run_to_completion(plane: Any, manifest: Manifest) -> None:

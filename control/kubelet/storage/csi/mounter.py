@@ -36,6 +36,7 @@ from control.kubelet.storage.mounts import is_mounted
 from control.kubelet.storage.records import read_record, write_record
 from control.kubelet.storage.tokenrequests import request_token
 from knarr.rpc.serving import open_channel
+from knarr.tasks import in_thread
 from protos.csi import csi_pb2 as csi
 from protos.csi.csi_pb2_grpc import NodeStub
 from protos.k8s import core_v1_pb2 as core
@@ -135,7 +136,7 @@ class Mounter:
             raise ConfigError(f"volume {volume.name}: {err}") from err
         if group is not None and not driver.sets_group and applies_fs_group(csi_driver, volume):
             only_if_needed = pod.spec.securityContext.fsGroupChangePolicy == "OnRootMismatch"
-            await asyncio.to_thread(set_volume_ownership, target, group, only_if_needed)
+            await in_thread(set_volume_ownership, target, group, only_if_needed)
         known["mounted"] = True
         write_record(record, known)
         await self._grow(volume, driver, target, record, known)

@@ -1,6 +1,5 @@
 """Directory transfer to and from a client with the fsutil protocol. The engine stores directories as tar archives."""
 
-import asyncio
 import os
 import posixpath
 import shutil
@@ -18,6 +17,7 @@ from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.build.buildkit.session import Session
 from cri_runtime.images.layers.header_encoder import header_bytes
 from knarr.rpc.http2.channel import Stream
+from knarr.tasks import in_thread
 from protos.buildkit import buildkit_pb2 as bk
 
 # The bits of Go's fs.FileMode.
@@ -68,9 +68,7 @@ async def receive(
     options = {"dir_name": [directory], "followpaths": only, "exclude_patterns": without}
     with session.stream("/moby.filesync.v1.FileSync/DiffCopy", _Encoded, **options) as stream:
         listing = await _read_listing(stream)
-        pending = _write_headers(
-            fd, listing, await asyncio.to_thread(select, listing) if select else range(len(listing))
-        )
+        pending = _write_headers(fd, listing, await in_thread(select, listing) if select else range(len(listing)))
         while True:
             if len(gaps) <= _REQUESTS_MAX // 2:
                 for number, gap in islice(pending, _REQUESTS_MAX // 2):

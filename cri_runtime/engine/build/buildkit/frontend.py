@@ -1,6 +1,5 @@
 """The equivalent of BuildKit's ``dockerfile.v0`` frontend: fetches the inputs of a build, then runs the builder."""
 
-import asyncio
 import json
 import posixpath
 import re
@@ -30,7 +29,7 @@ from cri_runtime.images.oci.manifest import ImageConfig, Platform, parse_config
 from cri_runtime.images.oci.reference import Reference, normalize
 from knarr.redaction import redact
 from knarr.rpc.blocking_client import CallFailed
-from knarr.tasks import gather, shielded
+from knarr.tasks import gather, in_thread
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
@@ -121,7 +120,7 @@ class Frontend:
             if (dockerfile := builder.maybe_dockerfile(file)) is not None:
                 self._start.dockerfile = dockerfile
             else:
-                await asyncio.to_thread(filesync.decompress, file, plain)
+                await in_thread(filesync.decompress, file, plain)
             return plain
 
     async def _fetch(self, url: str) -> IO[bytes]:
@@ -144,7 +143,7 @@ class Frontend:
         with self._feed.step(f"[internal] load build definition from {path}") as step:
             if context is None or "dockerfilekey" in self._options:
                 context = await self._receive(self._options.get("dockerfilekey", "dockerfile"), step, paths)
-            text, lowercase_text, ignore = await asyncio.to_thread(filesync.read, context, *paths)
+            text, lowercase_text, ignore = await in_thread(filesync.read, context, *paths)
         if text is None and lowercase_text is None:
             raise BuildError(0, f"failed to read dockerfile: open {path}: no such file or directory")
         self._start.dockerfile = text or lowercase_text or b""
@@ -171,7 +170,7 @@ class Frontend:
         context = self._open_files.enter_context(closing(contexts.acquire(key)))
         update = ContextUpdate(context, trusts_listing=not self._start.no_cache)
         with await self._receive(name, step, only, without, update.select) as changes:
-            await shielded(asyncio.to_thread(update.apply, changes))  # the lock must outlast the thread
+            await in_thread(update.apply, changes)  # the lock must outlast the thread
         context.share()
         return context
 

@@ -3,7 +3,6 @@
 buildx does so for ``-f URL``, and to look for a policy in a remote context.
 """
 
-import asyncio
 from contextlib import ExitStack
 
 from cri_runtime.engine.build import builder
@@ -11,6 +10,7 @@ from cri_runtime.engine.build.buildkit import filesync
 from cri_runtime.engine.build.buildkit.options import NO_LLB
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import NotFound, Unsupported
+from knarr.tasks import in_thread
 from protos.buildkit import buildkit_pb2 as bk
 
 CAPABILITIES = (
@@ -47,8 +47,8 @@ class Remote:
                     self._contents[path] = content if path.lstrip("/") == self._name else None
                 else:
                     plain = builder.new_spool(engine, stack)
-                    await asyncio.to_thread(filesync.decompress, file, plain)
-                    [self._contents[path]] = await asyncio.to_thread(filesync.read, plain, path)
+                    await in_thread(filesync.decompress, file, plain)
+                    [self._contents[path]] = await in_thread(filesync.read, plain, path)
         if (content := self._contents[path]) is None:
             raise NotFound(f"open {path}: no such file or directory")
         return content

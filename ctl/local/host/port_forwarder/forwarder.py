@@ -34,6 +34,7 @@ from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.host_access import FORWARDED_HOST, LOWEST_PORT
 from knarr.linux.netlink import Netlink
 from knarr.linux.socket_owner import OTHER_USER_ADDRESS, owner_of
+from knarr.tasks import start_task
 
 log = logging.getLogger(__name__)
 
@@ -114,7 +115,7 @@ class Forwarder:
         self._requests: set[Port] = set()  # those that the report acknowledges
         self._report = report
         self._reported: dict[str, object] = {}
-        tasks.create_task(self._gateway.serve_uplink(), name="uplink")
+        start_task(tasks, self._gateway.serve_uplink(), name="uplink")
 
     def reconcile(self) -> None:
         """Bring the relays and the report up to date. Raises OSError."""

@@ -4,17 +4,19 @@ import asyncio
 import shutil
 import socket
 import subprocess
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from support.waiting import until_async
+from support.waiting import run_ready_tasks, until_async
 
 from cri_runtime.network import BridgeNetwork, PodIdentity
 from knarr.linux.firewall import kernel
 from knarr.linux.firewall.packets import pod_packets
+from knarr.tasks import cancel_and_wait
 from tests.support.firewalls import FIREWALLS, load, saved
 
 pytestmark = [
@@ -167,6 +169,31 @@ async def test_damage_to_the_network_by_other_software_is_repaired(
     run("sh", "-c", "bridge -d link | grep 'hairpin on'")
 
 
+@pytest.mark.parametrize("step", ["_repair", "_open_firewalls"])
+async def test_no_repair_outlives_its_cancellation(
+    step: str, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started, may_continue, repair = threading.Event(), threading.Event(), getattr(network, step)
+
+    def paused(*args: Any) -> Any:
+        started.set()
+        may_continue.wait()
+        return repair(*args)
+
+    monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.01 if step == "_repair" else 3600)
+    monkeypatch.setattr(network, step, paused)
+    monitor = asyncio.create_task(network.keep())
+    try:
+        await until_async(started.is_set, "the repair to start")
+        monitor.cancel()
+        await run_ready_tasks()
+        assert not monitor.done()
+    finally:
+        may_continue.set()
+        await cancel_and_wait(monitor)
+    assert monitor.cancelled()
+
+
 @pytest.mark.parametrize("name", ["docker", "ufw", "nftables"])
 async def test_an_explicitly_banned_address_stays_blocked(
     name: str, place: Topology, make_network: Callable[[], BridgeNetwork]
@@ -193,19 +220,23 @@ async def test_only_published_ports_are_opened_to_the_world(
 
 
 async def test_a_failed_check_is_retried(
-    place: Topology, make_network: Callable[[], BridgeNetwork], caplog: pytest.LogCaptureFixture
+    place: Topology,
+    monkeypatch: pytest.MonkeyPatch,
+    make_network: Callable[[], BridgeNetwork],
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     network = make_network()
     await network.setup()
-    monitor = asyncio.create_task(network.keep())
-    await asyncio.sleep(0.1)  # it listens for changes
     run("ip", "link", "delete", "ktest0")
-    run("nft", "delete", "table", "inet", "knarr_ktest0")  # which cannot be restored without the bridge
-    await until_async(lambda: caplog.records or monitor.done(), "the failed check")
-    assert not monitor.done()
-    assert "cannot check the firewalls" in caplog.text
-    monitor.cancel()
-    await asyncio.wait([monitor])
+    monkeypatch.setattr(network, "_repair", lambda: None)  # or the bridge could be back before the check
+    monitor = asyncio.create_task(network.keep())
+    for _ in range(2):
+        caplog.clear()
+        run("nft", "delete", "table", "inet", "knarr_ktest0")  # restoring it fails halfway without the bridge
+        await until_async(lambda: caplog.records or monitor.done(), "the failed check")
+        assert not monitor.done()
+        assert "cannot check the firewalls" in caplog.text
+    await cancel_and_wait(monitor)
     await network.aclose()
 
 
