@@ -45,6 +45,8 @@ class BuildCache:
         self._root = root
         self._notes = root / "notes"
         make_directory(self._notes, 0o700)
+        self._parsed: dict[tuple[str, int, int], Record] = {}
+        """What :meth:`records` has read last, by the name, inode and modification time of each file."""
         self.additions = 0
         """How many records this process has stored."""
 
@@ -90,10 +92,17 @@ class BuildCache:
 
     def records(self) -> Iterator[tuple[str, Record, float]]:
         """Each key, its record, and when a build used it last, in seconds since the epoch."""
-        for path in self._root.glob("[0-9a-f]*"):
-            with suppress(FileNotFoundError):
-                if (record := self.get(path.name)) is not None:
-                    yield path.name, record, path.stat().st_mtime
+        parsed = {}
+        with suppress(FileNotFoundError), os.scandir(self._root) as files:
+            for file in (file for file in files if file.name[0] in "0123456789abcdef"):
+                try:
+                    version = file.name, file.inode(), file.stat().st_mtime_ns
+                except FileNotFoundError:
+                    continue
+                if record := self._parsed.get(version) or self.get(file.name):
+                    parsed[version] = record
+        self._parsed = parsed  # replaced instead of changed, because several threads call this
+        return ((key, record, used_ns / 1e9) for (key, _, used_ns), record in parsed.items())
 
     def digests(self) -> Iterator[Digest]:
         """Blobs and chain ids that records refer to."""

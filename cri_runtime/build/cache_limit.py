@@ -1,4 +1,4 @@
-"""Keeps the build cache within its size limit, by removing the least recently used records, mounts and contexts.
+"""Keeps the build cache within its limits, by removing the least recently used records, mounts and contexts.
 
 A layer that belongs to an image takes no space of its own, so its record neither counts nor is removed.
 """
@@ -6,7 +6,7 @@ A layer that belongs to an image takes no space of its own, so its record neithe
 import asyncio
 import logging
 from collections.abc import Iterable
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from cri_runtime.build.cache import BuildCache, CacheMounts
 from cri_runtime.build.context_cache import ContextCache
@@ -17,12 +17,13 @@ from knarr.tasks import in_thread
 log = logging.getLogger(__name__)
 
 DEFAULT_BYTES = 10 << 30
+ENTRIES_MAX = 2000
+"""Each build and each removal of an image visits all entries, and a million small ones would fit into the size."""
 _RECORD_BYTES = 4096
 """The disk space of a record's file."""
 
 
-@dataclass(frozen=True, order=True)
-class Entry:
+class Entry(NamedTuple):
     """A record, cache mount or context. Entries sort by their last use, in seconds since the epoch."""
 
     used_s: float
@@ -31,15 +32,15 @@ class Entry:
 
 
 def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
-    """The names of the least recently used entries to evict so that the rest fits into ``bytes_max``. Pure.
+    """The names of the least recently used entries to evict so that the rest fits into the limits. Pure.
 
     An entry that alone exceeds the limit is removed without displacing the older ones.
     """
     total, names = 0, set()
-    for entry in sorted(entries, reverse=True):
+    for index, entry in enumerate(sorted(entries, reverse=True)):
         if entry.size_bytes <= bytes_max:
             total += entry.size_bytes
-        if max(total, entry.size_bytes) > bytes_max:
+        if max(total, entry.size_bytes) > bytes_max or index - len(names) >= ENTRIES_MAX:
             names.add(entry.name)
     return names
 

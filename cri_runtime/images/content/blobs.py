@@ -14,7 +14,7 @@ hashed at the same time, then fsynced, then renamed. A crash at any moment there
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -204,11 +204,12 @@ class BlobStore:
             return 0
         return size
 
-    def digests(self) -> Iterator[Digest]:
-        """All blobs, in arbitrary order."""
+    def digests(self, omit: Container[str] = ()) -> Iterator[Digest]:
+        """All blobs that are not in ``omit``, in arbitrary order."""
         for algorithm in ALGORITHMS:
-            for path in (self._blobs / algorithm).iterdir():
-                yield Digest(f"{algorithm}:{path.name}")
+            for name in os.listdir(self._blobs / algorithm):  # noqa: PTH208 - a Path for each takes ten times as long
+                if (text := f"{algorithm}:{name}") not in omit:
+                    yield Digest(text)
 
     def sweep(self, keep: set[Digest]) -> int:
         """Remove every blob that is neither in ``keep`` nor fresh, and return the bytes freed.
@@ -218,7 +219,7 @@ class BlobStore:
         for path in [*self._partial.iterdir()]:
             if path not in self.writing:
                 path.unlink(missing_ok=True)
-        return sum(self.delete(digest) for digest in list(self.digests()) if digest not in keep | self.fresh)
+        return sum(self.delete(digest) for digest in list(self.digests(omit=keep)) if digest not in self.fresh)
 
     def usage(self) -> tuple[int, int]:
         """Bytes and number of blobs."""

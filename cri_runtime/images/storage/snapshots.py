@@ -15,6 +15,7 @@ by the next pull. A pull checks the sizes in other snapshots too, once per proce
 import asyncio
 import json
 import logging
+import os
 import secrets
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
@@ -230,16 +231,16 @@ class Snapshots:
         sync_directory(self._dir)
         return snapshot
 
-    def all(self) -> Iterator[Snapshot]:
-        """Every complete snapshot, in arbitrary order."""
-        for record in self._dir.glob("*.json"):
-            snapshot = self._load(record.with_suffix(""))
-            if snapshot is not None:
+    def all(self, omit: Iterable[Digest] = ()) -> Iterator[Snapshot]:
+        """Every complete snapshot, in arbitrary order. The records of the chain ids in ``omit`` are not read."""
+        omitted = {f"{chain_id.hex[:_KEY_HEX_DIGITS]}.json" for chain_id in omit}
+        for name in {*os.listdir(self._dir)} - omitted:  # noqa: PTH208 - a Path for each takes ten times as long
+            if name.endswith(".json") and (snapshot := self._load(self._dir / name.removesuffix(".json"))):
                 yield snapshot
 
     def sweep(self, keep: set[Digest]) -> int:
         """Remove every snapshot whose chain id is neither in ``keep`` nor fresh; returns the bytes freed. Blocks."""
-        unused = [s for s in self.all() if s.chain_id not in keep | self.fresh and not self._locks.held(s.chain_id)]
+        unused = [s for s in self.all(omit=keep) if s.chain_id not in self.fresh and not self._locks.held(s.chain_id)]
         for snapshot in unused:
             self._known.pop(snapshot.chain_id, None)
             self._checked.discard(snapshot.chain_id)

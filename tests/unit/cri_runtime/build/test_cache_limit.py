@@ -1,11 +1,12 @@
 """The size limit of the build cache."""
 
 import random
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from cri_runtime.build.cache_limit import Entry, select_evictions
+from cri_runtime.build.cache_limit import ENTRIES_MAX, Entry, select_evictions
 from cri_runtime.build.execute import Builder
 from cri_runtime.build.mounts import RunMount
 from cri_runtime.images.storage.store import ImageStore
@@ -61,3 +62,21 @@ async def test_a_cache_mount_is_not_removed_while_a_build_uses_it(builder: Build
         assert mount.exists()
     await builder.cache_limit.after_build()
     assert not mount.exists()
+
+
+def test_the_number_of_small_entries_is_limited() -> None:
+    entries = [Entry(used_s, str(used_s), 1) for used_s in range(ENTRIES_MAX + 2)]
+    assert select_evictions(entries, 1 << 30) == {"0", "1"}
+
+
+@pytest.mark.root
+async def test_a_rebuild_does_not_read_the_records_of_earlier_builds(
+    build: Any, store: ImageStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    paths, counts, read_bytes = [], [], Path.read_bytes
+    monkeypatch.setattr(Path, "read_bytes", lambda path: paths.append(path) or read_bytes(path))
+    for seed in range(6):
+        paths.clear()
+        await store.remove((await build(DOCKERFILE, context(seed))).image.id)
+        counts.append(len(paths))
+    assert 0 < counts[-1] <= counts[1], counts
