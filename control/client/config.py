@@ -13,6 +13,7 @@ from control.api.codec import yaml_documents
 from control.client.kubeconfig import SECTIONS, mark_of, pem_file
 from knarr.rpc.tls import TLS
 from knarr.text import decode_text
+from knarr.user_files import read_file
 
 if TYPE_CHECKING:
     from control.client.http.login import Login
@@ -56,7 +57,7 @@ class Target:
 def read_config(path: Path) -> dict[str, Any]:
     """Read a whole config file. Raises ConfigError, DecodeError, OSError."""
     try:
-        documents = yaml_documents(decode_text(path.read_bytes()))
+        documents = yaml_documents(decode_text(read_file(path)))
     except UnicodeDecodeError as err:
         raise ConfigError(f"{path} is not UTF-8 text: save it in that encoding") from err
     if len(documents) != 1 or not isinstance(documents[0], dict):

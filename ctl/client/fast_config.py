@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 
+from knarr.user_files import read_file
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
@@ -31,9 +33,11 @@ def access_of(context: Context) -> Access | None:
         return None
     from ctl.client.context import DEFAULT_STATE_DIR
 
+    path = path or f"{state_dir or DEFAULT_STATE_DIR}/config"
+    if not os.path.isfile(path):  # noqa: PTH113 - the full path could not read a pipe again
+        return None
     try:
-        with open(path or f"{state_dir or DEFAULT_STATE_DIR}/config", encoding="utf-8") as file:  # noqa: PTH123
-            return _read(_parse(file.read()))
+        return _read(_parse(read_file(path).decode().strip()))
     except (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration):  # ``target()`` reports it
         return None
 
@@ -85,6 +89,9 @@ def _parse(text: str) -> Any:
 
     scan: Any = make_scanner(_ScannerOptions())  # type: ignore[arg-type]
     try:
-        return scan(text, text.index("{"))[0]
+        value, end = scan(text, 0)
     except SystemError as err:  # without the json module, the scanner cannot find its exception class
         raise ValueError("not valid JSON") from err
+    if end != len(text):
+        raise ValueError("text follows the JSON document")
+    return value

@@ -18,6 +18,7 @@ from control.client.kubeconfig import SECTIONS, entries, merge
 from ctl.lib.errors import CtlError
 from knarr.files import make_directory, replacing
 from knarr.text import decode_text
+from knarr.user_files import read_file
 
 Config = dict[str, Any]
 
@@ -89,7 +90,7 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
     make_directory(path.parent)
     with _locked(path):
         try:
-            text = decode_text(path.read_bytes())
+            text = decode_text(read_file(path))
         except FileNotFoundError:
             text = ""
         try:
@@ -110,7 +111,7 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
     if len(existing) == 1:
         change(existing[0], edit)
         return existing[0]
-    configs = {path: parse(decode_text(path.read_bytes())) for path in existing}
+    configs = {path: parse(decode_text(read_file(path))) for path in existing}
     before, after = merge([*configs.items()]), merge([*configs.items()])
     edit(after)
     for section in SECTIONS:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ctl.lib.console.text_files import text_of
 from ctl.lib.errors import CtlError
+from knarr.user_files import read_file
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import FieldDescriptor
@@ -47,7 +48,7 @@ def _load(path: Path, message: ConfigT) -> ConfigT:
     from google.protobuf.json_format import ParseDict, ParseError
 
     try:
-        data = yaml.safe_load(text_of(str(path), path.read_bytes()))  # JSON is YAML
+        data = yaml.safe_load(text_of(str(path), read_file(path)))  # JSON is YAML
     except FileNotFoundError:
         raise CtlError(f"config at {path} not found") from None
     except yaml.YAMLError as err:

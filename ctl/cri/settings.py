@@ -8,6 +8,7 @@ from pathlib import Path
 from ctl.lib.errors import CtlError
 from knarr.files import make_directory, replace_file
 from knarr.text import decode_text
+from knarr.user_files import read_file
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def read(path: Path) -> Settings:
     import yaml
 
     try:
-        data = yaml.load(decode_text(path.read_bytes()), yaml.BaseLoader)  # keep every value as text
+        data = yaml.load(decode_text(read_file(path)), yaml.BaseLoader)  # keep every value as text
     except FileNotFoundError:
         raise
     except (OSError, UnicodeDecodeError, yaml.YAMLError) as err:
@@ -76,7 +77,7 @@ def parse(data: object, path: Path) -> Settings:
 def write(path: Path, settings: Settings) -> None:
     """Write all keys. An existing file keeps its comments and order. Raises CtlError."""
     try:
-        text = decode_text(path.read_bytes()) if path.exists() else ""
+        text = decode_text(read_file(path)) if path.exists() else ""
         make_directory(path.parent)
         mode = path.stat().st_mode & 0o777 if path.exists() else 0o600
         replace_file(path.resolve(), update_yaml(text, settings.rows()), mode, shared=True)

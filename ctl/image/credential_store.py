@@ -11,6 +11,7 @@ from ctl.client.images.credentials import (
     helper_for,
     login_files,
     read_config,
+    read_config_or_warn,
     registry_scope,
     run_helper,
 )
@@ -54,11 +55,15 @@ def remove_login(scope: str) -> tuple[bool, list[str]]:
     config = read_config(path)
     keys = [key for key in config.get("auths") or {} if registry_scope(key) == scope]
     helper, name = helper_for(config, scope)
-    erased = bool(helper) and run_helper(helper, "get", name)[0] == 0 and run_helper(helper, "erase", name)[0] == 0
+    erased = bool(helper) and run_helper(helper, "get", name)[0] == 0
+    if erased and run_helper(helper, "erase", name)[0]:
+        raise CtlError(f"docker-credential-{helper} failed to erase the login, so you are still logged in to {scope}")
     if keys:
         _change(path, lambda config: [config["auths"].pop(key, None) for key in keys])
     remaining = [
-        other for other in others if any(registry_scope(key) == scope for key in read_config(other).get("auths") or {})
+        other
+        for other in others
+        if any(registry_scope(key) == scope for key in read_config_or_warn(other).get("auths") or {})
     ]
     return bool(keys) or erased, remaining
 

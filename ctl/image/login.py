@@ -7,6 +7,7 @@ from ctl.client.images.client import pb
 from ctl.client.images.command import image_command
 from ctl.client.images.credentials import Login, find_login, registry_scope
 from ctl.image.credential_store import remove_login, store_login
+from ctl.lib.console.text_files import read_stdin
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 
@@ -51,7 +52,7 @@ def _resolve_login(scope: str, username: str, from_stdin: bool) -> Login:
     if from_stdin:
         if not username:
             raise CtlError("--password-stdin needs --username")
-        password = sys.stdin.buffer.read().decode("utf-8-sig").rstrip("\r\n")
+        password = read_stdin().decode("utf-8-sig").rstrip("\r\n")
         if not password:
             raise CtlError("there is no password on standard input")
         return Login(username, password)

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 
 from control.api.errors import Unauthorized
 from control.client.kubeconfig import pem_file, plugin_command
+from knarr.text import decode_text
+from knarr.user_files import read_file, read_repeatably
 
 if TYPE_CHECKING:
     from control.client.http.oidc import OidcProvider
@@ -140,7 +142,7 @@ class Credentials:
             return {}
         token = login.token
         if login.token_file is not None and (not token or login.token_file.exists()):
-            token = login.token_file.read_text().strip() or token
+            token = decode_text(read_repeatably(login.token_file)).strip() or token
             if not token:
                 raise LoginFailed(f"the token file {login.token_file} is empty")
         if login.provider is not None and not (token or login.password):
@@ -251,7 +253,7 @@ def _run_plugin(plugin: Mapping[str, Any], login: Login) -> tuple[dict[str, Any]
         cluster |= {"disable-compression": login.is_uncompressed}
         spec["cluster"] = {name: value for name, value in cluster.items() if value} | {"config": login.plugin_config}
         if login.ca is not None:
-            spec["cluster"]["certificate-authority-data"] = b64encode(login.ca.read_bytes()).decode()
+            spec["cluster"]["certificate-authority-data"] = b64encode(read_file(login.ca)).decode()
     exec_info = json.dumps({"apiVersion": version, "kind": "ExecCredential", "spec": spec})
     env = {str(variable["name"]): str(variable["value"]) for variable in plugin.get("env") or ()}
     try:

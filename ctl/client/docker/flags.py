@@ -13,6 +13,8 @@ from typing import Any
 from ctl.lib.console.envfiles import env_lines
 from ctl.lib.errors import fail
 from knarr import units
+from knarr.text import decode_text
+from knarr.user_files import read_repeatably
 
 NUMBER_MAX = (1 << 63) - 1
 PROTOCOLS = ("tcp", "udp", "sctp")
@@ -125,7 +127,7 @@ def parse_env(texts: Iterable[str], files: Iterable[Path], environment: Mapping[
 def _env_lines(file: Path, flag: str = "--env-file") -> list[str]:
     """Read lines as docker does: a name has no whitespace, so ``export A=1`` is rejected. Raises CtlError."""
     try:
-        lines = list(env_lines(file.read_bytes()))
+        lines = list(env_lines(read_repeatably(file)))
     except (OSError, ValueError) as err:
         fail(f"{flag} {file}: {err.strerror if isinstance(err, OSError) else err}")
     for line in lines:
@@ -187,7 +189,7 @@ def parse_security(text: str) -> str:
     if not (match := re.fullmatch("seccomp[=:](.+)", text)) or match[1] in ("unconfined", "builtin"):
         return text
     try:
-        return f"seccomp={Path(match[1]).read_text()}"
+        return f"seccomp={decode_text(read_repeatably(match[1]))}"
     except (OSError, ValueError) as err:
         fail(f"--security-opt {text}: {err.strerror if isinstance(err, OSError) else 'it is not text'}")
 

@@ -12,17 +12,19 @@ from types import SimpleNamespace
 
 from ctl.lib.errors import CtlError
 from knarr.image_names import DOCKER_HUB, HUB_LOGIN_KEY, HUB_SESSION_KEYS, decode_auth, login_host, repository_of
+from knarr.user_files import read_repeatably
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
     from typing import Any
 
-# ruff: noqa: PTH111, PTH118, PTH123
+# ruff: noqa: PTH110, PTH111, PTH118
 # Importing pathlib takes longer than finding a login.
 
 _TOKEN_USER = "<token>"
 _NO_LOGIN = "credentials not found in native keychain"
+_warned: set[str] = set()
 
 
 class Login(SimpleNamespace):
@@ -39,7 +41,7 @@ class Login(SimpleNamespace):
 def find_login(name: str) -> Login | None:
     """The login that docker or podman would use to pull or push ``name``; None if there is none.
 
-    Raises CtlError, which names the file and the error.
+    Warns about damaged files and entries. Raises CtlError if the registry's credential helper cannot be run.
     """
     repository = repository_of(name)
     for path, config in _configs():
@@ -50,15 +52,14 @@ def find_login(name: str) -> Login | None:
 
 
 def has_helpers() -> bool:
-    """Whether a file with logins names a credential helper. Raises CtlError."""
-    return any(config.get("credsStore") or config.get("credHelpers") for config in map(read_config, login_files()))
+    """Whether a file with logins names a credential helper."""
+    return any(config.get("credsStore") or config.get("credHelpers") for _, config in _configs())
 
 
 def all_logins(images: Iterable[str] | None = None) -> dict[str, Login]:
     """All logins, by registry (``docker.io``) or a part of one (``quay.io/team``), because a build may need any.
 
     With ``images``, helpers are asked only for the logins of these. Logins that a helper does not return are omitted.
-    Raises CtlError for a file that cannot be read.
     """
     logins: dict[str, Login] = {}
     for repository in dict.fromkeys(map(repository_of, images or ())):
@@ -66,14 +67,15 @@ def all_logins(images: Iterable[str] | None = None) -> dict[str, Login]:
             if login := find_login(repository):
                 logins[repository] = login
         except CtlError as err:
-            _warn(str(err))
+            warn_once(str(err))
     for path, config in _configs():
         config = config if images is None else {"auths": _table(config, "auths")}
         for key in {*_table(config, "auths"), *_table(config, "credHelpers")}:
             scope = registry_scope(key)
             try:
                 login = None if scope in logins else _find(path, config, scope)
-            except CtlError:  # if the login is needed, the registry will ask for it
+            except CtlError as err:
+                warn_once(str(err))
                 continue
             if login:
                 logins[scope] = login
@@ -83,11 +85,16 @@ def all_logins(images: Iterable[str] | None = None) -> dict[str, Login]:
 
 
 def _configs() -> Iterator[tuple[str, dict[str, Any]]]:
-    """The name and the content of each source of logins, in order of precedence. Raises CtlError."""
+    """The name and the content of each source of logins, in order of precedence."""
     if text := os.environ.get("DOCKER_AUTH_CONFIG", "").strip():
-        yield "DOCKER_AUTH_CONFIG", {"auths": _table(_parse_config("DOCKER_AUTH_CONFIG", text), "auths")}
+        try:
+            yield "DOCKER_AUTH_CONFIG", {"auths": _table(_parse_config("DOCKER_AUTH_CONFIG", text), "auths")}
+        except CtlError as err:
+            warn_once(f"{err}; its logins are ignored")
+    if (named := os.environ.get("REGISTRY_AUTH_FILE")) and not os.path.exists(named):
+        warn_once(f"$REGISTRY_AUTH_FILE names {named}, which does not exist; using the logins of docker and podman")
     for path in login_files():
-        yield path, read_config(path)
+        yield path, read_config_or_warn(path)
 
 
 def docker_config_file() -> str:
@@ -114,19 +121,27 @@ def _sudo_user_login(repository: str) -> Login | None:
     path = f"{home}/.docker/config.json"
     if not home.startswith("/") or path in login_files():
         return None
-    return _find(path, {"auths": _table(read_config(path), "auths")}, repository)
+    return _find(path, {"auths": _table(read_config_or_warn(path), "auths")}, repository)
 
 
 def read_config(path: str) -> dict[str, Any]:
     """Read a file with logins; empty if there is none. Raises CtlError."""
     try:
-        with open(path, "rb") as file:
-            text = file.read()
+        text = read_repeatably(path)
     except (FileNotFoundError, NotADirectoryError):
         return {}
     except OSError as err:
-        raise CtlError(f"cannot read {path}: {err}") from err
+        raise CtlError(f"cannot read {path}: {err.strerror}") from err
     return _parse_config(path, text) if text.strip() else {}
+
+
+def read_config_or_warn(path: str) -> dict[str, Any]:
+    """Like :func:`read_config`, but as in docker, a file that cannot be read counts as empty after a warning."""
+    try:
+        return read_config(path)
+    except CtlError as err:
+        warn_once(f"{err}; its logins and settings are ignored")
+        return {}
 
 
 def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
@@ -134,7 +149,7 @@ def _parse_config(path: str, text: bytes | str) -> dict[str, Any]:
 
     try:
         config = json.loads(text)
-    except ValueError as err:
+    except (ValueError, RecursionError) as err:
         raise CtlError(f"cannot read {path}: {err}") from err
     if not isinstance(config, dict):
         raise CtlError(f"cannot read {path}: it is not a JSON object")
@@ -169,8 +184,7 @@ def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
 
 
 def _find(path: str, config: dict[str, Any], repository: str) -> Login | None:
-    """Find a login in one file. Raises CtlError for a damaged entry, and for a helper that cannot run if there is no
-    entry either."""
+    """Find a login in one file. Raises CtlError for a helper that cannot run, if there is no entry either."""
     failure = None
     try:
         login = _find_with_helper(config, repository)
@@ -209,8 +223,9 @@ def _read(path: str, key: str, entry: dict[str, Any]) -> Login | None:
     bearer = str(entry.get("registrytoken") or "")
     try:
         username, password = decode_auth(str(entry.get("auth") or ""), strict=True)
-    except ValueError as err:
-        raise CtlError(f"{path}: the auth of {key} is not base64 of user:password") from err
+    except ValueError:
+        warn_once(f"{path}: the auth of {key} is not base64 of user:password; log in again to replace it")
+        return None
     username = username or str(entry.get("username") or "")
     password = password or str(entry.get("password") or "")
     return Login(username, password.rstrip("\0"), token, bearer) if username or token or bearer else None
@@ -223,7 +238,7 @@ def query_helper(helper: str, registry: str) -> Login | None:
         words = output.decode(errors="replace").strip()
         if words and _NO_LOGIN not in words:  # as in docker, public images still work
             reason = "" if words.startswith("{") else f": {words[-1000:]}"  # JSON may have a credential
-            _warn(f"docker-credential-{helper} failed for {registry}{reason}")
+            warn_once(f"docker-credential-{helper} failed for {registry}{reason}")
         return None
     import json
 
@@ -237,11 +252,14 @@ def query_helper(helper: str, registry: str) -> Login | None:
     return Login(identity_token=secret) if username == _TOKEN_USER else Login(username, secret)
 
 
-def _warn(text: str) -> None:
+def warn_once(text: str) -> None:
+    """Print a warning, unless this process has printed it before: a command reads the files several times."""
     from ctl.lib.sanitize import printable
     from knarr.redaction import redact
 
-    print(f"warning: {printable(redact(text))}", file=sys.stderr)
+    if text not in _warned:
+        _warned.add(text)
+        print(f"warning: {printable(redact(text))}", file=sys.stderr)
 
 
 def run_helper(helper: str, verb: str, text: str) -> tuple[int, bytes]:

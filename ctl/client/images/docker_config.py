@@ -6,9 +6,8 @@ Source: docker's reference, "docker" (configuration files) and "Use a proxy serv
 from __future__ import annotations
 
 import os
-import sys
 
-from ctl.client.images.credentials import docker_config_file, read_config
+from ctl.client.images.credentials import docker_config_file, read_config, read_config_or_warn, warn_once
 from ctl.lib.errors import CtlError
 
 TYPE_CHECKING = False
@@ -24,12 +23,9 @@ def preference(key: str) -> str:
     """A setting such as ``psFormat`` or ``detachKeys``; empty if it is not set. As in docker, a file that cannot be
     read causes only a warning."""
     path = docker_config_file()
-    try:
-        value = read_config(path).get(key) or ""
-        if not isinstance(value, str):
-            raise CtlError(f"{path}: {key} must be a string")
-    except CtlError as err:
-        print(f"warning: {err}", file=sys.stderr)
+    value = read_config_or_warn(path).get(key) or ""
+    if not isinstance(value, str):
+        warn_once(f"{path}: {key} must be a string")
         return ""
     return value
 
@@ -38,7 +34,10 @@ def with_prune_filters(filters: Sequence[str]) -> tuple[str, ...]:
     """The filters of a prune command, and the ``pruneFilters`` whose label they do not negate. Raises CtlError, also
     for a file that cannot be read: its filters may protect data."""
     path = docker_config_file()
-    defaults = read_config(path).get("pruneFilters") or []
+    try:
+        defaults = read_config(path).get("pruneFilters") or []
+    except CtlError as err:
+        raise CtlError(f"{err}; its pruneFilters may protect data, so repair or remove the file first") from err
     if not isinstance(defaults, list) or not all(isinstance(text, str) and "=" in text for text in defaults):
         raise CtlError(f'{path}: pruneFilters must be a list of KEY=VALUE, such as ["label!=keep"]')
     opposites = {"label": "label!", "label!": "label"}
@@ -47,18 +46,19 @@ def with_prune_filters(filters: Sequence[str]) -> tuple[str, ...]:
 
 
 def default_proxies() -> dict[str, str]:
-    """Variables such as ``HTTP_PROXY``: those for ``DOCKER_HOST``, or else the default ones. Raises CtlError."""
+    """Variables such as ``HTTP_PROXY``: those for ``DOCKER_HOST``, or else the default ones."""
     path = docker_config_file()
     try:
-        by_host = read_config(path).get("proxies") or {}
+        by_host = read_config_or_warn(path).get("proxies") or {}
         proxies = by_host.get(os.environ.get("DOCKER_HOST", ""), by_host.get("default")) or {}
         return {key.replace("Proxy", "_PROXY").upper(): str(proxies[key]) for key in _PROXY_KEYS if proxies.get(key)}
-    except AttributeError as err:
-        raise CtlError(f'{path}: proxies must have the form {{"default": {{"httpProxy": URL}}}}') from err
+    except AttributeError:
+        warn_once(f'{path}: proxies must have the form {{"default": {{"httpProxy": URL}}}}')
+        return {}
 
 
 def with_proxies(variables: Sequence[str] | None) -> list[str]:
-    """The ``Env`` of a new container, with each proxy in upper and lower case unless it is set. Raises CtlError."""
+    """The ``Env`` of a new container, with each proxy in upper and lower case unless it is set."""
     names = {variable.partition("=")[0] for variable in variables or ()}
     spellings = ((name, value) for upper, value in default_proxies().items() for name in (upper, upper.lower()))
     return [*(variables or ()), *(f"{name}={value}" for name, value in spellings if name not in names)]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from glob import glob
@@ -16,7 +15,7 @@ from control.api.kinds import by_message, define
 from control.api.serialization.documents import Manifest, parse_manifests
 from ctl.client.context import Context
 from ctl.client.objects.resources import Request, parse_requests
-from ctl.lib.console.text_files import SUFFIXES, download, read_text, text_of
+from ctl.lib.console.text_files import SUFFIXES, download, read_stdin, read_text, text_of
 from ctl.lib.errors import CtlError
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.lib.parsing import cli
@@ -112,7 +111,7 @@ def _texts(files: Sequence[str], recursive: bool, sources: set[Path]) -> Iterato
             yield name, text_of(name, download(name))
             continue
         if name == "-":
-            yield "standard input", text_of("standard input", sys.stdin.buffer.read())
+            yield "standard input", text_of("standard input", read_stdin())
             continue
         sources.add(Path(name))
         paths = _paths(Path(name), recursive)

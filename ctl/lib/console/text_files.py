@@ -1,26 +1,49 @@
 """Reads text files in any Unicode encoding, with or without a byte order mark, with any line endings; and URLs."""
 
+import sys
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from ctl.lib.errors import CtlError
 from knarr.text import decode_text
+from knarr.user_files import BYTES_MAX, FileTooLarge, read_repeatably, read_stream
 
 SUFFIXES = (".yaml", ".yml", ".json")
 """Suffixes of the manifests in a directory, in upper or lower case."""
 TIMEOUT_S = 30.0
 """The read timeout for downloading manifests."""
+ENTRIES_BYTES_MAX = 8 << 20
+"""The most data in a generated ConfigMap or Secret. It exceeds a server's limit, since kubectl prints such objects."""
 
 
 def read_text(path: Path, size_max: int | None = None) -> str:
-    """The text of a file, of at most ``size_max`` bytes. Raises CtlError naming it."""
+    """The text of a file, of at most ``size_max`` bytes or the default limit. Raises CtlError naming it."""
     try:
-        with path.open("rb") as file:
-            data = file.read(-1 if size_max is None else size_max + 1)
+        return text_of(str(path), read_repeatably(path, size_max or BYTES_MAX))
+    except FileTooLarge as err:
+        raise CtlError(str(err)) from err
     except OSError as err:
         raise CtlError(f"cannot read {path}: {err.strerror}") from err
-    if size_max is not None and len(data) > size_max:
-        raise CtlError(f"{path} is larger than {size_max >> 20} MiB: check that it is the right file")
-    return text_of(str(path), data)
+
+
+def read_stdin(size_max: int = BYTES_MAX) -> bytes:
+    """All of the standard input. Raises CtlError if it is closed, and OSError."""
+    if sys.stdin is None:
+        raise CtlError("cannot read standard input: it is closed")
+    return read_stream(sys.stdin.buffer, "standard input", size_max)
+
+
+def limit_total(entries: Iterable[tuple[str, bytes]]) -> Iterator[tuple[str, bytes]]:
+    """Yield the entries of a ConfigMap or Secret, and raise CtlError as soon as they are too large together."""
+    total = 0
+    for key, value in entries:
+        total += len(value)
+        if total > ENTRIES_BYTES_MAX:
+            raise CtlError(
+                f"with {key}, the data is larger than {ENTRIES_BYTES_MAX >> 20} MiB, but a cluster stores only 1 MiB "
+                "in a ConfigMap or Secret: put large files in an image or a volume"
+            )
+        yield key, value
 
 
 def text_of(name: str, data: bytes) -> str:
@@ -41,7 +64,9 @@ def download(url: str) -> bytes:
     request, url = url, split_login(url)[0]
     try:
         with open_url(request, TIMEOUT_S) as response:
-            return bytes(response.read())
+            data = read_stream(response, url)
+            response.read()  # only a read without a size reports a truncated response
+            return data
     except HTTPError as err:
         raise CtlError(
             f'unable to read URL "{url}", server reported {err.code} {err.reason}, status code={err.code}'

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 from ctl.lib.console.text_files import SUFFIXES, download, read_text, text_of
 from ctl.lib.kustomize.resource import KustomizeError, NeedsKustomize
 from knarr.redaction import redact
+from knarr.user_files import read_file
 
 NAMES = ("kustomization.yaml", "kustomization.yml", "Kustomization")
 _REPOSITORY = re.compile(r"(https?|ssh|file)://|git::|github\.com[/:]|[\w.-]+@[\w.-]+[:/]")
@@ -48,7 +49,7 @@ class Directory:
             raise KustomizeError(f"{self.path}: {name} is outside of the directory: copy it there, or make it a base")
         self._sources.add(path)
         try:
-            return path.read_bytes()
+            return read_file(path)
         except OSError as err:
             raise KustomizeError(f"cannot read {path}: {err.strerror}") from err
 

@@ -9,6 +9,7 @@ from typing import Any
 
 from control.commands.output import json_text
 from ctl.lib.console.envfiles import env_lines
+from ctl.lib.console.text_files import limit_total
 from ctl.lib.kustomize.resource import KustomizeError, Resource, Resources
 
 LINE = 70
@@ -32,7 +33,7 @@ def generate(kind: str, args: Mapping[str, Any], defaults: Mapping[str, Any], re
     data: dict[str, Any] = {"apiVersion": "v1", "kind": kind, "metadata": metadata}
     if kind == "Secret":
         data["type"] = args.get("type") or "Opaque"
-    for key, value in _contents(args, read):
+    for key, value in limit_total(_contents(args, read)):
         if not _KEY.fullmatch(key):
             raise KustomizeError(f"{args['name']}: {key!r} is not a valid key: use letters, digits, '-', '_' and '.'")
         if any(key in (data.get(member) or {}) for member in ("data", "binaryData")):

@@ -10,6 +10,7 @@ from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import ETCD, ETCD_CA, Layout
 from ctl.local.state.pki import create_self_signed, write_private
 from ctl.local.state.settings import Settings, flag, read_settings
+from knarr.user_files import read_file
 
 
 @dataclass(frozen=True)
@@ -85,7 +86,7 @@ def install_tls_files(directory: Path, settings: Settings, files: Files) -> None
     for name, file in names.items():
         if file is not None:
             try:
-                write_private(directory / name, file.read_bytes())
+                write_private(directory / name, read_file(file))
             except OSError as err:
                 raise LocalClusterError(f"cannot read {file}: {err.strerror or err}") from err
     if is_encrypted and not (directory / f"{ETCD}.crt").exists():

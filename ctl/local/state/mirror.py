@@ -12,6 +12,7 @@ from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.errors import LocalClusterError
 from ctl.local.state.layout import Layout
 from knarr.files import replace_file
+from knarr.user_files import read_file
 
 TEMPLATE = """# How the node runtime reaches registries: one table per registry. Loopback ones need none.
 #
@@ -48,7 +49,7 @@ def write_registries(cluster: LocalCluster) -> None:
     layout, settings = cluster.layout, cluster.settings
     name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
     table = f'["{name}"]\nmirrors = ["{local}"]\n'
-    if not layout.registries.exists() or layout.registries.read_bytes() == TEMPLATE.encode():
+    if not layout.registries.exists() or read_file(layout.registries) == TEMPLATE.encode():
         if settings.mirror or not layout.registries.exists():
             text = f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE
             replace_file(layout.registries, text, 0o600)  # users may add passwords to it
@@ -61,7 +62,7 @@ def _mirrors(layout: Layout, name: str) -> list[str]:
     from knarr.text import decode_text
 
     try:
-        body = tomllib.loads(decode_text(layout.registries.read_bytes()))
+        body = tomllib.loads(decode_text(read_file(layout.registries)))
         # TOML reads a host name without quotes as nested tables.
         table = body.get(name) or reduce(lambda inner, part: inner.get(part, {}), name.split("."), body)
         mirrors = table.get("mirrors", [])

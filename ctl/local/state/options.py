@@ -1,11 +1,12 @@
 """Declares the flag of a ``Settings`` field and where its value is propagated, and parses the values of such flags."""
 
 from dataclasses import field
-from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from knarr.text import decode_text
 from knarr.units import duration_s, parse_size
+from knarr.user_files import read_repeatably
 
 NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
 """The receivers of a setting: every host that joins, a control plane that joins, and a restored cluster."""
@@ -102,7 +103,7 @@ def policy_text(file: str) -> str:
     from control.api.security.auditpolicy import parse_rules
 
     try:
-        if text := file and Path(file).read_text():
+        if text := file and decode_text(read_repeatably(file)):
             parse_rules(text)
         elif file:
             raise ValueError("it is empty")

@@ -17,6 +17,7 @@ from ctl.client.images.command import image_command
 from ctl.client.images.credentials import all_logins, find_login, has_helpers
 from ctl.client.images.docker_config import PLATFORM, default_proxies
 from ctl.lib.console.progress import Steps, Transfer, build_display
+from ctl.lib.console.text_files import read_stdin
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import warn_ignored
@@ -25,6 +26,7 @@ from ctl.projects.build.named_contexts import named_contexts
 from ctl.projects.build.output import parse_output, write_output
 from knarr.image_names import familiar
 from knarr.rpc.blocking_client import CallFailed
+from knarr.user_files import read_file, read_stream
 
 if TYPE_CHECKING:
     from ctl.client.context import Context
@@ -323,7 +325,7 @@ def read_secret(text: str) -> tuple[str, bytes]:
             raise CtlError(f"--secret {text}: {variable} is not set in the environment")
         return name, os.environ[variable].encode("utf-8", "surrogateescape")
     try:
-        return name, Path(source or name).read_bytes()
+        return name, read_file(source or name)
     except OSError as err:
         raise CtlError(f"--secret {text}: cannot read {source or name}: {err.strerror}") from err
 
@@ -356,7 +358,7 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
         return _from_stream(sys.stdin.buffer, dockerfile, start)
     if remote.is_url(context):
         if dockerfile == "-":
-            start.dockerfile = sys.stdin.buffer.read()
+            start.dockerfile = read_stdin()
         return _from_stream(remote.download(context, opened), dockerfile, start)
     if remote.is_repository(context) and not Path(context).exists():
         return _from_repository(remote.clone(context, opened), dockerfile, start)
@@ -365,7 +367,7 @@ def _open_context(context: str, dockerfile: str | None, start: "BuildStart", ope
         return _from_stream(opened.enter_context(path.open("rb")), dockerfile, start)
     if not path.is_dir():
         raise CtlError(f"there is no directory or archive {context} to build from")
-    start.dockerfile = sys.stdin.buffer.read() if dockerfile == "-" else read_dockerfile(path, dockerfile)
+    start.dockerfile = read_stdin() if dockerfile == "-" else read_dockerfile(path, dockerfile)
     if not start.dockerfile.strip():
         raise CtlError(f"the Dockerfile {dockerfile or path / DOCKERFILE} is empty")
     return tar_directory(path, read_ignore(path, None if dockerfile == "-" else dockerfile))
@@ -375,7 +377,7 @@ def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") ->
     """All files of a repository's directory. .dockerignore is ignored, because it is for files in a working directory.
     The runtime reads the Dockerfile, so that a symbolic link in its place cannot expose a file on this host."""
     if dockerfile == "-":
-        start.dockerfile = sys.stdin.buffer.read()
+        start.dockerfile = read_stdin()
     else:
         start.dockerfile_path = dockerfile or DOCKERFILE
     return tar_directory(path, Ignore())
@@ -384,12 +386,12 @@ def _from_repository(path: Path, dockerfile: str | None, start: "BuildStart") ->
 def _from_stream(file: IO[bytes], dockerfile: str | None, start: "BuildStart") -> Iterator[bytes]:
     head = file.read(HEAD_BYTES)
     if not is_archive(head):
-        start.dockerfile = head + file.read()
+        start.dockerfile = head + read_stream(file, "the Dockerfile")
         return iter(())
     if start.dockerfile:
         return _rest(head, file)
     if dockerfile and Path(dockerfile).is_file():
-        start.dockerfile = Path(dockerfile).read_bytes()
+        start.dockerfile = read_file(dockerfile)
     else:
         start.dockerfile_path = dockerfile or DOCKERFILE
     return _rest(head, file)

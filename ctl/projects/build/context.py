@@ -4,6 +4,7 @@ from pathlib import Path
 
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from ctl.lib.errors import CtlError
+from knarr.user_files import read_file
 
 DOCKERFILE = "Dockerfile"
 
@@ -21,7 +22,7 @@ def read_dockerfile(context: Path, name: str | None) -> bytes:
     """Read the Dockerfile of a directory, or the file ``name``. Raises CtlError with a hint."""
     path = find_dockerfile(context, name)
     try:
-        return path.read_bytes()
+        return read_file(path)
     except IsADirectoryError:
         raise CtlError(f"{path} is a directory; specify the Dockerfile in it with -f") from None
     except OSError as err:
@@ -34,7 +35,7 @@ def read_ignore(context: Path, dockerfile: str | None) -> Ignore:
     dockerfile_path = find_dockerfile(context, dockerfile)
     for path in (dockerfile_path.with_name(dockerfile_path.name + DOCKERIGNORE), context / DOCKERIGNORE):
         try:
-            return Ignore.read(path.read_bytes(), path)
+            return Ignore.read(read_file(path), path)
         except (FileNotFoundError, NotADirectoryError):
             continue
         except OSError as err:

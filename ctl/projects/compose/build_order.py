@@ -11,6 +11,7 @@ from ctl.projects.build.context import find_dockerfile
 from ctl.projects.compose.model import Service
 from ctl.projects.compose.project import Project
 from knarr.image_names import repository_of, split_name
+from knarr.user_files import read_file
 
 
 def full_name(image: str) -> str:
@@ -26,7 +27,7 @@ def base_images(service: Service) -> list[str]:
         if "dockerfile_inline" in build:
             content = build["dockerfile_inline"].encode()
         elif (context := Path(build["context"])).is_absolute():
-            content = find_dockerfile(context, str(context / build.get("dockerfile", "Dockerfile"))).read_bytes()
+            content = read_file(find_dockerfile(context, str(context / build.get("dockerfile", "Dockerfile"))))
         else:
             return []
         dockerfile = parser.parse(content)

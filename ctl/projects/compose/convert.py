@@ -27,7 +27,10 @@ from ctl.projects.compose.schema import Data
 from ctl.projects.compose.security import network_policy, security_context
 from ctl.projects.compose.supported_keys import CONVERT
 from knarr.units import duration_s, parse_size
+from knarr.user_files import FileTooLarge, read_file
 
+DATA_BYTES_MAX = 1 << 20
+"""The size limit of a ConfigMap or Secret in Kubernetes."""
 FILE_BYTES_MAX = 512 << 10
 """A mounted file up to this size becomes a ConfigMap."""
 CLAIM_SIZE = "1Gi"
@@ -265,7 +268,7 @@ class Conversion:
                     self.notes.append(f"{name}: {target} becomes a ConfigMap, so it is read-only")
                 key = f"{name}-{path.relative_to(self._project.directory)}"
                 mode = {"defaultMode": 0o755} if path.stat().st_mode & 0o100 else {}
-                config_map = {"name": self._file("ConfigMap", key, path.read_bytes()), **mode}
+                config_map = {"name": self._file("ConfigMap", key, read_file(path)), **mode}
                 mount(path.name, target, {"configMap": config_map}, subPath="content")
             else:
                 self._note_unless_local(f"{name}: {source} is mounted from the node that runs the pod")
@@ -284,7 +287,10 @@ class Conversion:
                 key = object_name(resource["name"])
                 self.notes.append(f"{name}: create the {kind} {key} with the key 'content'")
             else:
-                key = self._file(kind, use["source"], self._project.content_of(resource))
+                try:
+                    key = self._file(kind, use["source"], self._project.content_of(resource, DATA_BYTES_MAX))
+                except FileTooLarge as err:
+                    fail(f"{name}: {err.filename} is larger than 1 MiB, the limit of a {kind}: use a bind mount")
             projection = {reference: key, **_non_empty(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
             mount(key, target, {field: projection}, subPath="content")
         return [{"name": key, **source} for key, source in volumes.items()], mounts

@@ -5,7 +5,6 @@ Pure, except for reading these files. The caller passes the environment.
 
 import os
 import re
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -15,7 +14,7 @@ from typing import Any, cast
 import yaml
 
 from control.api.serialization import yaml_io
-from ctl.lib.console.text_files import read_text, text_of
+from ctl.lib.console.text_files import read_stdin, read_text, text_of
 from ctl.lib.errors import fail
 from ctl.projects.compose.interpolation import Warn, interpolate, parse_env_file
 from ctl.projects.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
@@ -220,7 +219,7 @@ class _Reader:
         documents = []
         self.sources.update(files)
         for file in files:
-            text = text_of("stdin", sys.stdin.buffer.read()) if file == STDIN else read_text(file, TEXT_MAX)
+            text = text_of("stdin", read_stdin(TEXT_MAX)) if file == STDIN else read_text(file, TEXT_MAX)
             with _error_context(file):
                 self.budget.charge_file()
                 self.budget.charge(text)

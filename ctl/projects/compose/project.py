@@ -23,6 +23,7 @@ from ctl.projects.compose.model import (
     Service,
 )
 from ctl.projects.compose.schema import Data
+from knarr.user_files import BYTES_MAX, read_repeatably
 
 FILE_KINDS: tuple[FileKind, ...] = ("secrets", "configs")
 RESOURCES: tuple[ResourceKind, ...] = ("networks", "volumes", *FILE_KINDS)
@@ -93,10 +94,10 @@ class Project:
             for use in service.get(kind, ()):
                 yield str(Path(directory, use.get("target", use["source"]))), use, self.model[kind][use["source"]]
 
-    def content_of(self, resource: FileResource) -> bytes:
-        """The content of a secret or config. Raises CtlError, and OSError for a file that is missing."""
+    def content_of(self, resource: FileResource, size_max: int = BYTES_MAX) -> bytes:
+        """The content of a secret or config. Raises CtlError, and OSError for a file that is missing or too large."""
         if "file" in resource:
-            return Path(resource["file"]).read_bytes()
+            return read_repeatably(resource["file"], size_max)
         if "content" not in resource and resource.get("environment") not in self.variables:
             fail(f"{resource['name']} needs the variable {resource.get('environment')}: set it, or add it to .env")
         return os.fsencode(resource["content"] if "content" in resource else self.variables[resource["environment"]])

@@ -14,6 +14,7 @@ from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import output, warn_ignored
 from ctl.lib.printing.table import render
+from knarr.user_files import read_file
 
 FIELDS = ("cluster", "user", "namespace")
 """The fields of a context."""
@@ -93,7 +94,7 @@ def flatten_config(config: Any, directory: Path) -> Any:
 def _embed_file(key: str, value: Any, directory: Path) -> tuple[str, Any]:
     if f"{key}-data" not in HIDDEN or not value:
         return key, value
-    return f"{key}-data", b64encode((directory / value).read_bytes()).decode()
+    return f"{key}-data", b64encode(read_file(directory / value)).decode()
 
 
 def without_secrets(config: object) -> Any:

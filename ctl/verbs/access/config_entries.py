@@ -11,6 +11,7 @@ from ctl.client.kubeconfig import put
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.access.config import change_config, config_source
+from knarr.user_files import read_file
 
 EXEC_API_VERSION = "client.authentication.k8s.io/v1"
 """The current API version of exec credentials. Its entries must set interactiveMode."""
@@ -158,7 +159,7 @@ def _file(field: str, path: str, embeds: bool) -> Iterator[tuple[str, Any]]:
         return
     file = Path(path).expanduser().absolute()
     yield field, None if embeds else str(file)
-    yield f"{field}-data", b64encode(file.read_bytes()).decode() if embeds else None
+    yield f"{field}-data", b64encode(read_file(file)).decode() if embeds else None
 
 
 def _put(context: Context, section: str, name: str, fields: dict[str, Any]) -> None:

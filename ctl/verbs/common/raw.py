@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Sequence
 from contextlib import aclosing, suppress
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from control.client.config import read_target
@@ -12,8 +11,10 @@ from control.client.http.login import Login
 from control.client.http.messages import Call
 from ctl.client.config import configured_target
 from ctl.client.context import Context
+from ctl.lib.console.text_files import read_stdin
 from ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
+from knarr.user_files import read_file
 
 if TYPE_CHECKING:
     from control.client.config import Target
@@ -23,7 +24,7 @@ def send_raw(context: Context, method: str, path: str, files: Sequence[str]) -> 
     """Send a file (``-`` is stdin), if there is one, to ``path``, and print the response. Raises as ``print_raw``."""
     if len(files) > 1 or any("://" in name for name in files):
         raise CtlError("--raw can only use a single local file or stdin")
-    body = b"".join(sys.stdin.buffer.read() if name == "-" else Path(name).read_bytes() for name in files)
+    body = b"".join(read_stdin() if name == "-" else read_file(name) for name in files)
     print_raw(context, path, method, body)
 
 

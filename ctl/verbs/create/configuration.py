@@ -3,13 +3,16 @@
 import os
 import re
 from collections.abc import Iterable, Sequence
+from itertools import chain
 from pathlib import Path
 
 from control.api.codec import to_json
 from ctl.lib.console.envfiles import env_lines
+from ctl.lib.console.text_files import limit_total
 from ctl.lib.errors import CtlError
 from ctl.lib.parsing import cli
 from ctl.verbs.create.common import generator
+from knarr.user_files import read_file
 from protos.k8s import core_v1_pb2 as core
 
 ENV_NAME = re.compile(r"[-._a-zA-Z][-._a-zA-Z0-9]*")
@@ -86,7 +89,7 @@ def entries(literals: Sequence[str], files: Sequence[str], env_files: Sequence[s
     if env_files and (literals or files):
         raise CtlError("--from-env-file cannot be combined with --from-file or --from-literal")
     data: dict[str, bytes] = {}
-    for key, value in (*_literals(literals), *_files(files), *_lines(env_files)):
+    for key, value in limit_total(chain(_literals(literals), _files(files), _lines(env_files))):
         if key in data:
             raise CtlError(f'cannot add key "{key}", another key by that name already exists')
         data[key] = value
@@ -131,6 +134,6 @@ def _lines(names: Sequence[str]) -> Iterable[tuple[str, bytes]]:
 
 def _content(path: Path) -> bytes:
     try:
-        return path.read_bytes()
+        return read_file(path)
     except OSError as err:
         raise CtlError(f"cannot read {path}: {err.strerror}") from err

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 from knarr.text import decode_text
+from knarr.user_files import read_file, read_stream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,21 +20,20 @@ DEFINITION = "CustomResourceDefinition"
 
 def manifests_of(files: Sequence[str]) -> list[str] | None:
     """The texts of ``-f``. None if there is a directory, a URL or something else that only ``verbs`` reads."""
-    if any("://" in name for name in files):
+    # The full path could not read a pipe again.
+    if not all(sys.stdin if name == "-" else os.path.isfile(name) for name in files):  # noqa: PTH113 - avoids pathlib
         return None
+    stdin = _peek_stdin() if "-" in files else b""
     try:
-        texts = [decode_text(_bytes_of(name)) for name in files]
+        texts = [decode_text(stdin if name == "-" else read_file(name, BYTES_MAX)) for name in files]
     except (OSError, ValueError):
         return None
     total = sum(map(len, texts))
     return texts if total <= BYTES_MAX and not any(DEFINITION in text for text in texts) else None
 
 
-def _bytes_of(name: str) -> bytes:
-    if name != "-":
-        with open(name, "rb") as file:  # noqa: PTH123 - pathlib takes longer to load
-            return file.read(BYTES_MAX + 1)
-    data = sys.stdin.buffer.read()
+def _peek_stdin() -> bytes:
+    data = read_stream(sys.stdin.buffer, "standard input")
     import io
 
     sys.stdin = io.TextIOWrapper(io.BytesIO(data))  # so that it can be read again

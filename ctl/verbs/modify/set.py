@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import sys
 from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
@@ -15,6 +14,7 @@ from ctl.client.objects.generators import parse_pair, parse_pairs, parse_selecto
 from ctl.client.objects.resources import one_object
 from ctl.client.objects.targets import Target, find_targets, selection
 from ctl.lib.console.envfiles import env_lines
+from ctl.lib.console.text_files import read_stdin
 from ctl.lib.errors import CtlError, Failure
 from ctl.lib.parsing import cli
 from ctl.lib.parsing.flags import expected_version, local, refuse_with, warn_ignored
@@ -197,7 +197,7 @@ def _parse_variables(words: Sequence[str]) -> tuple[dict[str, str], set[str]]:
     for word in words:
         if word == "-":
             try:
-                texts = [line for line in env_lines(sys.stdin.buffer.read()) if "=" in line]
+                texts = [line for line in env_lines(read_stdin()) if "=" in line]
             except ValueError as err:
                 raise CtlError(f"the variables on stdin: {err}") from err
         else:

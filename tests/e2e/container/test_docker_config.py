@@ -87,6 +87,25 @@ def test_a_damaged_file_does_not_prevent_a_list_but_a_prune(node: Any, configure
     assert (listed.returncode, pruned.returncode) == (0, 1) and "config.json" in listed.stderr
 
 
+@pytest.mark.parametrize("text", ['{"auths": {},}', '{"proxies": 3}', None])
+def test_an_unusable_file_causes_one_warning_as_in_docker(
+    node: Any, configure: Configure, tmp_path: Path, text: str | None
+) -> None:
+    if text is None:
+        (tmp_path / "config.json").mkdir()
+    else:
+        (tmp_path / "config.json").write_text(text)
+    (tmp_path / "Dockerfile").write_text("FROM busybox")
+    (tmp_path / "compose.yaml").write_text("services: {a: {image: busybox, network_mode: none}}")
+    for words in (
+        ("container", "run", "--rm", *BUSYBOX, "true"),
+        ("image", "build", str(tmp_path)),
+        ("compose", "-p", "config", "-f", str(tmp_path / "compose.yaml"), "create"),
+    ):
+        result = node.run(*words, input="")
+        assert (result.returncode, result.stderr.count("config.json")) == (0, 1), result.stderr
+
+
 def test_prune_filters_protect_objects(other_node: Any, configure: Configure, tmp_path: Path) -> None:
     node = other_node
     (tmp_path / "Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /")

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.pipes import pipe_with
 
 from ctl.client.images.credentials import Login, all_logins, find_login
 from ctl.client.images.docker_config import with_proxies
@@ -86,11 +87,41 @@ def test_no_config(config: Any) -> None:
     assert find_login("a") is None
 
 
-@pytest.mark.parametrize("body", ["{", "[]", {"auths": {"a.b": {"auth": "%"}}}, {"credsStore": "none-such"}])
-def test_a_broken_config_is_reported(config: Any, body: Any) -> None:
+@pytest.mark.parametrize("body", ["{", "[]", pytest.param("[" * 200_000, id="deep"), {"auths": {"a.b": {"auth": "%"}}}])
+def test_a_damaged_config_causes_one_warning(config: Any, body: Any, capsys: pytest.CaptureFixture[str]) -> None:
     config(body)
+    assert find_login("a.b/c") is None and all_logins() == {}
+    assert capsys.readouterr().err.count("config.json") == 1
+
+
+def test_a_missing_helper_is_reported(config: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    config({"credHelpers": {"a.b": "not-installed"}})
     with pytest.raises(CtlError, match=r"config\.json"):
         find_login("a.b/c")
+    assert all_logins() == {} and "docker-credential-not-installed" in capsys.readouterr().err
+
+
+def test_a_missing_auth_file_is_reported_before_another_login_is_used(
+    config: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    config({"auths": {"a.test": auth("a:x")}})
+    monkeypatch.setenv("REGISTRY_AUTH_FILE", str(tmp_path / "typo"))
+    assert find_login("a.test/x") == Login("a", "x") and "typo, which does not exist" in capsys.readouterr().err
+
+
+def test_an_auth_file_in_a_pipe_serves_every_lookup(config: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    config({"auths": {"a.test": auth("other:x")}})
+    with pipe_with(json.dumps({"auths": {"a.test": auth("a:x")}})) as path:
+        monkeypatch.setenv("REGISTRY_AUTH_FILE", str(path))
+        assert find_login("a.test/x") == find_login("a.test/y") == Login("a", "x")
+
+
+def test_logout_fails_if_the_helper_keeps_the_login(config: Any, tmp_path: Path) -> None:
+    (tmp_path / "docker-credential-locked").write_text('#!/bin/sh\n[ "$1" = get ]\n')
+    (tmp_path / "docker-credential-locked").chmod(0o755)
+    config({"credsStore": "locked", "auths": {"a.test": {}}})
+    with pytest.raises(CtlError, match="still logged in"):
+        remove_login("a.test")
 
 
 def test_helpers(config: Any, tmp_path: Path) -> None:
