@@ -12,7 +12,7 @@ from control.apiserver.store.storage import Storage
 TTL_S = 3600
 REUSE_S = 30.0
 EVENTS_MAX = 10_000
-"""About 25 MiB. An API server deletes only events that it has written since its start."""
+"""About 10 MiB. An API server deletes only events that it has written since its start."""
 WRITES_PER_LEASE = 250
 
 

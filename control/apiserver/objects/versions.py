@@ -20,7 +20,6 @@ from control.apiserver.identity import LOCAL, User
 from control.apiserver.objects.reader import Event, Listing, Selection, event_type, select
 from control.apiserver.objects.registry import Registry
 from control.apiserver.objects.writer import NOW, DeleteOptions, WriteOptions
-from control.apiserver.store.cache import Change
 from control.apiserver.store.conversion import ConvertingStorage, has_webhook
 from control.apiserver.store.storage import key_of
 
@@ -82,9 +81,10 @@ class VersionedRegistry(Registry):
                     if not selection.matches(initial):
                         continue
                 elif event.change is not None:
-                    for side in ("now", "before"):
-                        if (obj := getattr(event.change, side)) is not None:
-                            setattr(event.change, side, (await self._from_cache(kind, [obj]))[0])
+                    for side in ("new", "old"):  # the change keeps the results for other watchers
+                        if (item := getattr(event.change, side)) is not None:
+                            [converted] = await self._from_cache(kind, [item.obj])
+                            setattr(event.change, side, replace(item, obj=converted))
                     event = replace(event, type=event_type(selection, event.change))
                     if not event.type:
                         continue
@@ -163,5 +163,5 @@ async def _convert_events(kind: Kind, events: AsyncGenerator[Event, None]) -> As
             elif event.change is not None:
                 both = (event.change.now, event.change.before)
                 now, before = (None if obj is None else to_served_version(kind, obj) for obj in both)
-                event = replace(event, change=Change(event.change.key, event.change.revision, now, before))
+                event = replace(event, change=event.change.with_objects(now, before))
             yield event

@@ -6,6 +6,7 @@ object but different content: they must not use this cache.
 """
 
 import json
+import time
 from typing import TYPE_CHECKING, Any
 
 from control.api.kinds import type_name
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 BYTES_MAX = 32 << 20
 """The maximum size of the cache."""
+CLEAR_S = 600.0
+"""How often the cache is emptied. Otherwise it would fill up with deleted objects."""
 _ENCODER = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, check_circular=False)
 
 
@@ -29,6 +32,7 @@ class JsonCache:
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self._bytes_max, self._bytes = bytes_max, 0
+        self._cleared_at = time.monotonic()
         self._texts: dict[tuple[Any, str, str], tuple[str, bytes]] = {}
 
     def of(self, obj: "ApiObject", part: str = "") -> bytes:
@@ -41,9 +45,9 @@ class JsonCache:
         if version and obj.metadata.uid:
             self._bytes += len(encoded) - len(text)
             self._texts[key] = version, encoded
-        if self._bytes > self._bytes_max:
+        if self._bytes > self._bytes_max or time.monotonic() - self._cleared_at >= CLEAR_S:
             self._texts.clear()
-            self._bytes = 0
+            self._bytes, self._cleared_at = 0, time.monotonic()
         return encoded
 
     def encode_object(self, obj: "ApiObject") -> bytes:

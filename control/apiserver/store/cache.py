@@ -22,7 +22,7 @@ from control.api.errors import Expired
 from control.api.kind import MessageLike
 from control.api.meta import ApiObject, copy_of
 from control.apiserver.store.storage import Stored
-from protos.k8s.core_v1_pb2 import Pod
+from protos.k8s.core_v1_pb2 import Event, Pod
 
 RING = 2048
 """The minimum number of changes of a kind that are kept for watchers to catch up; one per object if that is more. A
@@ -30,33 +30,56 @@ watcher therefore has to relist only if that costs less than the changes that it
 BATCH = 64
 RETAINED_MIN, RETENTION_S = 256, 300.0
 """Changes beyond the first RETAINED_MIN are kept only for this many seconds, because leases change all the time."""
+SHRINK_AFTER_S = 5.0
+"""Running watchers have read a change by then, so only one that resumes needs it."""
 
 Measure = Callable[[Any], Iterable[tuple[Any, int]]]
 """Returns what an object adds to a tally: keys with amounts."""
 
 
-@dataclass
+@dataclass(slots=True)
 class Change:
-    """One change of one object. ``now`` and ``before`` are the object after and before it; None when there is none.
+    """One change of one object, from the version ``old`` to ``new``. Consecutive changes share a version.
 
     ``last`` is the former object with this change's resourceVersion: what a DELETED event shows.
     """
 
     key: str
     revision: int
-    now: Any
-    """The object after the change; None if it was deleted."""
-    before: Any
-    """The object before the change; None if it was created."""
+    new: Stored | None
+    old: Stored | None
     at: float = field(default_factory=time.monotonic)
-    _packed: dict[str, AnyMessage] = field(default_factory=dict)
+    _packed: dict[bool, AnyMessage] | None = field(default_factory=dict)
+
+    @property
+    def now(self) -> Any:
+        """The object after the change; None if it was deleted."""
+        return self.new.obj if self.new else None
+
+    @property
+    def before(self) -> Any:
+        """The object before the change; None if it was created."""
+        return self.old.obj if self.old else None
+
+    def with_objects(self, now: Any, before: Any) -> "Change":
+        """The same change, with the objects converted to another API version."""
+        new, old = self.new and replace(self.new, obj=now), self.old and replace(self.old, obj=before)
+        return Change(self.key, self.revision, new, old)
 
     def packed(self, deleted: bool) -> AnyMessage:
-        """The object for the wire, serialized once for all watchers."""
-        name = "last" if deleted else "now"
-        if name not in self._packed:
-            self._packed[name] = pack(self.last() if deleted else self.now)
-        return self._packed[name]
+        """The object for the wire. Until :meth:`shrink`, it is serialized once for all watchers."""
+        packed = {} if self._packed is None else self._packed
+        if deleted not in packed:
+            packed[deleted] = pack(self.last() if deleted else self.now)
+        return packed[deleted]
+
+    def shrink(self) -> None:
+        """Trade speed for memory. A current version stays parsed, except for events: they are many and rarely read."""
+        self._packed = None
+        if self.old:
+            self.old.shrink()
+        if self.new and isinstance(self.new.obj, Event):
+            self.new.shrink()
 
     def last(self) -> Any:
         """The former object at this revision."""
@@ -100,6 +123,8 @@ class Cache:
         self._ring: dict[int, Change] = {}
         # Sequence numbers of the oldest change kept and of the next to come.
         self._first = self._next = 0
+        self._shrunk = 0
+        """The next change to shrink."""
         self._wake = asyncio.Event()
         self._topic_events: dict[str, TopicEvent] = {}
         self._announced = 0
@@ -127,20 +152,21 @@ class Cache:
         if before is None:
             bisect.insort(self._keys, item.key)
         self._objects[item.key] = item
-        self._append(Change(item.key, item.revision, item.obj, before.obj if before else None))
+        self._append(Change(item.key, item.revision, item, before))
 
     def exchange(self, key: str, obj: ApiObject, converted: ApiObject) -> None:
         """Replace ``obj`` by ``converted``, its equivalent in another version, if it is still the object at ``key``."""
         item = self._objects.get(key)
         if item is not None and item.obj is obj:
             self._objects[key] = replace(item, obj=converted)
+            self._update_tallies(key, obj, converted)
 
     def remove(self, key: str, revision: int) -> None:
         """Record that an object was deleted at ``revision``."""
         before = self._objects.pop(key, None)
         if before is not None:
             del self._keys[bisect.bisect_left(self._keys, key)]
-            self._append(Change(key, revision, None, before.obj))
+            self._append(Change(key, revision, None, before))
 
     def advance(self, revision: int) -> None:
         """Record that every change up to ``revision`` is in the cache, and wake the watchers."""
@@ -160,13 +186,25 @@ class Cache:
             self._first += 1
         self._ring[self._next] = change
         self._next += 1
+        self._shrink_until(change.at - SHRINK_AFTER_S)
         if self._tallies:
-            for prefix in ("", change.key[: change.key.rfind("/") + 1]):
-                for measure, tally in self._tallies.get(prefix, {}).items():
-                    _count(tally, measure, change.before, -1)
-                    _count(tally, measure, change.now, 1)
-                if change.now is None and next(self.items(prefix), None) is None:
-                    self._tallies.pop(prefix, None)
+            self._update_tallies(change.key, change.before, change.now)
+
+    def _shrink_until(self, time_s: float) -> None:
+        """Shrink at most one batch, so that the first change after a burst is not delayed."""
+        self._shrunk = max(self._shrunk, self._first)
+        end = min(self._shrunk + BATCH, self._next)
+        while self._shrunk < end and self._ring[self._shrunk].at <= time_s:
+            self._ring[self._shrunk].shrink()
+            self._shrunk += 1
+
+    def _update_tallies(self, key: str, before: ApiObject | None, now: ApiObject | None) -> None:
+        for prefix in ("", key[: key.rfind("/") + 1]):
+            for measure, tally in self._tallies.get(prefix, {}).items():
+                _count(tally, measure, before, -1)
+                _count(tally, measure, now, 1)
+            if now is None and next(self.items(prefix), None) is None:
+                self._tallies.pop(prefix, None)
 
     def _notify(self, all_: bool = False) -> None:
         woken, self._wake = self._wake, asyncio.Event()

@@ -6,7 +6,7 @@ compares mod_revision, so a lost update is impossible. Source: apiserver, storag
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import monotonic
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -56,7 +56,7 @@ class Changed(Exception):
         self.current = current
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Stored:
     """One object as read: ``obj.metadata.resourceVersion`` is ``revision``."""
 
@@ -67,6 +67,20 @@ class Stored:
     """Whether another key than the configured one encrypts it."""
     created: int = 0
     """The revision of its creation."""
+    _serialized: tuple[Any, bytes] | None = field(default=None, init=False, repr=False, compare=False)
+
+    def shrink(self) -> None:
+        """Keep the object serialized, in a quarter of the memory. From now on, each access to ``obj`` parses it."""
+        if self._serialized is None:
+            self._serialized = type(self.obj), self.obj.SerializeToString()
+            del self.obj
+
+    def __getattr__(self, name: str) -> Any:
+        """Provide ``obj`` after :meth:`shrink`. A property would slow down the access to all other objects too."""
+        if name != "obj" or self._serialized is None:
+            raise AttributeError(name)
+        cls, data = self._serialized
+        return cls.FromString(data)
 
 
 @dataclass(frozen=True)

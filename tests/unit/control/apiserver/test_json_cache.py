@@ -15,6 +15,7 @@ from control.apiserver.rest.responses import STEP, list_response
 from control.apiserver.rest.tables import partial
 from control.apiserver.rest.watch import Renderer
 from control.apiserver.store.cache import Change
+from control.apiserver.store.storage import Stored
 from protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
 
 
@@ -60,7 +61,8 @@ def test_the_cache_size_is_bounded() -> None:
 
 async def test_a_synthetic_deleted_event_does_not_poison_the_cache() -> None:
     before, now = pod("7", app="web"), pod("8", app="other")
-    event = Event("DELETED", 8, Change("/registry/pods/default/web", 8, now, before))
+    key = "/registry/pods/default/web"
+    event = Event("DELETED", 8, Change(key, 8, now and Stored(key, now, 8), Stored(key, before, 7)))
     metadata = json.loads(await Renderer(by_name("pods"), Form(), "").render(event))["object"]["metadata"]
     assert (metadata["resourceVersion"], metadata["labels"]) == ("8", {"app": "web"})
     assert json.loads(STORED.encode_object(now)) == to_json(now)
@@ -92,3 +94,13 @@ async def test_encoding_a_long_list_yields_to_other_tasks(form: Form, monkeypatc
         parts = [row["object"] for row in decoded["rows"]] if form.transform else decoded["items"]
         assert [part["metadata"] for part in parts] == [to_json(item)["metadata"] for item in items]
         assert not form.transform or parts[0] == partial(items[0])
+
+
+def test_objects_that_are_no_longer_read_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+    cache = JsonCache()
+    deleted, other = (Pod(metadata={"uid": uid, "resourceVersion": "1"}) for uid in "ab")
+    text = cache.of(deleted)
+    assert cache.of(deleted) is text
+    monkeypatch.setattr("control.apiserver.rest.json_cache.CLEAR_S", 0)
+    cache.of(other)
+    assert cache.of(deleted) is not text
