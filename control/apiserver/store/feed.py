@@ -186,7 +186,7 @@ class Feed:
         for kind in kinds:
             self._at.setdefault(kind.registry_prefix, []).append(kind)
             old, cache = before.get(kind), self._caches.pop(kind, None)
-            self._caches[kind] = cache or Cache()
+            self._caches[kind] = Cache() if cache is None else cache  # an empty cache is falsy, but may have watchers
             if cache is None or old is None or _schema(old) != _schema(kind):
                 unread.append(kind)
         self._unread.update(unread)
