@@ -118,7 +118,12 @@ class Containers:
 
     def poll(self, overlays: Overlays) -> None:
         """See ``Target``."""
-        for container in self._containers():
+        existing = containers_of(self._client, self.project.name, "")
+        ids = {container.id for container in existing}
+        self._present = {key: entries for key, entries in self._present.items() if key in ids}
+        self._hooked &= ids
+        self._followed &= ids
+        for container in filter(self._is_selected, existing):
             if container.summary["State"] != "running":
                 continue
             overlay = overlays[container.service]
@@ -132,8 +137,10 @@ class Containers:
                     self._run_hook(container, hook)
 
     def _containers(self, service: str = "") -> list[Container]:
-        containers = containers_of(self._client, self.project.name, service)
-        return [c for c in containers if not c.is_one_off and c.service in self.project.services]
+        return [*filter(self._is_selected, containers_of(self._client, self.project.name, service))]
+
+    def _is_selected(self, container: Container) -> bool:
+        return not container.is_one_off and container.service in self.project.services
 
     def _follow(self, container: Container) -> None:
         if container.id not in self._followed:

@@ -16,9 +16,9 @@ from ctl.projects.compose.convert import SEEDER_SUFFIX, object_name
 from ctl.projects.compose.loader import NAMES, Options, load
 from ctl.projects.compose.local import LocalConversion
 from ctl.projects.compose.model import Service, model_of
+from ctl.projects.compose.progress import warn
 from ctl.projects.compose.project import Project, may_be_one_shot
 from ctl.projects.compose.schema import Data
-from ctl.projects.watch.loop import warn
 
 _COMPOSE_FILE = re.compile(r"(docker-)?compose([.-].+)?\.ya?ml")
 

@@ -84,22 +84,28 @@ def dev(
     _require_local_cluster(context)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     client = context.client(blocking=True)
-    run_blocking(client.version())  # fail before the build if the cluster is stopped
-    origin = Origin(Path.cwd(), context.current_namespace())
-    objects = Objects(client, project_id(*origin), origin)
-    if down:
-        from ctl.dev.dashboard import delete_status
-        from ctl.projects.watch.images import Images
+    try:
+        run_blocking(client.version())  # fail before the build if the cluster is stopped
+        origin = Origin(Path.cwd(), context.current_namespace())
+        objects = Objects(client, project_id(*origin), origin)
+        if down:
+            return _take_down(context, client, objects, volumes)
+        with _exclusive(context.layout.state_dir, objects.project):
+            selection = Selection(
+                resolve_files(files, kustomization), images, profiles, services, values, settings, release
+            )
+            _develop(context, client, objects, selection, logs if logs or no_logs else None, verbose)
+    finally:
+        run_blocking(client.aclose())
 
-        delete_status(client, objects.project, context.current_namespace())  # of a command that was killed
-        run_blocking(objects.delete_all(volumes))
-        Images(context).remove_pinned(run_blocking(objects.images_in_use()), image_owner(objects.project))
-        return
-    with _exclusive(context.layout.state_dir, objects.project):
-        selection = Selection(
-            resolve_files(files, kustomization), images, profiles, services, values, settings, release
-        )
-        _develop(context, client, objects, selection, logs if logs or no_logs else None, verbose)
+
+def _take_down(context: Context, client: Client, objects: Objects, with_claims: bool) -> None:
+    from ctl.dev.dashboard import delete_status
+    from ctl.projects.watch.images import Images
+
+    delete_status(client, objects.project, context.current_namespace())  # of a command that was killed
+    run_blocking(objects.delete_all(with_claims))
+    Images(context).remove_pinned(run_blocking(objects.images_in_use()), image_owner(objects.project))
 
 
 @contextmanager
@@ -141,7 +147,7 @@ def _develop(
     target = Cluster(context, client, objects, selection, loop)
     dashboard = Dashboard(client, objects.project, context.current_namespace(), loop, target, logs)
     try:
-        with dashboard.attached(is_verbose):
+        with loop.images.protected(image_owner(objects.project)), dashboard.attached(is_verbose):
             loop.run(target)
     except KeyboardInterrupt:
         if target.is_deployed:

@@ -19,9 +19,8 @@ from ctl.dev.start_order import COMPLETED, HOLD_FIELDS, find_waiting, has_failed
 from ctl.dev.workloads import PROJECT, REVISION, Key, Workload, add_metadata, key_of, template_of
 from ctl.local.state.settings import read_settings
 from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.progress import report_progress
+from ctl.projects.compose.progress import report_progress, warn
 from ctl.projects.compose.schema import Data
-from ctl.projects.watch.loop import warn
 from knarr.rpc.blocking_client import run_blocking
 from protos.k8s.apps_v1_pb2 import Deployment
 from protos.k8s.batch_v1_pb2 import Job

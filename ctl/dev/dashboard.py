@@ -14,8 +14,8 @@ from ctl.dev.screen import Screen, is_interactive
 from ctl.dev.status import ServiceStatus, progress_lines, table, to_document, with_builds
 from ctl.dev.target import Cluster
 from ctl.projects.compose.convert import object_name
-from ctl.projects.compose.progress import details_hidden, report_progress
-from ctl.projects.watch.loop import Loop, warn
+from ctl.projects.compose.progress import details_hidden, report_progress, warn
+from ctl.projects.watch.loop import Loop
 from knarr.rpc.blocking_client import run_blocking
 from protos.k8s.core_v1_pb2 import ConfigMap, Pod
 

@@ -22,6 +22,7 @@ from typing import Any
 
 from control.api.kinds import KNOWN, by_message
 from control.api.meta import ApiObject, condition_is
+from control.api.pods.images import images_of, workload_kinds
 from control.api.serialization.decode import from_json
 from control.api.serialization.documents import Manifest
 from control.api.serialization.encode import to_json
@@ -38,17 +39,16 @@ from ctl.dev.workloads import (
     REVISION,
     Key,
     add_metadata,
-    containers_of,
     defined_by,
     key_of,
     template_of,
 )
 from ctl.lib.errors import fail
-from ctl.projects.compose.progress import report_detail, report_progress
+from ctl.projects.compose.progress import report_detail, report_progress, warn
 from ctl.projects.compose.schema import Data
-from protos.k8s.apps_v1_pb2 import DaemonSet, Deployment, ReplicaSet, StatefulSet
-from protos.k8s.batch_v1_pb2 import CronJob, Job
-from protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod, ReplicationController, Service
+from protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
+from protos.k8s.batch_v1_pb2 import Job
+from protos.k8s.core_v1_pb2 import Namespace, PersistentVolumeClaim, Pod, Service
 
 SHARED_KINDS = ("Namespace", "CustomResourceDefinition", "PersistentVolume")
 CLAIM = "PersistentVolumeClaim"
@@ -64,7 +64,6 @@ WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration
 WEBHOOK_FAILURES = ("failed calling webhook", "conversion webhook for")
 """What the API server reports if it gets no response from a webhook, unlike a denial."""
 RETRY_S = 1.0
-WORKLOADS = (Deployment, StatefulSet, DaemonSet, ReplicaSet, ReplicationController, CronJob, Job, Pod)
 _IMMUTABLE = re.compile("immutable|may not change")
 
 
@@ -241,21 +240,29 @@ class Objects:
     async def images_in_use(self) -> set[str]:
         """The images of all workloads after ``delete_all``, without those that the garbage collector will delete."""
         images = set()
-        for cls in WORKLOADS:
-            objects: Sequence[Any] = (await self._client.list(cls)).items
+        await self._client.learn()
+        for kind in workload_kinds(KNOWN):
+            try:
+                objects = (await self._client.list(kind.message)).items
+            except errors.NotFound:  # its definition was deleted
+                continue
+            except errors.InternalError:  # a conversion webhook is down, which the server's own list does not need
+                return {*await self._client.workload_images()}
             for obj in objects:
-                is_dependent = obj.metadata.ownerReferences and self._owns(obj)
-                if not is_dependent and not obj.metadata.HasField("deletionTimestamp"):
-                    template = template_of(to_json(obj) | {"kind": by_message(obj).kind})
-                    images |= {item.get("image", "") for item in containers_of(template)} if template else set()
+                is_leaving = obj.metadata.ownerReferences or obj.metadata.HasField("deletionTimestamp")
+                if not (is_leaving and self._owns(obj)):
+                    images |= images_of(obj)
         return images
 
     async def _labeled(self, selector: str) -> list[Any]:
         await self._client.learn()
         found: list[Any] = []
         for kind in (kind for kind in KNOWN.stored() if kind.native != "Endpoints"):  # deleted with their Service
-            with suppress(errors.NotFound, errors.InternalError):  # a conversion webhook may be down
-                found += (await self._client.list(kind.message, label_selector=selector)).items
+            try:
+                with suppress(errors.NotFound):
+                    found += (await self._client.list(kind.message, label_selector=selector)).items
+            except errors.InternalError as err:  # a conversion webhook may be down
+                warn(f"cannot list {kind.resource}, so those of earlier runs are not deleted: {err.message}")
         return found
 
     async def _claims(self, stateful_set: StatefulSet) -> Sequence[PersistentVolumeClaim]:

@@ -9,8 +9,8 @@ from ctl.dev.workloads import CHART, add_metadata
 from ctl.lib.errors import fail
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.projects.build.context import find_dockerfile
+from ctl.projects.compose.progress import warn
 from ctl.projects.compose.schema import Data
-from ctl.projects.watch.loop import warn
 from ctl.projects.watch.rules import ALL_FILES, FILES_WITH_OBJECTS
 
 MANIFEST_DIRECTORIES = ("k8s", "kubernetes", "manifests", "deploy")

@@ -32,11 +32,11 @@ from ctl.lib.errors import fail
 from ctl.projects.compose.build_order import full_name
 from ctl.projects.compose.convert import object_name
 from ctl.projects.compose.model import Hook
-from ctl.projects.compose.progress import report_progress
+from ctl.projects.compose.progress import report_progress, warn
 from ctl.projects.compose.project import Project
 from ctl.projects.compose.schema import Data
 from ctl.projects.watch.images import draft_name
-from ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays, warn
+from ctl.projects.watch.loop import Loop, NeedsRebuild, Overlays
 from ctl.projects.watch.overlay import Entries, Entry, Overlay, archive, copied, removal_commands
 from ctl.projects.watch.rules import has_sync_rules, is_below
 from knarr.rpc.blocking_client import run_blocking
@@ -60,7 +60,6 @@ class Cluster:
         self._context, self._objects, self._selection, self._images = context, objects, selection, loop.images
         self._pods = Pods(context, objects.project, loop.wake)
         self._client, self._pinned = client, loop.pinned
-        loop.images.protect(image_owner(objects.project))
         loop.on_prune = self._remove_unused_images
         self._reporter = Reporter(context, client, self._pods)
         self._compose = ComposeDeployment(context, client, self._pods, objects.project)

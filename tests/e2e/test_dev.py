@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 from support.emulated_terminal import in_terminal
+from support.footprints import footprint
 from support.manual_pages import steps as steps_of
 from support.rootless_host import PROJECT, USER, Computer
 from support.waiting import until
@@ -74,16 +75,17 @@ class Directory:
 
     @contextmanager
     def running(self, command: str) -> Iterator["Output"]:
-        """Run a command during the block, and then press Ctrl-C."""
+        """Run a command during the block, and then press Ctrl-C. It must close whatever it opens."""
         output = Output(self.host.directory / "output")
         with output.path.open("w") as file:
-            argv = [*self.host.as_user, "env", "--default-signal=INT", f"--chdir={self.path}", *command.split()]
+            argv = [*self.host.as_user, "env", "--default-signal=INT", f"--chdir={self.path}"]
+            argv += ["PYTHONWARNINGS=default::ResourceWarning", *command.split()]
             output.process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
         try:
             yield output
             output.process.send_signal(signal.SIGINT)
             assert output.process.wait(120) == 130
-            assert "Traceback" not in output.path.read_text()
+            assert not re.findall(".*(?:Traceback|ResourceWarning).*", output.path.read_text())
         finally:
             output.process.kill()
             output.process.wait()
@@ -193,6 +195,24 @@ def test_manifests_are_watched_through_failures(app: Directory) -> None:
     assert app.sh(f"ctl get deployments,services -o name {namespace}").count("/web") == 0
     assert "foreign" in app.sh(f"ctl get configmaps {namespace}")
     assert "only to the cluster of 'ctl up'" in app.sh("ctl dev --server 127.0.0.1:1", check=False)
+
+
+@pytest.mark.parametrize(("command", "down"), [("dev", "dev --down"), ("compose watch", "compose down")])
+def test_rebuilds_leak_no_descriptors_or_threads(app: Directory, command: str, down: str) -> None:
+    program = "print(open('/site/index.html').read(), flush=True); import server"
+    service = {"build": ".", "command": ["python3", "-c", program], "stop_grace_period": "0s"}
+    app.save("compose.yaml", json.dumps({"services": {"edition": service}}))
+    app.sh("ctl up")
+    with app.running(f"ctl {command}") as output:
+        output.expect(r"\| one")
+        for number in range(5):
+            app.save("site/index.html", f"edition {number}")
+            output.expect(rf"\| edition {number}")
+            if number == 0:
+                before = footprint(output.process.pid)
+        for name in ("descriptors", "threads"):
+            until(lambda name=name: footprint(output.process.pid)[name] <= before[name] + 1, f"{before[name]} {name}")
+    app.sh(f"ctl {down}")
 
 
 @pytest.mark.long

@@ -5,10 +5,13 @@ import json
 import random
 import shutil
 import subprocess
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
+from support.waiting import until_async
 
+from control.api.kinds import by_name, define
 from control.api.serialization.documents import from_json
 from control.api.serialization.encode import to_json
 from control.client import Client, errors
@@ -18,7 +21,7 @@ from ctl.dev.origin import Origin, project_id
 from ctl.dev.workloads import CHART, PROJECT, key_of, prepare
 from ctl.lib.errors import CtlError
 from ctl.testkit.cluster import TemporaryCluster
-from protos.k8s.apps_v1_pb2 import Deployment, StatefulSet
+from protos.k8s.apps_v1_pb2 import ControllerRevision, Deployment, StatefulSet
 from protos.k8s.batch_v1_pb2 import Job
 from protos.k8s.core_v1_pb2 import ConfigMap, PersistentVolumeClaim, Secret, Service
 
@@ -267,3 +270,63 @@ def test_the_fixture_applies_a_packaged_chart_with_its_own_kind(cluster, tmp_pat
         namespace.apply(tmp_path / "chart", set="a=3")
         assert namespace.get("note/shop")["spec"] == {"a": 3, "b": 1, "c": 1}
         assert namespace.get("job/migrate")["metadata"]["uid"] != first_run
+
+
+@pytest.fixture
+async def sleepers(project):
+    """The definition of a custom kind with any fields."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    spec = {"group": "example.test", "scope": "Namespaced", "names": {"kind": "Sleeper", "plural": "sleepers"}}
+    spec["versions"] = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    name, client = "sleepers.example.test", project.client
+    crd = await client.create(
+        from_json(manifest("CustomResourceDefinition", name, "apiextensions.k8s.io/v1", spec=spec))
+    )
+    await until_async(lambda: is_served(client, "sleepers"))
+    await client.learn(name)
+    yield crd
+    await client.delete(type(crd), name)
+    await until_async(lambda: is_served(client, "sleepers", False))
+    define(name, ())
+
+
+async def is_served(client, plural, expected=True):
+    return (plural in {resource.plural for resource in await client.resources()}) == expected
+
+
+async def create(project, document):
+    document["metadata"]["namespace"] = project.namespace
+    return await project.client.create(from_json(document))
+
+
+async def test_images_of_objects_without_pods_are_in_use(project, sleepers):
+    def template(image, **spec):
+        return {"spec": {"containers": [{"name": "main", "image": image}], **spec}}
+
+    own = workload("StatefulSet", "own", replicas=0)
+    own["spec"]["template"] |= template("own:1")
+    await project.deploy(own)
+    await until_async(lambda: project.all(ControllerRevision))
+    volume = {"name": "data", "image": {"reference": "volume:1"}}
+    await create(project, manifest("PodTemplate", "a", template=template("template:1", volumes=[volume])))
+    await create(project, manifest("Sleeper", "a", "example.test/v1", spec={"template": template("custom:1")}))
+    expected = {"template:1", "volume:1", "custom:1"}
+    assert {*await project.client.workload_images()} >= {*expected, "own:1"}
+    await project.objects.delete_all(False)
+    assert await project.objects.images_in_use() & {*expected, "own:1"} == expected
+
+
+async def test_a_watch_of_a_kind_without_objects_survives_an_update_of_its_definition(project, sleepers):
+    client, cls = project.client, by_name("sleepers").message
+    first = await create(project, manifest("Sleeper", "a", "example.test/v1"))
+    async with (
+        asyncio.timeout(30),
+        aclosing(client.watch(cls, resource_version=first.metadata.resourceVersion)) as events,
+    ):
+        await client.delete(cls, "a", project.namespace)
+        assert (await anext(events)).type == "DELETED"
+        await client.patch(type(sleepers), sleepers.metadata.name, {"metadata": {"labels": {"a": "b"}}})
+        await create(project, manifest("Sleeper", "b", "example.test/v1"))
+        while (event := await anext(events)).type == "BOOKMARK":
+            pass
+        assert event.object.metadata.name == "b"

@@ -4,10 +4,13 @@ import os
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import cycle
 
 from ctl.lib.console.fd_output import write_all
 
 COLORS = (36, 33, 32, 35, 34)
+SOURCES_MAX = 1000
+"""How many sources keep their color. Under ``ctl dev``, each new pod is a new source."""
 
 
 class PrefixedLines:
@@ -17,18 +20,22 @@ class PrefixedLines:
         self._has_prefix = has_prefix
         self._has_color = has_color and os.isatty(1) and not os.environ.get("NO_COLOR")
         self._colors: dict[str, int] = {}
+        self._next_colors, self._width = cycle(COLORS), 0
         self._lock = threading.Lock()
         self.output: Callable[[bytes], object] = partial(write_all, 1)
 
     def add_source(self, name: str) -> None:
         """Reserve the width and a color for a source."""
         with self._lock:
-            self._colors.setdefault(name, COLORS[len(self._colors) % len(COLORS)])
+            self._colors[name] = self._colors.pop(name, 0) or next(self._next_colors)
+            self._width = max(self._width, len(name))
+            if len(self._colors) > SOURCES_MAX:
+                del self._colors[next(iter(self._colors))]
 
     def write(self, name: str, lines: Sequence[bytes]) -> None:
         """Print complete lines, given without their line ends, of a source that has been added."""
         with self._lock:
-            prefix = f"{name:{max(map(len, self._colors))}}  | " if self._has_prefix else ""
+            prefix = f"{name:{self._width}}  | " if self._has_prefix else ""
             if prefix and self._has_color:
-                prefix = f"\x1b[{self._colors[name]}m{prefix}\x1b[0m"
+                prefix = f"\x1b[{self._colors.get(name, COLORS[0])}m{prefix}\x1b[0m"
             self.output(b"".join(prefix.encode() + line + b"\n" for line in lines))

@@ -36,9 +36,10 @@ def details_hidden() -> Iterator[None]:
 def warn_unsupported_keys(kind: str, name: str, keys: Collection[str]) -> None:
     """Warn once about the unsupported ``keys`` of a service or resource, if there are any."""
     if keys:
-        _warn_once(f'{kind} "{name}": ctl compose ignores unsupported keys: {", ".join(keys)}')
+        warn(f'{kind} "{name}": ctl compose ignores unsupported keys: {", ".join(keys)}')
 
 
 @cache
-def _warn_once(text: str) -> None:
+def warn(text: str) -> None:
+    """Print a warning, once."""
     report_progress(f"Warning: {text}")

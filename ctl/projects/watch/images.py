@@ -9,8 +9,8 @@ have deployed its images yet, so it protects them with an abstract socket, which
 import json
 import re
 import socket
-from collections.abc import Awaitable, Collection
-from contextlib import suppress
+from collections.abc import Awaitable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, TypeVar
 
 from ctl.client.context import Context
@@ -18,9 +18,11 @@ from ctl.client.images.client import images_at, pb
 from ctl.lib.errors import CtlError, RpcErrorTranslator, fail
 from knarr.image_names import familiar, split_name
 from knarr.image_replication import is_knarr_runtime, replicate_images
-from knarr.rpc.blocking_client import run_blocking
+from knarr.rpc.blocking_client import CallFailed, run_blocking
 
 ID_LENGTH = 12
+_NO_IMAGE = ("NOT_FOUND", "INVALID_ARGUMENT", "DATA_LOSS")
+"""A damaged image counts as missing, so that a build can replace it."""
 _PINNED = re.compile(rf".*:dev-(?P<owner>[0-9a-f]{{8}})-[0-9a-f]{{{ID_LENGTH}}}")
 
 
@@ -48,19 +50,25 @@ class Images:
         self._replaced: set[str] = set()
         self._owner = ""
 
-    def protect(self, owner: str) -> None:
-        """Keep other processes from removing the images of ``owner``, as long as this one runs."""
-        self._owner, self._socket = owner, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        with suppress(OSError):  # the same project runs in another cluster
-            self._socket.bind(_address(owner))
+    @contextmanager
+    def protected(self, owner: str) -> Iterator[None]:
+        """Keep other processes from removing the images of ``owner`` during the block."""
+        self._owner = owner
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as marker:
+            with suppress(OSError):  # the same project runs in another cluster
+                marker.bind(_address(owner))
+            yield
 
     def find(self, name: str) -> Image | None:
-        """The image with this name; None if it cannot be found."""
-        with suppress(CtlError):
+        """The image with this name; None if there is none. Raises CtlError if that is not known."""
+        try:
             response = _call(self._endpoint, "Inspect", pb.InspectRequest(image=name))
-            user = (json.loads(response.config).get("config") or {}).get("User") or ""
-            return Image(response.image.id, user, name, not response.image.repo_digests)
-        return None
+        except CtlError as err:
+            if isinstance(err.__cause__, CallFailed) and err.__cause__.code in _NO_IMAGE:
+                return None
+            raise
+        user = (json.loads(response.config).get("config") or {}).get("User") or ""
+        return Image(response.image.id, user, name, not response.image.repo_digests)
 
     def pin(self, draft: str) -> Image:
         """Replace a ``draft_name`` by the name of the image's content, on all nodes. Raises CtlError, OSError."""
@@ -80,10 +88,11 @@ class Images:
 
         ``deleted_owner``: its names are removed even from images with containers. These images follow their containers.
         """
-        kept = {*map(familiar, used)}
+        kept = {familiar(name.partition("@")[0]) for name in used}
         for endpoint in (self._endpoint, *filter(is_knarr_runtime, self._context.neighbors())):
             with suppress(CtlError):
-                names = [name for image in _call(endpoint, "List", pb.ListRequest()).images for name in image.repo_tags]
+                images = _call(endpoint, "List", pb.ListRequest()).images
+                names = [name for image in images if image.id not in used for name in image.repo_tags]
                 for match in filter(None, map(_PINNED.fullmatch, names)):
                     name, owner = match[0], match["owner"]
                     if familiar(name) not in kept and (owner == self._owner or not _is_protected(owner)):
@@ -103,7 +112,8 @@ class Images:
             for endpoint in (self._endpoint, *self._context.neighbors()):
                 with suppress(CtlError):
                     _call(endpoint, "Prune", pb.PruneRequest(images=sorted(self._replaced)))
-        self._replaced = set(filter(self.find, self._replaced))
+        with suppress(CtlError):  # the next call tries again
+            self._replaced = set(filter(self.find, self._replaced))
 
 
 def _address(owner: str) -> str:

@@ -13,6 +13,7 @@ The overlay of a service is all that was synced since its last build. The target
 plus the overlay, also a container that starts later. So a restart never brings back old files.
 """
 
+import gc
 import io
 import queue
 import sys
@@ -21,7 +22,6 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import dataclass, replace
-from functools import cache
 from os.path import relpath
 from pathlib import Path
 from typing import Protocol
@@ -31,7 +31,7 @@ from ctl.lib.errors import CtlError, explain
 from ctl.projects.compose.build import build
 from ctl.projects.compose.build_order import bases_of, full_name, in_build_order, sharing_build, with_dependents
 from ctl.projects.compose.model import Hook
-from ctl.projects.compose.progress import report_progress
+from ctl.projects.compose.progress import report_progress, warn
 from ctl.projects.compose.project import Project
 from ctl.projects.watch.files import Change, Watcher
 from ctl.projects.watch.images import Image, Images, draft_name
@@ -81,12 +81,6 @@ class Target(Protocol):
 
     def poll(self, overlays: Overlays) -> None:
         """Bring new containers up to date, follow their logs, and report their state. Raises NeedsRebuild."""
-
-
-@cache
-def warn(text: str) -> None:
-    """Print a warning, once."""
-    report_progress(f"Warning: {text}")
 
 
 class Loop:
@@ -150,6 +144,7 @@ class Loop:
             while True:
                 if changes := self._watcher.changes(paths) if (paths := self._wait()) else []:
                     self._handle(changes)
+                    gc.collect()  # ctl has the collector's threshold of a short command
                 self._run_calls()
                 self._poll()
                 self.on_change()

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from control.api import errors
+from control.api.pods.images import KINDS, images_of
+from control.api.serialization.custom_objects import message_class, set_content
 from control.api.serialization.decode import from_json
-from control.apiserver.objects.workload_images import KINDS, images_of
 from control.client import Client
 from protos.k8s.apps_v1_pb2 import ControllerRevision
 from protos.k8s.core_v1_pb2 import PodTemplate
@@ -38,6 +39,21 @@ def test_a_revision_of_another_controller_may_have_any_content(data: object) -> 
     revision = ControllerRevision()
     revision.data.raw = json.dumps(data).encode()
     assert images_of(revision) == set()
+
+
+@pytest.mark.parametrize(
+    ("spec", "images"),
+    [
+        ({"workers": [TEMPLATE]}, {"app:1", "init:1", "data:1"}),
+        ({"imageName": "a:1", "sidecarImage": "b:1", "images": ["c:1"]}, {"a:1", "b:1", "c:1"}),
+        ({"image": {"repository": "a", "tag": "1", "pullPolicy": "Never"}}, {"a:1"}),
+        ({"imagePullSecrets": [{"name": "login"}], "image": "not a name", "images": [None, 1]}, set()),
+    ],
+)
+def test_a_custom_resource_may_name_images_anywhere(spec: Any, images: set[str]) -> None:
+    obj = message_class("example_test_v1_Pod")()
+    set_content(obj, {"spec": spec})
+    assert images_of(obj) == images
 
 
 @pytest.mark.parametrize("store_kind", ["raftstore"])

@@ -1,0 +1,61 @@
+"""The images that an object names. Whatever removes unused images must keep these. Pure."""
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from operator import attrgetter
+from typing import Any
+
+from control.api.kind import Kind
+from control.api.kinds import Kinds, by_name
+from control.api.pods.references import containers_of
+from control.api.serialization.custom_objects import PACKAGE
+
+_TEMPLATED = ("replicationcontrollers", "replicasets", "deployments", "daemonsets", "statefulsets", "jobs")
+_POD_SPECS = {
+    "Pod": attrgetter("spec"),
+    "PodTemplate": attrgetter("template.spec"),
+    "CronJob": attrgetter("spec.jobTemplate.spec.template.spec"),
+}
+_IN_TEMPLATE = attrgetter("spec.template.spec")
+KINDS = tuple(map(by_name, ("pods", "podtemplates", "cronjobs", "controllerrevisions", *_TEMPLATED)))
+_IMAGE_FIELD = re.compile(r".*[iI]mage(s|Name|Ref|Reference)?")
+_REFERENCE = re.compile(r"[\w.:/@\[\]-]{1,512}")
+
+
+def workload_kinds(kinds: Kinds) -> list[Kind]:
+    """The kinds whose objects may name images. Any custom resource may be a workload that has no pods now."""
+    return [*KINDS, *(kind for kind in kinds.stored() if kind.custom)]
+
+
+def images_of(obj: Any) -> set[str]:
+    """The images of all containers and image volumes of an object of one of the ``workload_kinds``."""
+    if obj.DESCRIPTOR.file.package == PACKAGE:
+        return _in_json(obj.content.raw)
+    if obj.DESCRIPTOR.name == "ControllerRevision":
+        return _in_json(obj.data.raw)
+    spec = _POD_SPECS.get(obj.DESCRIPTOR.name, _IN_TEMPLATE)(obj)
+    volumes = {volume.volumeSource.image.reference for volume in spec.volumes}
+    return ({container.image for container in containers_of(spec)} | volumes) - {""}
+
+
+def _in_json(data: bytes) -> set[str]:
+    """The schema is not known, so fields such as ``image`` and ``sidecarImage`` count at any depth."""
+    with suppress(ValueError, RecursionError):
+        if b"mage" in data:  # most custom resources need not be parsed
+            return {*filter(_REFERENCE.fullmatch, _find(json.loads(data), False))}
+    return set()
+
+
+def _find(value: object, is_image: bool) -> Iterator[str]:
+    if isinstance(value, str) and is_image:
+        yield value
+    elif isinstance(value, list):
+        for item in value:
+            yield from _find(item, is_image)
+    elif isinstance(value, dict):
+        if is_image and {"repository", "tag"} <= value.keys():  # as in the values of Helm charts
+            yield f"{value.get('registry') or ''}/{value['repository']}:{value['tag']}".lstrip("/")
+        for key, item in value.items():
+            yield from _find(item, bool(_IMAGE_FIELD.fullmatch(key)) or (is_image and key in ("reference", "name")))
