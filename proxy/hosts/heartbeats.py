@@ -68,11 +68,9 @@ class FailureDetector:
         self._received[sender] = LEFT, frozenset()
         del self._isolated_beats[sender]
 
-    def reset_after_pause(self, now: float) -> None:
-        """Disregard the silence until now, because this host was paused or was not listening yet."""
+    def start_listening(self, now: float) -> None:
+        """Disregard the silence until now, because this host was not listening yet."""
         self._listens_since = now
-        for host, (at, reachable) in self._received.items():
-            self._received[host] = (now if at > LEFT else at, reachable)
 
     def fresh(self, now: float) -> set[str]:
         """The hosts whose heartbeats currently arrive."""
@@ -111,6 +109,8 @@ class Heartbeats:
         """The address of this host; empty while it is unknown."""
         self._others: frozenset[str] = frozenset()
         self.view = View()
+        self._due_at = float("inf")  # of this host's next heartbeat, by the clock of ``_now``
+        self._paused_s = 0.0
 
     def expect(self, machines: Iterable[str]) -> None:
         """Also count as lost those ``machines`` that were never seen: they are on another link, or have no proxy.
@@ -123,22 +123,30 @@ class Heartbeats:
     async def run(self) -> None:
         """Send and receive heartbeats until canceled, then announce that this host is leaving."""
         loop = asyncio.get_running_loop()
-        self._detector.reset_after_pause(loop.time())
+        self._detector.start_listening(self._now())
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETHERTYPE)) as self._socket:
             self._socket.setblocking(False)
             loop.add_reader(self._socket, self._listen)
             try:
                 while True:
-                    started_at = loop.time()
+                    started_at = self._now()
+                    self._due_at = started_at + INTERVAL_S
                     self._devices = set(self._find_devices())
                     self._update_view()
                     self._broadcast(sorted(self._detector.fresh(started_at)))
                     await asyncio.sleep(INTERVAL_S)
-                    if loop.time() - started_at > SILENCE_S:
-                        self._detector.reset_after_pause(loop.time())
             finally:
                 loop.remove_reader(self._socket)
                 self._broadcast(None)
+
+    def _now(self) -> float:
+        """The time in seconds, by a clock that stops while this host's own heartbeat is overdue.
+
+        So a host that was paused or starved of CPU time does not mistake its own delay for silence of its peers.
+        """
+        now = asyncio.get_running_loop().time()
+        self._paused_s = max(self._paused_s, now - self._due_at)
+        return now - self._paused_s
 
     def _listen(self) -> None:
         assert self._socket is not None
@@ -152,11 +160,11 @@ class Heartbeats:
                 if reachable is None:
                     self._detector.leave(sender)
                 else:
-                    self._detector.on_heartbeat(sender, reachable, asyncio.get_running_loop().time())
+                    self._detector.on_heartbeat(sender, reachable, self._now())
         self._update_view()
 
     def _update_view(self) -> None:
-        view = self._detector.view(self.local_host, asyncio.get_running_loop().time(), self._others)
+        view = self._detector.view(self.local_host, self._now(), self._others)
         if view != self.view:
             log.info("peers on the link changed", extra={"lost": sorted(view.lost), "silent": sorted(view.silent)})
             self.view = view
