@@ -58,6 +58,16 @@ async def run_ready_tasks() -> None:
         await asyncio.sleep(0)
 
 
+async def until_stalled(progress: Callable[[], int]) -> int:
+    """Wait until a transfer between tasks of this event loop makes no more progress, and return ``progress()``."""
+    while True:
+        before = progress()
+        for _ in range(20):  # many short waits, since a single one could pass while the process is paused
+            await asyncio.sleep(0.01)
+        if progress() == before:
+            return before
+
+
 def _next_delay(started: float, timeout_s: float, what: str, last: Any) -> float:
     """A quarter of the time waited so far, so that short waits are precise and long ones are cheap."""
     waited = time.monotonic() - started

@@ -112,7 +112,7 @@ async def test_a_cluster_survives_the_loss_of_any_server_or_leader(planes: Plane
             for at, server in enumerate(planes.servers)
         ]
         writing = asyncio.gather(*writers)
-        await asyncio.sleep(0.3)
+        await until_async(lambda: client.get(core.Service, "s9", namespace="default"), retry_on=errors.NotFound)
         planes.kill(planes.servers[0])
         acknowledged = [service for batch in await writing for service in batch]
         stored = {service.metadata.name: service for service in (await client.list(core.Service)).items}

@@ -137,6 +137,17 @@ def die_after_install(backend: Backend, file: Path) -> None:
     os._exit(9)
 
 
+_revoke = LeaseClock._revoke
+
+
+async def keep_unused_leases(clock: LeaseClock, id: int) -> None:
+    """Revokes an expired lease only once it has a key, so that a test has unlimited time to attach one."""
+    if (lease := clock._lessor.leases.get(id)) and not lease.keys:
+        clock._deadlines.postpone(id, 0.1, asyncio.get_running_loop().time())
+    else:
+        await _revoke(clock, id)
+
+
 BUGS: dict[str, list[tuple[Any, str, Any]]] = {
     "tombstones go": [(index, "_first_needed", drop_tombstones)],
     "skip what is compacted": [(WatchHub, "catch_up", skip_what_is_compacted)],
@@ -148,6 +159,7 @@ BUGS: dict[str, list[tuple[Any, str, Any]]] = {
     "forget keys of leases": [(Lessor, "reload", forget_keys_of_leases)],
     "apply twice": [(StateMachine, "before_checkpoint", apply_twice)],
     "skip one": [(StateMachine, "before_checkpoint", skip_one)],
+    "keep unused leases": [(LeaseClock, "_revoke", keep_unused_leases)],
     "short log": [(limits, "CATCH_UP_ENTRIES", 50)],
     "leave watchers": [(WatchHub, "resync", leave_watchers)],
     "die before install": [(Backend, "replace", die_before_install)],

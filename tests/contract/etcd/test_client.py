@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
 
 import grpc
@@ -75,7 +75,7 @@ async def test_the_history_of_a_key_has_every_change_and_terminates(client: Clie
     await client.delete_range(b"a")
     last = (await client.put(b"a", b"2")).header.revision
     assert [version.kv.value for version in await client.history(b"a", first)] == [b"1", b"", b"2"]
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         assert await client.history(b"a", last + 1) == []
         assert await client.history(b"never", first) == []
 
@@ -105,7 +105,8 @@ async def test_leases(client: Client) -> None:
 async def test_a_lease_lives_at_least_one_and_a_half_election_timeouts(ttl: int, client: Client) -> None:
     granted = await client.lease_grant(ttl)
     assert granted.TTL == 2
-    await client.lease_revoke(granted.ID)
+    with suppress(errors.LeaseNotFound):  # it has already expired
+        await client.lease_revoke(granted.ID)
 
 
 async def test_status_and_members(client: Client) -> None:

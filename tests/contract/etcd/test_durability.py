@@ -66,7 +66,7 @@ async def test_all_state_survives_kill_9_and_a_checkpoint_in_between(start_knarr
 
 
 async def test_a_lease_expires_through_the_log(start_knarr: Any) -> None:
-    server = start_knarr("--heartbeat-interval", "10", "--election-timeout", "100")
+    server = start_knarr("--heartbeat-interval", "10", "--election-timeout", "100", bug="keep unused leases")
     async with Client([server.url]) as client:
         lease = (await client.lease_grant(1)).ID
         revision = (await client.put(b"a", b"1", lease=lease)).header.revision

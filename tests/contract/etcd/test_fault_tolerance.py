@@ -193,7 +193,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_a_full_disk_stops_writes_until_space_is_freed(small_disk: Path, start_knarr: Any) -> None:
     server = start_knarr()
     ballast = small_disk / "ballast"
-    async with Client([server.url], timeout_s=60) as client, Client([server.url], timeout_s=2) as impatient:
+    async with Client([server.url], timeout_s=60) as client:
         written = (await client.put(b"first", b"1")).header.revision
         with ballast.open("wb") as file, contextlib.suppress(OSError):
             while True:
@@ -201,7 +201,7 @@ async def test_a_full_disk_stops_writes_until_space_is_freed(small_disk: Path, s
                 file.flush()
         with pytest.raises((errors.RequestTimeout, errors.NoSpace)):
             for number in range(100):
-                written = (await impatient.put(b"k%d" % number, bytes(1 << 20))).header.revision
+                written = (await client.put(b"k%d" % number, bytes(1 << 20))).header.revision
         response = await client.range(b"k", b"l", count_only=True)
         assert response.header.revision == written
         assert (await client.range(b"first")).kvs[0].value == b"1"

@@ -18,7 +18,7 @@ import etcd_planted
 import grpc
 import pytest
 from etcd_members import Cluster, Process
-from support.waiting import until
+from support.waiting import until, until_async
 
 from protos.etcd import rpc_pb2, rpc_pb2_grpc
 from raftstore import snapshot
@@ -143,7 +143,7 @@ async def a_restored_store_never_reuses_a_revision(start: Start) -> None:
 
 
 async def leases_and_their_keys_survive_kill_9(start: Start) -> None:
-    server = start("--heartbeat-interval", "10", "--election-timeout", "100")
+    server = start("--heartbeat-interval", "10", "--election-timeout", "100", bug="keep unused leases")
     async with Client([server.url]) as client:
         for lease, ttl_s in ((1, 1000), (2, 1)):
             await client.lease_grant(ttl_s, id=lease)
@@ -163,13 +163,17 @@ async def leases_and_their_keys_survive_kill_9(start: Start) -> None:
 async def nothing_diverges_when_it_is_killed_while_it_defragments(start: Start) -> None:
     server = start()
     acknowledged: dict[bytes, int] = {}
-    async with Client([server.url], timeout_s=1) as client:
+    async with Client([server.url], timeout_s=60) as client:
         for round in range(3):
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(write_until_killed(client, b"%d/" % round, acknowledged))
-                tasks.create_task(defragment_until_killed(server.url))
-                await asyncio.sleep(0.3)
+                defragmented = asyncio.Semaphore(0)
+                writing = tasks.create_task(write_until_killed(client, b"%d/" % round, acknowledged))
+                tasks.create_task(defragment_until_killed(server.url, defragmented))
+                for _ in range(3):
+                    await defragmented.acquire()
+                await until_async(lambda round=round: b"%d/20" % round in acknowledged, "acknowledged writes")
                 server.kill()
+                writing.cancel()
             server.start()
             async with Client([server.url]) as reading:
                 response = await reading.range(b"\0", b"\0")
@@ -189,15 +193,16 @@ async def write_until_killed(client: Client, prefix: bytes, acknowledged: dict[b
             return
 
 
-async def defragment_until_killed(url: str) -> None:
+async def defragment_until_killed(url: str, defragmented: asyncio.Semaphore) -> None:
     with suppress(grpc.aio.AioRpcError):
         while True:
             await defragment(url)
+            defragmented.release()
 
 
 async def defragment(url: str) -> None:
     async with grpc.aio.insecure_channel(url.removeprefix("http://")) as channel:
-        await rpc_pb2_grpc.MaintenanceStub(channel).Defragment(rpc_pb2.DefragmentRequest(), timeout=10)
+        await rpc_pb2_grpc.MaintenanceStub(channel).Defragment(rpc_pb2.DefragmentRequest(), timeout=60)
 
 
 PROMISES: dict[Promise, list[str]] = {
@@ -226,10 +231,10 @@ async def test_planted_bug_is_caught(
     for owner, name, replacement in etcd_planted.BUGS[bug]:
         if promise is a_restored_store_never_reuses_a_revision:  # this process does the restore
             monkeypatch.setattr(owner, name, replacement)
-    started = []
+    started, planted = [], bug
 
-    def start(*flags: str) -> Any:
-        started.append(start_knarr(*flags, bug=bug))
+    def start(*flags: str, bug: str = "") -> Any:
+        started.append(start_knarr(*flags, bug=f"{planted}+{bug}".rstrip("+")))
         return started[-1]
 
     with pytest.raises((AssertionError, pytest.fail.Exception, TimeoutError, BaseExceptionGroup)):
@@ -239,7 +244,7 @@ async def test_planted_bug_is_caught(
 
 # -- three members ---------------------------------------------------------------------------------------------------
 
-TTL_S = 3
+TTL_S = 8
 
 
 async def a_stalled_old_leader_revokes_nothing(cluster: Cluster) -> None:

@@ -37,7 +37,7 @@ print(*concurrent.futures.ThreadPoolExecutor().map(answers, sys.argv[1:]))
 # Sends requests over one connection until it breaks.
 HOLD = """
 import http.client, sys, time
-connection = http.client.HTTPConnection(sys.argv[1], timeout=2)
+connection = http.client.HTTPConnection(sys.argv[1], timeout=60)
 connection.connect()
 connection.auto_open = 0
 try:
@@ -45,6 +45,7 @@ try:
         connection.request("HEAD", "/")
         connection.getresponse().read()
         print("answered", flush=True)
+        connection.sock.settimeout(2)
         time.sleep(0.1)
 except OSError:
     print("cut")

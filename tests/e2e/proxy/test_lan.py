@@ -73,8 +73,9 @@ class Link:
         until(lambda: all(len(machine.heard()) == len(names) - 1 for machine in self.machines))
         return self.machines
 
-    def cut(self, match: str) -> None:
-        self.switch.run("nft", f"add rule bridge t cuts {match} drop")
+    def cut(self, *matches: str) -> None:
+        """Drop the matching frames. All rules take effect at the same moment."""
+        self.switch.run("nft", "; ".join(f"add rule bridge t cuts {match} drop" for match in matches))
 
     def serves(self, machine: Machine, address: str) -> bool:
         """Return whether the client's connection to the address reaches this host."""
@@ -98,8 +99,7 @@ def test_a_partitioned_host_takes_over_only_unclaimed_addresses(link: Link) -> N
     assert a.ns.call(own_addresses) == ["127.0.0.1", HOST_IPS["a"]]
     own = [ADDRESS_OF[host_ip] for host_ip in HOST_IPS.values()]
     until(lambda: all(link.serves(machine, address) for machine, address in zip(machines, own, strict=True)))
-    link.cut('iifname "to-c"')
-    link.cut('oifname "to-c"')
+    link.cut('iifname "to-c"', 'oifname "to-c"')
     until(lambda: c.addresses.silent == {"a", "b", HOST_IPS["a"], HOST_IPS["b"]})
     until(lambda: a.addresses.silent == {"c", HOST_IPS["c"]} and own[2] in a.held() | b.held())
     assert c.held() == {own[2]}

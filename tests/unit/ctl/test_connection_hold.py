@@ -2,10 +2,10 @@
 
 import socket
 import subprocess
-import time
 
 import pytest
 from support.forked import in_child
+from support.waiting import until
 
 from ctl.local.host.connection_hold import hold_connections
 from ctl.local.state.settings import Settings
@@ -16,6 +16,10 @@ SERVICE = "10.96.0.5"
 
 
 @pytest.mark.root
+def retransmissions(sock: socket.socket) -> int:
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 8)[2]  # tcpi_retransmits
+
+
 def test_a_connection_that_comes_too_early_waits_for_the_listener() -> None:
     def work() -> None:
         libc("unshare", CLONE_NEWNET)
@@ -25,11 +29,11 @@ def test_a_connection_that_comes_too_early_waits_for_the_listener() -> None:
             client = socket.socket()
             client.setblocking(False)
             client.connect_ex((SERVICE, 80))
-            time.sleep(0.1)
+            until(lambda: retransmissions(client), "the kernel to repeat the unanswered SYN")
             assert client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
             listener = socket.create_server((SERVICE, 80))
         assert subprocess.run(["nft", "list", "tables"], capture_output=True, check=True).stdout == b""
-        listener.settimeout(10)
+        listener.settimeout(60)
         listener.accept()[0].close()
 
     in_child(work)

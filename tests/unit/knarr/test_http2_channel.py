@@ -140,7 +140,10 @@ async def test_the_channel_reconnects_after_a_server_restart() -> None:
         assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
         assert caught.value.details().startswith(NOT_CONNECTED), "the caller may repeat a write that was never sent"
         waiting = asyncio.create_task(one(b"c", timeout=60, wait_for_ready=True))
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(0)
+        with pytest.raises(grpc.aio.AioRpcError):
+            await one(b"b")  # it shares the failed connection attempt of the waiting call
+        assert not waiting.done()
         server = Server(1 << 20, 60, 20)
         serve(server, port)
         await server.start()

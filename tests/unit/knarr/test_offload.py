@@ -5,6 +5,7 @@ import threading
 import time
 
 import pytest
+from support.clocks import stopped_clock
 
 from knarr import offload
 from protos.k8s.meta_v1_pb2 import ObjectMeta
@@ -44,10 +45,7 @@ async def test_an_interrupted_edit_is_applied_once() -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-async def test_the_thread_stops_at_the_deadline_or_on_cancellation(
-    is_cancelled: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(offload, "DEADLINE_S", 60 if is_cancelled else 2)
+async def test_the_thread_stops_at_the_deadline_or_on_cancellation(is_cancelled: bool) -> None:
     threads: list[threading.Thread] = []
     started = threading.Event()
 
@@ -58,12 +56,15 @@ async def test_the_thread_stops_at_the_deadline_or_on_cancellation(
         spin(60)
 
     offload.limit()
-    task = asyncio.create_task(offload.compute(endless))
-    await asyncio.to_thread(started.wait, 30)
-    if is_cancelled:
-        task.cancel()
-    with pytest.raises(asyncio.CancelledError if is_cancelled else offload.TooLong):
-        await task
+    with stopped_clock() as advance:
+        task = asyncio.create_task(offload.compute(endless))
+        await asyncio.to_thread(started.wait, 30)
+        if is_cancelled:
+            task.cancel()
+        else:
+            advance(offload.DEADLINE_S + 1)
+        with pytest.raises(asyncio.CancelledError if is_cancelled else offload.TooLong):
+            await task
     threads[0].join(30)
     assert not threads[0].is_alive()
 

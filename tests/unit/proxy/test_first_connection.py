@@ -46,8 +46,7 @@ async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch
     for address in ("10.0.0.0", "10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.9"):
         reporter.note(address)
     running = asyncio.create_task(reporter.run())
-    await until_async(lambda: len(client.created) >= 2)
-    await asyncio.sleep(0.05)  # time for an unexpected third event
+    await until_async(lambda: not reporter._queue, "all events to be reported")
     running.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await running

@@ -1,10 +1,14 @@
 """Failure detection: which hosts count as lost, based on the heartbeats that each one receives."""
 
+import asyncio
 import socket
 
 import pytest
+from support.clocks import stopped_clock
+from support.waiting import run_ready_tasks
 
-from proxy.hosts.heartbeats import HEAD, SILENCE_S, FailureDetector, View, decode, encode
+from knarr.tasks import cancel_and_wait
+from proxy.hosts.heartbeats import HEAD, SILENCE_S, FailureDetector, Heartbeats, View, decode, encode
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 LATER = SILENCE_S + 1
@@ -54,25 +58,23 @@ def test_a_host_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: flo
 
 def test_a_host_that_left_or_never_sent_a_heartbeat_is_not_silent() -> None:
     a = FailureDetector()
-    a.reset_after_pause(0)
+    a.start_listening(0)
     a.leave(B)
     assert a.view(A, LATER, [B, C]) == View(lost=frozenset({B, C})), "their pods may answer all the same"
 
 
-def test_a_leaving_host_is_lost_at_once_and_a_paused_one_loses_no_others() -> None:
+def test_a_leaving_host_is_lost_at_once() -> None:
     a = FailureDetector()
     a.on_heartbeat(B, [A], 0)
     a.on_heartbeat(C, [A], 0)
     a.leave(C)
     assert a.view(A, 0).lost == {C}
-    a.reset_after_pause(100)
-    assert a.view(A, 100).lost == {C}
 
 
 def test_a_host_that_never_sent_a_heartbeat_is_lost_after_the_timeout() -> None:
     a = FailureDetector()
     assert a.view(A, LATER, [A, B]).lost == frozenset(), "a does not listen yet"
-    a.reset_after_pause(0)
+    a.start_listening(0)
     assert a.view(A, SILENCE_S, [A, B]).lost == frozenset()
     assert a.view(A, LATER, [A, B]).lost == {B}, "alone: others may be lost, not this one"
     a.on_heartbeat(B, [A], LATER)
@@ -88,3 +90,26 @@ def test_messages_decode_to_what_was_encoded() -> None:
     assert decode(encode(8, A, []), 7) is None, "another cluster's"
     for junk in (b"", b"knarr", bytes(HEAD.size), HEAD.pack(b"knarr", 1, 7, socket.inet_aton(A), 9) + b"abcde"):
         decode(junk, 7)
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("pause_s", [2.9, 60])
+async def test_a_pause_of_this_host_neither_loses_nor_revives_a_peer(pause_s: float) -> None:
+    views: list[View] = []
+    heartbeats = Heartbeats("test", list, lambda: views.append(heartbeats.view))
+    heartbeats.local_host = A
+    with stopped_clock() as advance:
+        now = asyncio.get_running_loop().time()
+        running = asyncio.create_task(heartbeats.run())
+        await run_ready_tasks()
+        heartbeats._detector.on_heartbeat(B, [A], now - 0.9)
+        heartbeats._detector.on_heartbeat(C, [A], now - LATER)
+        advance(pause_s)
+        heartbeats._listen()  # the loop handles a waiting frame before an overdue timer
+        await run_ready_tasks()
+        assert [view.lost for view in views] == [{C}]
+        for _ in range(2):
+            advance(1.01)
+            await run_ready_tasks()
+        assert heartbeats.view.lost == {B, C}
+        await cancel_and_wait(running)

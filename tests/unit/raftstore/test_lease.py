@@ -226,9 +226,9 @@ async def test_a_renewal_counts_for_a_new_leader_too(tmp_path: Path) -> None:
     async with open_member(Config(tmp_path)) as member:
         await member.ready()
         await member.propose(Kind.LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=1, TTL=1000))
-        left = LeaseCheckpoint(ID=1, remaining_TTL=5)
+        left = LeaseCheckpoint(ID=1, remaining_TTL=500)
         await member.propose(Kind.LEASE_CHECKPOINT, rpc_pb2.LeaseCheckpointRequest(checkpoints=[left]))
-        assert member.lessor.get(1).remaining_s == 5
+        assert member.lessor.get(1).remaining_s == 500
         renewed = await serve_forwarded(
             member, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=1).SerializeToString()
         )

@@ -18,6 +18,7 @@ from support.waiting import until_async
 
 from control.api.codec import from_json
 from control.apiserver.identity import User
+from control.apiserver.rest import aggregation
 from control.apiserver.rest.aggregation import identity_headers
 from control.apiserver.rest.extension_discovery import api_group, sort_by_priority
 from control.client import Client, errors
@@ -229,11 +230,23 @@ def test_identity_headers_carry_all_user_attributes() -> None:
     ]
 
 
-async def test_unrelated_changes_do_not_trigger_availability_checks(cluster: Cluster, other: ExtensionServer) -> None:
+async def test_unrelated_changes_do_not_trigger_availability_checks(
+    cluster: Cluster, other: ExtensionServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rounds, is_due = [], aggregation.Aggregator._is_due
+
+    def note_round(aggregator: aggregation.Aggregator, service: APIService) -> bool:
+        rounds.append(is_due(aggregator, service))
+        return rounds[-1]
+
+    monkeypatch.setattr(aggregation, "CHECK_S", 3600)
+    monkeypatch.setattr(aggregation.Aggregator, "_is_due", note_round)
+    before = len(other.checks)
     for number in range(5):
+        rounds.clear()
         await cluster.client.create(ConfigMap(metadata=ObjectMeta(name=f"m{number}", namespace="default")))
-        await asyncio.sleep(0.25)
-    assert len(other.checks) < 5  # after the APIService is created, after its status update, and every 10 seconds
+        await until_async(lambda: rounds, "the next round")
+    assert len(other.checks) - before <= 2  # after the APIService is created, and after its status update
 
 
 async def test_an_extension_server_serves_openapi_and_streams_subject_to_authorization(cluster: Cluster) -> None:

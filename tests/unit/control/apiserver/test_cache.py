@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import Counter
+from functools import partial
 from typing import Any
 
 import pytest
@@ -11,7 +12,7 @@ from hypothesis import strategies as st
 from support.waiting import until_async
 
 from control.api.errors import Expired, Unavailable
-from control.apiserver.store.cache import Cache, Change
+from control.apiserver.store.cache import RETENTION_S, Cache, Change
 from control.apiserver.store.storage import Stored
 from protos.k8s import core_v1_pb2 as core
 
@@ -83,11 +84,12 @@ async def test_watchers_see_changes_resets_and_shutdown() -> None:
 
 
 def test_old_changes_are_evicted_down_to_a_minimum(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("control.apiserver.store.cache.RETENTION_S", 0.1)
     cache = Cache()
     cache.reset([], 0)
     feed(cache, *range(1, 601))
-    time.sleep(0.2)
+    assert cache.floor == 0
+    later = time.monotonic() + RETENTION_S + 1
+    monkeypatch.setattr("control.apiserver.store.cache.Change", partial(Change, at=later))
     feed(cache, 601)
     assert cache.floor == 344
 

@@ -154,9 +154,11 @@ async def test_a_slow_store_does_not_terminate_watches(
     monkeypatch.setattr(endpoint_reconciler, "ROUND_S", 0.1)
     monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 60)
     original = endpoint_reconciler.EndpointReconciler._servers
+    rounds = asyncio.Semaphore(0)
 
     async def delayed(self: endpoint_reconciler.EndpointReconciler) -> list[endpoint_reconciler.Address]:
         await asyncio.sleep(0.3)  # longer than ROUND_S, shorter than STORE_TIMEOUT_S
+        rounds.release()
         return await original(self)
 
     monkeypatch.setattr(endpoint_reconciler.EndpointReconciler, "_servers", delayed)
@@ -164,10 +166,15 @@ async def test_a_slow_store_does_not_terminate_watches(
     await server.start()
     async with Client(server.address) as client:
         since = (await client.create(config("a"))).metadata.resourceVersion
-        with pytest.raises(TimeoutError):
-            async with asyncio.timeout(2), aclosing(client.watch(core.ConfigMap, resource_version=since)) as events:
-                async for _ in events:
-                    pass
+        async with (
+            asyncio.timeout(60),
+            aclosing(client.watch(core.ConfigMap, "default", resource_version=since)) as events,
+        ):
+            names = (event.object.metadata.name async for event in events if event.type != "BOOKMARK")
+            for name in "bcde":
+                await rounds.acquire()
+                await client.create(config(name))
+                assert await anext(names) == name
     await server.stop()
 
 
@@ -187,6 +194,7 @@ async def test_a_server_that_loses_its_store_terminates_its_watches(
                 async with aclosing(client.watch(core.ConfigMap, "default", resource_version=since)) as events:
                     async for _ in events:
                         pass
+        monkeypatch.setattr(endpoint_reconciler, "STORE_TIMEOUT_S", 30)
         store.start()
         while True:
             try:

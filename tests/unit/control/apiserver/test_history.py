@@ -6,11 +6,12 @@ from typing import Any
 
 import aiohttp
 import pytest
+from support.waiting import until_async
 
 from control.api import errors
 from control.api.kinds import by_name
 from control.apiserver.objects import reader
-from control.apiserver.store.compaction import Retention, run_compaction
+from control.apiserver.store.compaction import KEY, Retention, run_compaction
 from control.apiserver.store.journal import Clock, Entry, Journal, Mark, trace_of
 from control.client import Client
 from control.insight.changes import changes
@@ -230,7 +231,11 @@ async def test_compaction_respects_the_retention_settings(store: Any) -> None:
             await etcd.put(b"/registry/x", b"2")
         await journal.flush()
         age_limited = asyncio.create_task(run_compaction(etcd, 0.02, journal, Retention(3600)))
-        await asyncio.sleep(0.5)
+
+        async def has_finished_rounds() -> bool:
+            return any(kv.version >= 5 for kv in (await etcd.range(KEY)).kvs)  # each round writes the key
+
+        await until_async(has_finished_rounds)
         assert (await etcd.range(b"/registry/x", revision=first)).kvs[0].value == b"1"
         age_limited.cancel()
         size_limited = asyncio.create_task(run_compaction(etcd, 0.02, journal, Retention(3600, bytes_max=1)))

@@ -4,6 +4,7 @@ import asyncio
 from pathlib import Path
 
 import pytest
+from support.waiting import until_async
 
 from control.client import Client, LeaderElector, election, errors
 from protos.k8s import core_v1_pb2 as core
@@ -16,19 +17,22 @@ def store_kind() -> str:
 
 async def test_a_successor_takes_over_immediately_when_the_leader_stops(client: Client) -> None:
     leaders: asyncio.Queue[str] = asyncio.Queue()
+    electors: dict[str, LeaderElector] = {}
 
     def run(identity: str) -> asyncio.Task[None]:
         async def lead() -> None:
             leaders.put_nowait(identity)
             await asyncio.Event().wait()
 
-        elector = LeaderElector(client, "test", identity, lease_s=600, renew_deadline_s=400, retry_s=300)
+        elector = electors[identity] = LeaderElector(
+            client, "test", identity, lease_s=600, renew_deadline_s=400, retry_s=300
+        )
         return asyncio.create_task(elector.run(lead))
 
     first = run("one")
     assert await asyncio.wait_for(leaders.get(), 60) == "one"
     second = run("two")
-    await asyncio.sleep(0.5)
+    await until_async(lambda: electors["two"]._observed, "the second candidate to find the lease taken")
     first.cancel()
     assert await asyncio.wait_for(leaders.get(), 60) == "two"  # long before its next retry
     second.cancel()

@@ -6,6 +6,7 @@ import logging
 from typing import Any
 
 import pytest
+from support.clocks import run_in_virtual_time
 
 from control.api import meta
 from control.api.codec import from_json
@@ -88,12 +89,13 @@ async def test_an_informer_survives_a_server_restart_and_reports_only_difference
     task.cancel()
 
 
-async def test_one_leads_and_another_takes_over_when_it_stops(client: Client) -> None:
+async def test_one_leads_and_another_takes_over_when_it_stops(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("control.client.election.RENEW_AT", 0.001)  # frequent renewals of a lease that cannot expire
     order: list[str] = []
     elected = asyncio.Event()
 
     def elector(identity: str) -> LeaderElector:
-        return LeaderElector(client, "test", identity, lease_s=5, renew_deadline_s=4, retry_s=0.3)
+        return LeaderElector(client, "test", identity, lease_s=600, renew_deadline_s=400, retry_s=0.3)
 
     async def lead(identity: str) -> None:
         order.append(identity)
@@ -121,20 +123,6 @@ async def test_one_leads_and_another_takes_over_when_it_stops(client: Client) ->
         await elected.wait()
     assert order == ["one", "two", "two"]
     two.cancel()
-
-
-class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """A loop whose clock jumps to the next timer instead of waiting for it."""
-
-    ahead_s = 0.0
-
-    def time(self) -> float:
-        return super().time() + self.ahead_s
-
-    def _run_once(self) -> None:
-        if not self._ready and self._scheduled:  # type: ignore[attr-defined]
-            self.ahead_s += max(0.0, self._scheduled[0].when() - self.time())  # type: ignore[attr-defined]
-        super()._run_once()  # type: ignore[misc]
 
 
 class DegradingServer:
@@ -175,8 +163,7 @@ def test_a_leader_that_cannot_renew_steps_down_before_its_lease_expires() -> Non
         await asyncio.gather(campaign, return_exceptions=True)
         return times[1] - times[0]
 
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        assert runner.run(leadership_duration_s()) < LEASE_S
+    assert run_in_virtual_time(leadership_duration_s()) < LEASE_S
 
 
 class CountingServer:
@@ -206,8 +193,7 @@ def test_a_leader_renews_its_lease_with_one_request_each_five_seconds() -> None:
                 await LeaderElector(server, "test", "one").run(asyncio.Event().wait)  # type: ignore[arg-type]
         return server.asked
 
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        requests = runner.run(requests_in_a_minute())
+    requests = run_in_virtual_time(requests_in_a_minute())
     assert requests[:2] == ["get", "create"]
     assert requests.count("update") == 11 and requests.count("get") == 2  # the second one is for the release
 
@@ -234,8 +220,7 @@ def test_a_leader_keeps_its_lease_while_the_server_is_slow() -> None:
                 await LeaderElector(SlowServer(), "test", "one").run(lead)  # type: ignore[arg-type]
         return times
 
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        assert runner.run(count_terms()) == 1
+    assert run_in_virtual_time(count_terms()) == 1
 
 
 class UnreachableServer:
@@ -259,8 +244,7 @@ def test_an_informer_backs_off_while_the_server_is_down() -> None:
                 await informer.run()
         return down.asked
 
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        assert runner.run(requests_in_a_minute()) < 60
+    assert run_in_virtual_time(requests_in_a_minute()) < 60
 
 
 async def test_an_unreachable_server_is_reported_with_its_address() -> None:

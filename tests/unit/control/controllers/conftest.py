@@ -122,7 +122,13 @@ def store_kind() -> str:
 
 
 @pytest.fixture
-async def controllers(client: Client) -> AsyncIterator[Environment]:
+def node_grace_s() -> float:
+    """The nodes have no kubelet. They become unreachable only in tests that override this."""
+    return 3600
+
+
+@pytest.fixture
+async def controllers(client: Client, node_grace_s: float) -> AsyncIterator[Environment]:
     """All controllers, running."""
     env = Environment(client)
     instances = [
@@ -139,7 +145,7 @@ async def controllers(client: Client) -> AsyncIterator[Environment]:
         ServiceLBController(env, "10.98.0.0/29"),
         IngressController(env),
         GatewayController(env),
-        NodeController(env, grace_s=1.0, eviction_timeout_s=0.5),
+        NodeController(env, grace_s=node_grace_s, eviction_timeout_s=0.5),
         PodGCController(env, quarantine_s=0.2),
         GarbageCollector(env),
     ]

@@ -1,10 +1,12 @@
 """A controller that misbehaves on one object starves neither other controllers nor its own other keys."""
 
 import asyncio
+import itertools
 import subprocess
 import sys
 import time
 from collections.abc import Callable
+from types import SimpleNamespace
 
 import pytest
 
@@ -87,7 +89,9 @@ async def test_a_failing_or_endless_handler_does_not_block_other_handlers(monkey
     assert received == ["p"]
 
 
-async def test_steps_pass_on_what_is_awaited_raised_and_returned() -> None:
+async def test_steps_pass_on_what_is_awaited_raised_and_returned(monkeypatch: pytest.MonkeyPatch) -> None:
+    ticks = itertools.count()
+
     async def work() -> str:
         try:
             async with asyncio.timeout(0.01):
@@ -96,8 +100,9 @@ async def test_steps_pass_on_what_is_awaited_raised_and_returned() -> None:
             await asyncio.sleep(0)
         return "done"
 
+    monkeypatch.setattr(watchdog, "time", SimpleNamespace(**{**vars(time), "perf_counter": lambda: next(ticks)}))
     steps = watchdog.Steps(work())
-    assert await steps == "done" and 0 < steps.held_s < 1
+    assert await steps == "done" and steps.held_s == 3  # one tick for each step, and none for the waits
     sleeper = asyncio.create_task(_sleep())
     await asyncio.sleep(0)
     sleeper.cancel()

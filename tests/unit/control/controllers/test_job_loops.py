@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -110,12 +111,19 @@ async def test_a_pod_that_lost_its_owner_is_adopted_again(client: Client, clock:
         return [pod for pod in listed if bool(pod.metadata.ownerReferences) == owned]
 
     (before,) = await until_async(pods, retry_on=errors.NotFound)
-    for _ in range(5):
+
+    async def counts_ready(count: int) -> bool:
+        return bool((await client.get(batch.Job, "pi", "default")).status.ready == count)
+
+    for is_ready in (True, False, True, False, True):
         name = before.metadata.name
         await client.patch(core.Pod, name, {"metadata": {"ownerReferences": None}}, namespace="default")
         (after,) = await until_async(pods, retry_on=errors.NotFound)
         assert after.metadata.uid == before.metadata.uid
-        await asyncio.sleep(0.1)
+        # Once the Job's status shows this later change, the controller has acted on the adoption.
+        status = {"phase": "Running", "conditions": [{"type": "Ready", "status": str(is_ready)}]}
+        await client.patch(core.Pod, name, {"status": status}, namespace="default", subresource="status")
+        await until_async(partial(counts_ready, int(is_ready)))
     (after,) = await pods()
     assert (after.metadata.uid, list(after.metadata.finalizers)) == (before.metadata.uid, [TRACKING])
     assert not meta.is_deleting(after)

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from typing import Any
 
+import pytest
 from support.controller_pods import write_status
 from support.waiting import until_async
 
@@ -42,6 +43,7 @@ async def test_a_malformed_object_does_not_block_other_keys() -> None:
         assert picky.queue.failures("ending") == 0  # its namespace is being deleted
 
 
+@pytest.mark.parametrize("node_grace_s", [1.0])
 async def test_pods_are_removed_from_unreachable_and_missing_nodes(
     client: Client, controllers: Environment, pod: Any
 ) -> None:
@@ -142,6 +144,7 @@ async def test_rejected_pods_are_retried_without_a_status_update_each_time(
     )
 
 
+@pytest.mark.parametrize("node_grace_s", [1.0])
 async def test_the_out_of_service_taint_force_deletes_the_pods_of_a_dead_node(
     client: Client, controllers: Environment
 ) -> None:

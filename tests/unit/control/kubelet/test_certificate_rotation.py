@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from support.waiting import until_async
 
 from control.api.security import nodecertificates
 from control.client import Client, errors
@@ -39,7 +40,8 @@ def write(directory: Path, age: datetime.timedelta) -> NodeCertificate:
 
 
 def test_a_certificate_is_renewed_after_four_fifths_of_its_lifetime(tmp_path: Path) -> None:
-    assert write(tmp_path, datetime.timedelta(0)).renew_at() == pytest.approx(time.time() + 8 * 3600, abs=5)
+    before = time.time()
+    assert before - 1 <= write(tmp_path, datetime.timedelta(0)).renew_at() - 8 * 3600 <= time.time()
     assert write(tmp_path, datetime.timedelta(hours=9)).renew_at() < time.time()
 
 
@@ -57,9 +59,7 @@ async def test_new_files_replace_the_old_ones(store: Any, make_server: Any, tmp_
         signer = CertificateController(env, authority.ca, authority.ca_key)
         running = [tasks.create_task(env.run()), tasks.create_task(signer.run())]
         running.append(tasks.create_task(run_rotation(client, "n", own)))
-        async with asyncio.timeout(30):
-            while own.renew_at() < time.time():  # noqa: ASYNC110 - a file has no Event
-                await asyncio.sleep(0.05)
+        await until_async(lambda: own.renew_at() >= time.time(), "the new certificate")
         certificate = x509.load_pem_x509_certificate(own.cert.read_bytes())
         certificate.verify_directly_issued_by(authority._certificate)
         assert certificate.public_key() == serialization.load_pem_private_key(own.key.read_bytes(), None).public_key()

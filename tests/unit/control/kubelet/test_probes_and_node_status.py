@@ -9,6 +9,7 @@ import aiohttp
 import pytest
 from aiohttp import web as http
 from support.reservations import free_port
+from support.waiting import until_async
 
 from control.api.codec import from_json
 from control.client.events import MESSAGE_MAX
@@ -66,6 +67,13 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
     messages: list[str] = []
     async with aiohttp.ClientSession() as session:
         prober = Prober(None, session, changed.set, lambda s, kind, message: messages.append(message))  # type: ignore[arg-type]
+        follow, ended = prober._follow, list[str]()
+
+        async def note_end(spec: Any, container: Any, ip: str, kind: str, probe: Any) -> None:
+            await follow(spec, container, ip, kind, probe)
+            ended.append(kind)
+
+        prober._follow = note_end
         running = {"main": container("main", "running")}
         async with asyncio.timeout(60), asyncio.TaskGroup() as tasks:
             prober.sync(pod(spec), running, "127.0.0.1", tasks)
@@ -76,7 +84,7 @@ async def test_http_probe_follows_a_real_server(pod: Any, container: Any) -> Non
             healthy = False
             prober.sync(pod(spec, deleting=30), running, "127.0.0.1", tasks)  # services may still route to it
             await changed.wait()
-            await asyncio.sleep(1.5)
+            await until_async(lambda: "Liveness" in ended, "the liveness probe to end")
             assert not prober.results["main-0"].ready and not prober.results["main-0"].failed
             prober.sync(pod(spec), {}, "127.0.0.1", tasks)
             assert prober.results == {}

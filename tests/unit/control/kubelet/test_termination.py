@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.waiting import run_ready_tasks
 
 from control.kubelet.decisions.plan import Eviction, View, plan_pod
 from control.kubelet.execute import Executor
@@ -26,7 +27,7 @@ async def test_hooks_run_first_and_sidecars_stop_last_in_reverse_order(
 
     async def call(name: str, request: Any, timeout_s: float | None = None) -> Any:
         calls.append(f"{name} {request.container_id}")
-        await asyncio.sleep(0.01)
+        await run_ready_tasks()
         calls.append(f"{name} done")
         return cri.ExecSyncResponse()
 

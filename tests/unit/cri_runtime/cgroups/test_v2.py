@@ -3,11 +3,11 @@
 import secrets
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.waiting import until
 
 from cri_runtime.cgroups import DeviceRule, Limits, detect
 from cri_runtime.cgroups.base import CgroupError, Cgroups
@@ -38,8 +38,7 @@ def path(cgroups: Cgroups) -> Iterator[str]:
         process.wait()
         assert process.stdout
         process.stdout.close()
-    while cgroups.pids(parent):
-        time.sleep(0.01)
+    until(lambda: not cgroups.pids(parent), "the processes to exit")
     assert cgroups.remove(parent)
 
 

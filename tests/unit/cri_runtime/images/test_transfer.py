@@ -94,12 +94,12 @@ async def test_concurrent_pulls_share_each_download(add: Make, store: ImageStore
 async def test_an_abandoned_pull_does_not_cancel_other_pulls(
     add: Make, store: ImageStore, tmp_path: Path, faulty: Any
 ) -> None:
-    started = asyncio.Event()
+    started, abandoned = asyncio.Event(), asyncio.Event()
 
     async def slow(request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.method == "GET" and "/blobs/" in request.path:
             started.set()
-            await asyncio.sleep(0.05)
+            await abandoned.wait()
         return await handler(request)
 
     await add("docker.io/library/kubia:latest")
@@ -110,6 +110,8 @@ async def test_an_abandoned_pull_does_not_cancel_other_pulls(
         await started.wait()
         second = asyncio.create_task(puller.pull(f"{address}/k"))
         first.cancel()
+        await asyncio.wait([first])
+        abandoned.set()
         assert (await second).repo_tags == (f"{address}/k:latest",)
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.waiting import until_async
 
 from cri_runtime.pod import layer_usage as module
 from cri_runtime.pod.layer_usage import LayerUsage
@@ -41,7 +42,8 @@ async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytes
     stats = Stats(Node(), layers)  # type: ignore[arg-type]
     try:
         first = await asyncio.gather(*(stats.container(container) for _ in range(5)))
-        assert not any(sample.HasField("writable_layer") for sample in first) and len(scans) == 1
+        assert not any(sample.HasField("writable_layer") for sample in first)
+        assert len(await until_async(lambda: scans, "the thread to start")) == 1
         release.set()
         assert container.pending_measurement is not None
         await asyncio.wait({container.pending_measurement}, timeout=60)

@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 import pytest
+from support.waiting import run_ready_tasks
 
 from cri_runtime.service.progress import Offer, stream_progress
 from protos.knarr import images_pb2 as pb
@@ -18,7 +19,7 @@ class SlowClient:
 
     async def write(self, message: Any) -> None:
         self.writing.set()
-        await asyncio.sleep(0.01)
+        await run_ready_tasks()
         self.written.append(message.status)
 
 

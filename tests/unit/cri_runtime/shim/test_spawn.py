@@ -5,10 +5,10 @@ import os
 import resource
 import signal
 import socket
-import time
 from pathlib import Path
 
 import pytest
+from support.waiting import until
 
 from cri_runtime.linux.calls import REPORT_FD
 from cri_runtime.linux.namespace import unshare
@@ -84,8 +84,7 @@ def test_the_zygote_runs_from_a_sealed_file_and_keeps_the_low_descriptors_taken(
     zygote.start()
     try:
         proc = Path(f"/proc/{zygote._process.pid}")
-        while (proc / "comm").read_text() != "knarr-zygote\n":
-            time.sleep(0.01)
+        until(lambda: (proc / "comm").read_text() == "knarr-zygote\n", "the zygote to start")
         with (proc / "exe").open("rb") as program:
             assert fcntl.fcntl(program, fcntl.F_GET_SEALS) & fcntl.F_SEAL_WRITE
         assert (proc / "fd" / str(REPORT_FD)).readlink() == Path("/dev/null")

@@ -8,7 +8,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, redirect_stderr, redirect_stdout
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Any
 import pytest
 from support import preloaded
 from support.reservations import NetworkNumber
+from support.waiting import until
 
 from cri_runtime.network import BridgeNetwork
 from ctl.lib.errors import report
@@ -160,6 +160,5 @@ def container(ctl: Callable[..., Any], configs: Path, pod: str) -> str:
     """A running container in it."""
     container_id = ctl("create", pod, str(configs / "ctr.yaml"), str(configs / "pod.json")).stdout.strip()
     assert ctl("start", container_id).stdout.strip() == container_id
-    while "oops" not in ctl("logs", container_id).stderr:  # its last line; tests read both lines
-        time.sleep(0.01)
+    until(lambda: "oops" in ctl("logs", container_id).stderr, "its last line")  # tests read both lines
     return str(container_id)

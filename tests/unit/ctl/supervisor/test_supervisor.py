@@ -7,6 +7,7 @@ import sys
 import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from support.fake_components import SETTINGS, kill, server
@@ -252,9 +253,11 @@ def test_a_component_waiting_for_cpu_or_a_dependency_is_not_killed(
             child.pid, child.pidfd, child.should_restart = started[name].pid, os.pidfd_open(started[name].pid), True
         until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "the process to use CPU time")
         until(lambda: not children.activity(started["idle"].pid)[1], "the process to sleep")
-        loop.send_probes(time.monotonic())
-        time.sleep(0.6)
-        loop.check_probes(time.monotonic())
+        now = time.monotonic()
+        monkeypatch.setattr("ctl.supervisor.probe.time", SimpleNamespace(monotonic=lambda: now))
+        loop.send_probes(now)
+        now += 0.6
+        loop.check_probes(now)
         assert [name for name, child in loop.children.items() if child.kill_reason] == ["idle"]
     finally:
         for child in loop.children.values():

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from support.routing import http_plan, route
+from support.waiting import run_ready_tasks, until_async, until_stalled
 
 from proxy.ingress.client import ClientConnection
 from proxy.ingress.state import Listener, ServerState
@@ -221,7 +222,8 @@ async def test_a_pipelined_upgrade_waits_for_the_earlier_request() -> None:
 async def test_an_early_response_to_a_large_upload_closes_the_connection() -> None:
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        await asyncio.sleep(0.1)  # until the buffers are full
+        await until_async(lambda: not writer.transport.is_reading(), "the buffer to fill")
+        await run_ready_tasks()
         writer.write(OK)
         await asyncio.Event().wait()
 
@@ -243,10 +245,7 @@ async def test_a_backend_connection_is_reusable_after_a_slow_reader() -> None:
         _, slow = await proxy.open()
         slow.write(GET)
         slot = proxy.state.balancers["web"].slots()[0]
-        while True:  # until the backend has finished its response
-            await asyncio.sleep(0.01)
-            if slot.total and not slot.open:
-                break
+        await until_async(lambda: slot.total and not slot.open, "the backend to finish its response")
         assert (await proxy.talk(LAST_GET)).endswith(b"ok")
         slow.transport.abort()
 
@@ -268,11 +267,8 @@ async def test_a_pipelining_client_that_reads_nothing_does_not_fill_the_memory()
     async with site(respond) as proxy:
         _, writer = await proxy.open()
         writer.write(GET.replace(b"/", b"/first", 1) + GET)
-        before = -1
-        while before != sent or not sent:
-            before = sent
-            await asyncio.sleep(0.2)
-        assert before < 32 * MEGABYTE
+        await until_async(lambda: sent)
+        assert await until_stalled(lambda: sent) < 32 * MEGABYTE
         writer.transport.abort()
 
 
@@ -286,11 +282,7 @@ async def test_pipelined_requests_are_not_buffered_without_limit(first: bytes) -
         _, writer = await proxy.open()
         writer.write(first + b"POST / HTTP/1.1\r\nHost: a.test\r\nContent-Length: %d\r\n\r\n" % (40 * MEGABYTE))
         writer.write(bytes(40 * MEGABYTE))
-        before = -1
-        while before != writer.transport.get_write_buffer_size():
-            before = writer.transport.get_write_buffer_size()
-            await asyncio.sleep(0.3)
-        assert before > 30 * MEGABYTE
+        assert await until_stalled(writer.transport.get_write_buffer_size) > 30 * MEGABYTE
         writer.transport.abort()
 
 

@@ -15,6 +15,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
+from support.clocks import stopped_clock
 from support.gateway_api import backend, gateway, listener, route, tls_secret
 from support.http_proxies import GatewayCluster
 from support.reservations import free_port
@@ -263,13 +264,11 @@ async def test_a_timeout_ends_a_request_but_not_a_websocket() -> None:
     ]
     async with serving(gateway(), route("r", *rules)) as (session, _):
         assert [(await session.get(target)).status for target in ("/silent", "/")] == [504, 200]
-        for _ in range(30):  # on a busy host, the handshake itself can time out
-            with contextlib.suppress(aiohttp.WSServerHandshakeError):
-                websocket = await session.ws_connect("/socket")
-                break
-        await asyncio.sleep(1.1)
-        await websocket.send_str("still open")
-        assert await websocket.receive_str() == "still open"
+        with stopped_clock() as advance:
+            websocket = await session.ws_connect("/socket")
+            advance(1.1)
+            await websocket.send_str("still open")
+            assert await websocket.receive_str() == "still open"
 
 
 async def test_cors() -> None:

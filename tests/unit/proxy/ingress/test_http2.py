@@ -14,7 +14,7 @@ import pytest
 from aiohttp import web
 from support.reservations import free_port
 from support.routing import http_plan
-from support.waiting import until_async
+from support.waiting import until_async, until_stalled
 
 from knarr.rpc.http2 import frames
 from proxy.ingress.server import serve
@@ -289,11 +289,7 @@ async def test_a_client_that_reads_nothing_does_not_fill_the_memory() -> None:
         client = Raw(*await asyncio.open_connection("127.0.0.1", at))
         client.ask(1, end=True)
         await client.read_until(frames.HEADERS)
-        before = -1
-        while before != sent:
-            before = sent
-            await asyncio.sleep(0.2)
-        assert before < 16 << 20
+        assert await until_stalled(lambda: sent) < 16 << 20
         client.ask(3, end=True)  # other requests still work
         assert (await client.read_until(frames.HEADERS))[1] == 3
         client.writer.close()

@@ -15,7 +15,7 @@ import pytest
 from aiohttp import web
 from support.reservations import free_port
 from support.routing import certificate, http_plan, route
-from support.waiting import until_async
+from support.waiting import until_async, until_stalled
 from yarl import URL
 
 from proxy.ingress.server import serve
@@ -390,11 +390,7 @@ async def test_a_slow_reader_does_not_fill_the_memory(server: tuple[int, SendPla
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET / HTTP/1.1\r\nHost: a.test\r\n\r\n")
         await reader.readuntil(b"\r\n\r\n")
-        before = -1
-        while before != len(sent):  # until the transfer stalls
-            before = len(sent)
-            await asyncio.sleep(0.3)
-        assert before < 100
+        assert await until_stalled(lambda: len(sent)) < 100
         remaining = size
         while remaining:
             remaining -= len(await reader.read(1 << 20))
@@ -409,6 +405,10 @@ async def test_a_running_request_outlives_a_killed_control_process() -> None:
         await may_respond.wait()
         return web.Response(text="done")
 
+    def is_draining() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) != 0
+
     ours, theirs = socket.socketpair()
     running, port = asyncio.create_task(serve(theirs)), free_port()
     async with backend(slowly) as at:
@@ -418,7 +418,7 @@ async def test_a_running_request_outlives_a_killed_control_process() -> None:
         writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
         await asyncio.to_thread(ours.recv, 1, socket.MSG_PEEK)  # the server reports the backend's first connection
         ours.close()
-        await asyncio.sleep(0.1)
+        await until_async(is_draining)
         may_respond.set()
         assert (await reader.readuntil(b"done")).startswith(b"HTTP/1.1 200 ")
         writer.close()
