@@ -212,14 +212,17 @@ def run(words: Sequence[str]) -> Any:
 def _check_cluster_flags(context: Context) -> None:
     """Warn about flags that a command of this host ignores. Raises UsageError if it would stop or overwrite a cluster
     that the user may not have meant."""
+    command = " ".join(context.command_path)
     for flag in (flag for name, flag in CLUSTER_FLAGS.items() if getattr(context, name)):
-        command = " ".join(context.command_path)
         if command in ("down", "recover", "backup restore"):
             raise UsageError(
                 f"'ctl {command}' does not support {flag}: it acts on the whole cluster in {context.layout.state_dir}. "
                 "Omit the flag, or select another cluster with --state-dir"
             )
         echo(f"Warning: {flag} has no effect on 'ctl {command}', which works on this host", err=True)
+    if (context.config or context.server) and not (context.state_dir or context.runtime_flag or context.endpoints):
+        flag = "--kubeconfig" if context.config else "--server"
+        echo(f"Warning: {flag} has no effect on 'ctl {command}': select a cluster with --state-dir", err=True)
 
 
 def help_of(path: Sequence[str]) -> str:

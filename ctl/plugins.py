@@ -36,6 +36,8 @@ def exec_plugin(command: Sequence[str]) -> None:
     """Replace this process with a plugin. Its kubectl uses ctl's cluster, unless $KUBECONFIG is set."""
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}
+    if not environment and os.environ.get("KNARR_STATE_DIR") and not os.environ.get("KUBECONFIG"):
+        cli.echo(f"Warning: cannot read {kubeconfig}, so the plugin uses kubectl's current context", err=True)
     os.execve(command[0], [*command], {**environment, **os.environ})
 
 

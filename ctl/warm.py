@@ -1,13 +1,20 @@
 """The warm process: it keeps the modules of ``ctl`` loaded, and runs each command in a fork, as Mercurial's chg does.
 
-``python -m ctl.warm RUN_DIRECTORY`` is started by the first command that could use it (``ctl.client.warm``). It exits
-with the cluster's supervisor, after a while without commands, when a source file changes, and when a client has other
-privileges or another installation.
+``python -m ctl.warm RUN_DIRECTORY [PID]`` is started by the first command that could use it (``ctl.client.warm``). It
+exits with the cluster's supervisor, after a while without commands, and when a source file changes. It also exits with
+PID, the leader of that command's session, because logind keeps a login open for as long as it has a process.
 
-A fork runs the same code as ``ctl``, with the client's streams, directory and environment. It declines unless it can
-do exactly what the client could: then the client runs the command itself.
+A fork runs the same code as ``ctl``. It declines unless it can do exactly what the client could: then the client runs
+the command itself.
+
+    state of the client                                     the fork
+    descriptors, directory, umask, most variables           adopts it
+    privileges, namespaces, cgroups, limits, scheduling,    declines if it differs, and stops the warm process, so that
+    installation, variables that are read at startup        the next command starts one that matches
+    closed streams, terminal input, a config in a pipe      declines, or is not asked
 """
 
+import ctypes
 import fcntl
 import gc
 import importlib
@@ -22,9 +29,11 @@ import sys
 import threading
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 
 from ctl.client import warm
+from ctl.client.config_source import kubeconfig_env_files
 from ctl.client.context import Context
 from ctl.lib.parsing.parser import read
 from ctl.main import ROOT, exit_code_of
@@ -37,7 +46,6 @@ MODULES = (
     "control.client.connection",
     "control.commands.yaml_output",
     "ctl.client.config",
-    "ctl.client.config_source",
     "ctl.client.field_managers",
     "ctl.local.state.layout",
     "encodings.idna",
@@ -45,21 +53,24 @@ MODULES = (
     "protos.k8s.core_v1_pb2",
 )
 """The modules of the commands, and what most of them import only when they run."""
-PRIVILEGES = ("Uid", "Gid", "Groups", "CapEff", "NoNewPrivs", "Seccomp", "Seccomp_filters")
-"""Fields of /proc/PID/status."""
+INHERITED_FIELDS = ("Uid", "Gid", "Groups", "Cap", "NoNewPrivs", "Seccomp", "Cpus_allowed", "Mems_allowed")
+"""Prefixes of fields in /proc/PID/status."""
+IOPRIO_GET = {"x86_64": 252, "aarch64": 31}
+"""The number of a system call that libc does not wrap."""
+IOPRIO_WHO_PROCESS = 1
+LIBC = ctypes.CDLL(None)
 
 
-def main(directory: Path) -> None:
+def main(directory: Path, *leaders: int) -> None:
     """Serve, unless the cluster is down or has a warm process."""
-    inherited = [int(path.name) for path in Path("/proc/self/fd").iterdir()]
-    os.closerange(3, max(inherited) + 1)  # the first client's locks and pipes
+    os.closerange(3, max(warm.open_descriptors()) + 1)  # the first client's locks and pipes
     os.chdir("/")
     with (directory / warm.SUPERVISOR).open("rb") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        _serve(directory, lock.fileno())
+        _serve(directory, lock.fileno(), [*map(pidfd_open, leaders)])
 
 
-def _serve(directory: Path, lock: int) -> None:
+def _serve(directory: Path, lock: int, leaders: Sequence[int]) -> None:
     from ctl.local.host.processes import read_pid_file  # slow to load, so only with the lock
 
     if not (process := read_pid_file(directory / warm.SUPERVISOR)):
@@ -76,15 +87,17 @@ def _serve(directory: Path, lock: int) -> None:
     gc.freeze()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the forks
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the first client may have ignored it
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
     listener.listen()
-    while select.select([listener.fileno(), supervisor], [], [], IDLE_S)[0] == [listener.fileno()]:
+    while select.select([listener.fileno(), supervisor, *leaders], [], [], IDLE_S)[0] == [listener.fileno()]:
         with listener.accept()[0] as connection:
             if has_changed(files):
                 return
             if os.fork() == 0:
                 try:
                     listener.close()
-                    os.close(lock)
+                    for descriptor in (lock, supervisor, *leaders):
+                        os.close(descriptor)
                     _run(connection, server)
                 finally:
                     os._exit(0)
@@ -94,29 +107,34 @@ def _run(connection: socket.socket, server: int) -> None:
     """In a fork: run the client's command, or decline by returning early or raising."""
     client, _, _ = struct.unpack("iII", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
     status = _status(client)
-    if _privileges(client, status) != _privileges(os.getpid(), _status(os.getpid())):
+    if _inherited_state(client, status) != _inherited_state(os.getpid(), _status(os.getpid())):
         return _make_way(server)
-    streams = socket.recv_fds(connection, 1, 3)[1]
+    descriptors = socket.recv_fds(connection, 1, warm.DESCRIPTORS_MAX)[1]
     with connection.makefile("rb") as file:
         request: warm.Request = marshal.load(file)
-    installation, words, environment = request
-    if installation != warm.installation() or warm.start_variables(environment) != warm.start_variables(os.environb):
-        return _make_way(server)
+        installation, words, environment = request
+        if (installation, warm.start_variables(environment)) != (
+            warm.installation(),
+            warm.start_variables(os.environb),
+        ):
+            return _make_way(server)
+        connection = _adopt_descriptors(dict(zip(marshal.load(file), descriptors, strict=True)), connection)
     os.environb.clear()
     os.environb.update(environment)
     time.tzset()
     os.chdir(f"/proc/{client}/cwd")
     os.umask(int(status["Umask"], 8))
-    if not _can_run(words, is_terminal=os.isatty(streams[0])):
-        return
-    _adopt(streams)
+    with redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()):  # the command prints its warnings itself
+        if not _can_run(words, is_terminal=os.isatty(0)):
+            return
+    _reopen_streams()
     sys.argv[:] = ["ctl", *words]
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     threading.Thread(target=_follow, args=(connection,), daemon=True).start()
     connection.sendall(warm.ACCEPTED)
     code = exit_code_of(words)
-    os.closerange(0, 3)  # whoever reads the output need not wait for this process to exit
+    os.closerange(0, connection.fileno())  # whoever reads the output need not wait for this process to exit
     connection.sendall(bytes([code % 256]))
 
 
@@ -140,15 +158,22 @@ def _status(pid: int) -> dict[str, str]:
     return {name: value for name, _, value in (line.partition(":") for line in lines)}
 
 
-def _privileges(pid: int, status: Mapping[str, str]) -> list[object]:
-    """What decides which files and addresses a process sees, and may use."""
+def _inherited_state(pid: int, status: Mapping[str, str]) -> list[object]:
+    """What decides which files and addresses a process may use, and which resources it gets."""
     process = Path(f"/proc/{pid}")
-    places = [(process / name).stat() for name in ("root", "ns/mnt", "ns/net", "ns/pid", "ns/user")]
+    places = [path.stat() for path in (process / "root", *sorted((process / "ns").iterdir()))]
     try:
         label = (process / "attr/current").read_bytes()
     except OSError:  # neither AppArmor nor SELinux
         label = b""
-    return [label, *((place.st_dev, place.st_ino) for place in places), *(status.get(name) for name in PRIVILEGES)]
+    return [
+        label,
+        [(place.st_dev, place.st_ino) for place in places],
+        [value for name, value in status.items() if name.startswith(INHERITED_FIELDS)],
+        [(process / name).read_bytes() for name in ("limits", "cgroup", "oom_score_adj")],
+        (os.getpriority(os.PRIO_PROCESS, pid), os.sched_getscheduler(pid), os.sched_getparam(pid)),
+        LIBC.syscall(IOPRIO_GET[os.uname().machine], IOPRIO_WHO_PROCESS, pid),
+    ]
 
 
 def _can_run(words: Sequence[str], is_terminal: bool) -> bool:
@@ -165,14 +190,33 @@ def _can_run(words: Sequence[str], is_terminal: bool) -> bool:
     texts = [text for value in values.values() for text in (value if isinstance(value, tuple) else [value])]
     if is_terminal and (values.get("stdin") or any(text == "-" or "/dev/stdin" in str(text) for text in texts)):
         return False
+    configs = [context.config or context.layout.config, *kubeconfig_env_files()]
+    if any(path.exists() and not path.is_file() and path != Path(os.devnull) for path in configs):
+        return False  # the check below would drain a pipe
     return bool(context.is_own_cluster() and not context.target().login)
 
 
-def _adopt(streams: Sequence[int]) -> None:
-    """Make the client's streams the standard streams, buffered as a new interpreter would."""
-    for number, (name, stream) in enumerate(zip(("stdin", "stdout", "stderr"), streams, strict=True)):
-        os.dup2(stream, number)
-        os.close(stream)
+def _adopt_descriptors(received: Mapping[int, int], connection: socket.socket) -> socket.socket:
+    """Give the client's descriptors their numbers in the client, because a link or a config may lead to /dev/fd/N.
+
+    Returns the connection, which is moved above them.
+    """
+
+    def move_up(descriptor: int) -> int:
+        moved = fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(received) + 1)
+        os.close(descriptor)
+        return moved
+
+    connection = socket.socket(fileno=move_up(connection.detach()))
+    for number, descriptor in [(number, move_up(descriptor)) for number, descriptor in received.items()]:
+        os.dup2(descriptor, number)
+        os.close(descriptor)
+    return connection
+
+
+def _reopen_streams() -> None:
+    """Buffer the standard streams as a new interpreter would."""
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
         old = getattr(sys, name)
         is_unbuffered = number > 0 and old.write_through
         binary = open(number, "wb" if number else "rb", 0 if is_unbuffered else -1, closefd=False)  # noqa: SIM115
@@ -181,4 +225,4 @@ def _adopt(streams: Sequence[int]) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    main(Path(sys.argv[1]), *map(int, sys.argv[2:]))

@@ -23,6 +23,17 @@ class ConfigError(ValueError):
     """The config cannot be used; the message names the file and the entry."""
 
 
+class HttpApiRequired(ConfigError):
+    """The user has no client certificate, which gRPC requires, and the config has only the gRPC address ``server``."""
+
+    def __init__(self, path: Path, server: str) -> None:
+        super().__init__(
+            f"{path}: a user without a client certificate needs Kubernetes' HTTP API, but {server} is a gRPC address: "
+            "set the cluster's server to its https:// URL, which 'ctl up --rest' serves"
+        )
+        self.server = server
+
+
 class ActAs(NamedTuple):
     """The user that a client impersonates; none if ``name`` is empty. ``extra`` holds key-value pairs."""
 
@@ -50,19 +61,31 @@ class Target:
     http: str = ""
     """The URL of Kubernetes' HTTP API, if the config has it in addition to ``server``."""
     login: "Login | None" = None
-    """The credentials for a cluster that has only the HTTP API. None if ``server`` is a gRPC address."""
+    """The credentials for the HTTP API, if the cluster or the user cannot use gRPC. Otherwise None."""
     act_as: ActAs = ActAs()  # noqa: RUF009 - it is immutable
 
 
 def read_config(path: Path) -> dict[str, Any]:
-    """Read a whole config file. Raises ConfigError, DecodeError, OSError."""
+    """Read a whole config file, which may be empty, as for kubectl. Raises ConfigError, DecodeError, OSError."""
     try:
-        documents = yaml_documents(decode_text(read_file(path)))
+        documents = yaml_documents(decode_text(read_file(path))) or [{}]
     except UnicodeDecodeError as err:
         raise ConfigError(f"{path} is not UTF-8 text: save it in that encoding") from err
-    if len(documents) != 1 or not isinstance(documents[0], dict):
+    if (
+        len(documents) != 1
+        or not isinstance(documents[0], dict)
+        or documents[0].get("kind") not in (None, "", "Config")
+    ):
         raise ConfigError(f"{path} is not a config: expected clusters, users and contexts")
+    for section, member in SECTIONS.items():
+        items = documents[0].get(section) or []
+        if not isinstance(items, list) or not all(_is_entry(item or {}, member) for item in items):
+            raise ConfigError(f"{path}: {section} must be a list of entries, each with a name and a {member}")
     return documents[0]
+
+
+def _is_entry(item: object, member: str) -> bool:
+    return isinstance(item, dict) and isinstance(item.get(member) or {}, dict)
 
 
 def read_target(path: Path, context: str | None = None) -> Target:
@@ -70,22 +93,36 @@ def read_target(path: Path, context: str | None = None) -> Target:
     return target_in(path, read_config(path), context)
 
 
-def target_in(path: Path, config: Mapping[str, Any], context: str | None = None) -> Target:
-    """Like ``read_target``, for a config that was already read from ``path``. Raises ConfigError."""
+def target_in(path: Path, config: Mapping[str, Any], context: str | None = None, url: str = "") -> Target:
+    """Like ``read_target``, for a config that was already read from ``path``. Raises ConfigError.
+
+    ``url`` replaces the server of the context's cluster.
+    """
     name = context or config.get("current-context")
     if not name:
         raise ConfigError(f"{path} has no current-context: name one with --context")
     selected = _entry(path, config, "contexts", name)
     cluster = _entry(path, config, "clusters", selected.get("cluster"))
     user = _entry(path, config, "users", selected["user"]) if selected.get("user") else {}
+    if url:
+        cluster = {**cluster, "server": url}
     if not cluster.get("server"):
         raise ConfigError(f"{path}: the cluster has no server")
     server, grpc = str(cluster["server"]), mark_of(cluster).get("grpc")
     namespace = str(selected.get("namespace") or "default")
+    has_certificate, has_ca = _has_pem(user, "client-certificate"), _has_pem(cluster, "certificate-authority")
+    if server.startswith("https://") and not (has_certificate and has_ca):
+        grpc = None  # the gRPC client authenticates only with mutual TLS
     if not grpc and server.startswith(("http://", "https://")):
         return Target(server, None, namespace, login=_login(path, cluster, user), act_as=_act_as(path, user))
+    if has_ca and not has_certificate:
+        raise HttpApiRequired(path, server)
     tls = _tls(path, cluster, user)
     return Target(str(grpc or server), tls, namespace, http=server if grpc else "", act_as=_act_as(path, user))
+
+
+def _has_pem(entry: Mapping[str, Any], name: str) -> bool:
+    return bool(entry.get(name) or entry.get(f"{name}-data"))
 
 
 def _act_as(path: Path, user: Mapping[str, Any]) -> ActAs:
@@ -98,7 +135,7 @@ def _act_as(path: Path, user: Mapping[str, Any]) -> ActAs:
 
 def _entry(path: Path, config: Mapping[str, Any], section: str, name: object) -> Mapping[str, Any]:
     for entry in config.get(section) or ():
-        if entry.get("name") == name:
+        if entry and entry.get("name") == name:
             return entry.get(SECTIONS[section]) or {}
     raise ConfigError(f"{path}: {section} has no entry named {name!r}")
 

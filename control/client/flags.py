@@ -33,15 +33,19 @@ def client_of(args: argparse.Namespace, field_manager: str) -> Client:
     """A client of the API server that the flags name. Exits with an error message if they cannot be used."""
     if args.kubeconfig is None:
         return Client(args.server, client_tls(args), field_manager=field_manager, more_servers=args.apiservers_file)
-    target = _target(args.kubeconfig)
+    target = _target(args)
     return Client(target.server, target.tls, field_manager=field_manager, login=target.login, act_as=target.act_as)
 
 
-def _target(kubeconfig: Path) -> Target:
-    try:
-        return read_target(kubeconfig)
-    except (ValueError, OSError) as err:
-        raise SystemExit(f"error: --kubeconfig: {err}") from err
+def _target(args: argparse.Namespace) -> Target:
+    """The target of ``--kubeconfig``. The file may be a pipe, so the result is kept in ``args``."""
+    if "kubeconfig_target" not in args:
+        try:
+            args.kubeconfig_target = read_target(args.kubeconfig)
+        except (ValueError, OSError) as err:
+            raise SystemExit(f"error: --kubeconfig: {err}") from err
+    target: Target = args.kubeconfig_target
+    return target
 
 
 def client_tls(args: argparse.Namespace) -> TLS | None:
@@ -50,7 +54,7 @@ def client_tls(args: argparse.Namespace) -> TLS | None:
     Exits with an error message when only some flags are given.
     """
     if args.kubeconfig is not None:
-        target = _target(args.kubeconfig)
+        target = _target(args)
         login = target.login
         if login is None:
             return target.tls

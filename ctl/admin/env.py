@@ -1,5 +1,6 @@
 """``ctl env``: prints the cluster's endpoints as environment variables for other tools."""
 
+import os
 import shlex
 from pathlib import Path
 
@@ -8,14 +9,35 @@ from ctl.client.context import Context
 from ctl.lib.parsing import cli
 from ctl.local.host.clients import store_access
 from ctl.local.state.cluster import LocalCluster
+from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
+
+DOCKER_OVERRIDES = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER")
+"""With these, Docker's clients would expect TLS or use another daemon."""
+OTHER_OVERRIDES = ("HELM_KUBE", "KUBERNETES_MASTER", "ETCDCTL_DISCOVERY_SRV")
+"""Prefixes of rarer variables that select another cluster or user. They are cleared only if they are set."""
 
 
 @cli.command()
-def env(context: Context) -> None:
+def env(
+    context: Context,
+    docker: bool = cli.option("--docker", help="Print only Docker's variables, as for a shell's profile."),
+) -> None:
     """Print endpoints and credentials as shell variables: eval "$(ctl env)"; etcdctl get --prefix /registry."""
-    layout = context.layout
     context.note_other_state_dir()
+    variables = {"DOCKER_HOST": f"unix://{context.layout.engine_socket}"}
+    cleared = [*DOCKER_OVERRIDES]
+    if not docker:
+        variables = _cluster_variables(context.layout) | variables
+        cleared += sorted(name for name in os.environ if name.startswith(OTHER_OVERRIDES) and name.isidentifier())
+    for name, value in variables.items():
+        cli.echo(f"export {name}={shlex.quote(value)}")
+    # Clients treat an empty variable as unset. fish has no 'unset', and scripts expect an assignment on every line.
+    for name in cleared:
+        cli.echo(f"export {name}=")
+
+
+def _cluster_variables(layout: Layout) -> dict[str, str]:
     settings, tls = read_settings(layout), layout.admin_tls()
     store, access = store_access(LocalCluster(layout, settings))
     variables = {
@@ -27,7 +49,6 @@ def env(context: Context) -> None:
         "ETCDCTL_KEY": str(access.key) if access else "",
         "CONTAINER_RUNTIME_ENDPOINT": settings.runtime or layout.runtime_endpoint,
         "IMAGE_SERVICE_ENDPOINT": settings.runtime or layout.runtime_endpoint,
-        "DOCKER_HOST": f"unix://{layout.engine_socket}",
         "KNARR_SERVER": settings.address("apiserver"),
         "KNARR_CA": str(tls.ca),
         "KNARR_CERT": str(tls.cert),
@@ -37,5 +58,6 @@ def env(context: Context) -> None:
     }
     if settings.rest:
         variables["KUBECONFIG"] = str(layout.kubeconfig)
-    for name, value in variables.items():
-        cli.echo(f"export {name}={shlex.quote(value)}")
+    elif layout.config.exists():
+        cli.echo("Warning: this cluster does not serve the HTTP API, so kubectl keeps its current context", err=True)
+    return variables

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ctl.lib.errors import CtlError
 from ctl.lib.sudo import with_sudo
+from knarr.user_files import is_pipe
 
 if TYPE_CHECKING:
     from control.client.config import Target
@@ -51,12 +52,13 @@ def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
 def target_of(context: "GlobalFlags") -> "Target":
     """See ``Context.target``."""
     from control.client.config import Target
+    from ctl.client.config_source import UnusableContext
 
     path = context.config or context.layout.config
     try:
         target = configured_target(context)
-    except (FileNotFoundError, CtlError) as err:
-        if context.server and context.config is None:
+    except (FileNotFoundError, UnusableContext) as err:
+        if context.server and context.config is None and not context.context_name:
             target = Target(context.server, None)
         elif isinstance(err, CtlError):
             raise
@@ -81,12 +83,24 @@ def target_of(context: "GlobalFlags") -> "Target":
 
 def configured_target(context: "GlobalFlags") -> "Target":
     """Server, credentials and namespace of the selected context. Raises ConfigError, and what ``source_of`` raises."""
-    from control.client.config import target_in
-    from ctl.client.config_source import source_of
+    return context.resolve_once("target", _resolve_target)
+
+
+def _resolve_target(context: "GlobalFlags") -> "Target":
+    from control.client.config import HttpApiRequired, target_in
+    from ctl.client.config_source import local_addresses, source_of, warn_about_source
 
     source = source_of(context)
-    target = target_in(source.files[0], source.config, source.name)
-    if target.login is not None and target.login.provider is not None:
+    warn_about_source(context)
+    try:
+        target = target_in(source.files[0], source.config, source.name)
+    except HttpApiRequired as err:
+        local = local_addresses(context)
+        if err.server != local.grpc:
+            raise
+        target = target_in(source.files[0], source.config, source.name, local.http)
+    # A renewal invalidates the old refresh token, so it is attempted only if the new one can be saved.
+    if target.login is not None and target.login.provider is not None and not any(map(is_pipe, source.files)):
         from functools import partial
 
         target.login.provider.save = partial(_save_tokens, source)

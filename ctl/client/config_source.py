@@ -2,17 +2,24 @@
 
 A cluster in kubectl's files is used only if ``ctl up`` added it, or if the user specifies its context. Otherwise an
 inherited $KUBECONFIG could point a program that is unaware of these files at another cluster.
+
+A command selects once. If $KUBECONFIG is set and the command does not use it, the result is an error or has a warning.
 """
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from control.client.config import read_config
-from control.client.kubeconfig import entries, mark_of, merge
+from control.client.config import read_config, target_in
+from control.client.kubeconfig import entries, mark_of, merge, pem_file
+from ctl.client.global_flags import DEFAULT_CONTEXT
 from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
+from knarr import text
+from knarr.user_files import is_pipe, read_file
 
 if TYPE_CHECKING:
     from ctl.client.global_flags import GlobalFlags
@@ -25,48 +32,191 @@ class Source:
     files: tuple[Path, ...]
     config: dict[str, Any]
     name: str
+    warning: str = ""
+    """Why $KUBECONFIG is not used, if the user may expect that it is."""
+
+    @property
+    def has_context(self) -> bool:
+        """Whether the config defines the selected context."""
+        return self.name in entries(self.config, "contexts")
+
+    @property
+    def cluster(self) -> dict[str, Any]:
+        """The cluster of the selected context; empty if there is none."""
+        name = entries(self.config, "contexts").get(self.name, {}).get("cluster")
+        return entries(self.config, "clusters").get(str(name), {})
 
 
-class ExternalClusterError(CtlError):
+class Addresses(NamedTuple):
+    """The addresses of a cluster's two APIs."""
+
+    grpc: str = ""
+    http: str = ""
+
+
+class UnusableContext(CtlError):
+    """The files select no cluster that ctl may use. ``ctl config`` can still show and change ``source``."""
+
+    def __init__(self, message: str, source: Source) -> None:
+        super().__init__(message)
+        self.source = source
+
+
+class ExternalClusterError(UnusableContext):
     """The current context belongs to a cluster that ``ctl up`` did not create. ``source`` is where it was found."""
 
     def __init__(self, source: Source, managed: Sequence[str]) -> None:
         remedy = f"choose another ({', '.join(managed)})" if managed else "start a cluster with 'ctl up'"
         super().__init__(
             f"the cluster of the current context was not created by 'ctl up': to use it, specify "
-            f"--context {source.name}, or {remedy}"
+            f"--context {source.name}, or {remedy}",
+            source,
         )
-        self.source = source
 
 
 def source_of(context: "GlobalFlags") -> Source:
-    """The config files and the context that the global flags select. Raises ExternalClusterError, ConfigError,
-    DecodeError, OSError."""
-    name, state = context.context_name or "", context.layout.config
+    """The config files and the context that the global flags select. Raises CtlError, such as UnusableContext, and
+    for the file of ``--config`` or of the state directory ConfigError, DecodeError, OSError."""
+    return context.resolve_once("source", _select)
+
+
+def warn_about_source(context: "GlobalFlags") -> None:
+    """Print the warning of the selected source, once per command. Raises as :func:`source_of`."""
+    if warning := source_of(context).warning:
+        context.resolve_once("warning", lambda _: cli.echo(f"Warning: {warning}", err=True))
+
+
+def _select(context: "GlobalFlags") -> Source:
     if context.config is not None:
-        return _source(context.config, name)
-    search = _KubeconfigSearch(name)
-    env_files = [
-        path for path in kubeconfig_env_files() if path != context.layout.kubeconfig
-    ]  # ctl has its own config of this cluster
-    if context.state_dir is None and (other := search.current(env_files)):
-        return other
+        return _source(context.config, context.context_name or "")
+    if not context.heeds_kubeconfig_variable():
+        return _select_local(context)
+    files = kubeconfig_env_files()
+    has_pipe = any(map(is_pipe, files))  # unlike a file, it cannot be a leftover in the environment
+    is_own_file = files[:1] == [context.layout.kubeconfig] and not (context.context_name and files[1:])
+    if context.state_dir is None and (has_pipe or not is_own_file):
+        return _select_from_variable(context, has_pipe)
+    if has_pipe:
+        source = _read_variable(context)
+        if not _is_local_cluster(context, source):
+            raise CtlError("$KUBECONFIG and $KNARR_STATE_DIR select different clusters: unset one, or use --kubeconfig")
+        return source
+    local = _select_local(context)
+    with suppress(CtlError, OSError, ValueError):
+        source = _read_variable(context)
+        is_untouched = is_own_file and entries(source.config, "contexts").get(source.name) == DEFAULT_CONTEXT
+        if is_untouched or _identity(source) == _identity(local):
+            return local
+    if is_own_file:
+        return _with_warning(local, "ctl has its own config of this cluster", "use --kubeconfig, or 'ctl config'")
+    return _with_warning(local, "$KNARR_STATE_DIR takes precedence", "unset one of them, or use --kubeconfig")
+
+
+def _select_from_variable(context: "GlobalFlags", has_pipe: bool) -> Source:
+    """The context of $KUBECONFIG. The local cluster replaces only a valid config that is meant for other programs."""
+    source = _read_variable(context)
+    if source.has_context:
+        if context.context_name or _supports_grpc(source) or _is_local_cluster(context, source):
+            return source
+        error: CtlError = _external_cluster_error(source)
+        reason = f"'ctl up' did not create the cluster of its context {source.name}"
+        remedy = f"choose with --context {source.name} or --state-dir {context.layout.state_dir}"
+    else:
+        error = UnusableContext(f'$KUBECONFIG has no context "{source.name}"', source)
+        reason, remedy = f'it has no context "{source.name}"', "unset it, or use --kubeconfig"
+    if not has_pipe:
+        with suppress(FileNotFoundError, ExternalClusterError):
+            if (local := _select_local(context)).has_context:
+                return _with_warning(local, reason, remedy)
+    raise error
+
+
+def _read_variable(context: "GlobalFlags") -> Source:
+    """The merged files of $KUBECONFIG. Raises CtlError if they are damaged or select nothing."""
+    source = _merged_source(kubeconfig_env_files(), context.context_name or "")
+    if not source.files:
+        raise CtlError("$KUBECONFIG names no file: correct or unset the variable")
+    if not any(path.exists() for path in source.files):
+        problem = "names no existing file: correct"
+    elif not entries(source.config, "contexts"):
+        problem = "has no contexts: correct"
+    elif not source.has_context and not context.context_name:
+        problem = "has no valid current-context: specify --context,"
+    elif source.has_context and not source.cluster:
+        problem = f'lacks the cluster of the context "{source.name}": add it,'
+    else:
+        return source
+    raise UnusableContext(f"$KUBECONFIG ({os.environ['KUBECONFIG']}) {problem} or unset the variable", source)
+
+
+def _select_local(context: "GlobalFlags") -> Source:
+    """The config of the state directory. If it is unreadable or missing, or lacks ``--context``, one of kubectl's."""
+    name = context.context_name or ""
     try:
-        source = _source(state, name)
+        source = _source(context.layout.config, name)
     except PermissionError:
-        if other := search.of_cluster(context.layout.state_dir):
+        if other := _find_local_context(context):
             return other
         raise
     except FileNotFoundError:
-        if context.state_dir is None and (other := search.current([_home()]) or search.named()):
+        if context.layout.kubeconfig not in kubeconfig_env_files() and (other := _find_in_home(context)):
             return other
-        search.refuse()
         raise
-    if context.state_dir is None and name and name not in entries(source.config, "contexts"):
-        if other := search.current([_home()]) or search.named():
-            return other
-        search.refuse()
+    if name and not source.has_context:
+        return _find_local_context(context) or _find_in_home(context) or source
     return source
+
+
+def _find_in_home(context: "GlobalFlags") -> Source | None:
+    """The context of ~/.kube/config, unless a state directory is specified. Raises CtlError."""
+    if context.state_dir is not None:
+        return None
+    source = _merged_source([_home()], context.context_name or "")
+    if not source.has_context:
+        return None
+    if not context.context_name and not _supports_grpc(source):
+        raise _external_cluster_error(source)
+    return source
+
+
+def _find_local_context(context: "GlobalFlags") -> Source | None:
+    """A context of the state directory's cluster in kubectl's files: the selected one, or else that of ``ctl up``."""
+    files = [path for path in (*kubeconfig_env_files(), _home()) if os.access(path, os.R_OK)]
+    source = _merged_source(files, context.context_name or "")
+    added = [name for name, entry in entries(source.config, "contexts").items() if mark_of(entry)]
+    candidates = [source] if context.context_name else [source, *(replace(source, name=name) for name in added)]
+    return next((candidate for candidate in candidates if _is_local_cluster(context, candidate)), None)
+
+
+def _with_warning(source: Source, reason: str, remedy: str) -> Source:
+    used = f"the context {source.name} of {source.files[0]}"
+    return replace(source, warning=f"using {used} instead of $KUBECONFIG, because {reason}: {remedy}")
+
+
+def _identity(source: Source) -> tuple[object, ...]:
+    """Where a command would act, and as whom. Raises ConfigError, OSError."""
+    target = target_in(source.files[0], source.config, source.name)
+    return target.server, target.namespace, target.act_as, target.login, target.tls and read_file(target.tls.cert)
+
+
+def local_addresses(context: "GlobalFlags") -> Addresses:
+    """The addresses in the state directory's file for kubectl; empty if the cluster has no HTTP API."""
+    with suppress(OSError, ValueError):
+        for cluster in entries(read_config(context.layout.kubeconfig), "clusters").values():
+            if grpc := mark_of(cluster).get("grpc"):
+                return Addresses(str(grpc), str(cluster.get("server") or ""))
+    return Addresses()
+
+
+def _is_local_cluster(context: "GlobalFlags", source: Source) -> bool:
+    """Whether the selected cluster is that of the state directory. An entry that a user wrote has no mark."""
+    if mark := mark_of(source.cluster):
+        return mark.get("state-dir") == str(context.layout.state_dir.absolute())
+    server = str(source.cluster.get("server") or "").rstrip("/").replace("//localhost:", "//127.0.0.1:")
+    if not server or server not in local_addresses(context):
+        return False
+    ca = pem_file(Path(), source.cluster, "certificate-authority")  # another distribution may have the port by now
+    return ca is None or read_file(ca).split() == read_file(context.layout.admin_tls().ca).split()
 
 
 def other_state_dir(context: "GlobalFlags") -> str:
@@ -79,8 +229,7 @@ def other_state_dir(context: "GlobalFlags") -> str:
         source = source_of(context)
     except (CtlError, OSError, ValueError):
         return ""
-    cluster = entries(source.config, "contexts").get(source.name, {}).get("cluster")
-    state_dir = mark_of(entries(source.config, "clusters").get(str(cluster), {})).get("state-dir", "")
+    state_dir = mark_of(source.cluster).get("state-dir", "")
     if Path(state_dir) == context.layout.state_dir or not os.path.isdir(state_dir):  # noqa: PTH112 - it never raises
         return ""
     return (
@@ -96,70 +245,31 @@ def _source(path: Path, name: str) -> Source:
 
 def kubeconfig_env_files() -> list[Path]:
     """The files of $KUBECONFIG."""
-    return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(":") if name]
+    return [Path(name) for name in dict.fromkeys(os.environ.get("KUBECONFIG", "").split(":")) if name]
 
 
 def _home() -> Path:
     return Path(os.environ.get("HOME") or "/", ".kube/config")
 
 
-class _KubeconfigSearch:
-    """Searches kubectl's files for clusters created by ``ctl up``, and records why one could not be used."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-        self.refusals: list[CtlError] = []
-
-    def current(self, files: Sequence[Path]) -> Source | None:
-        """The context from the flags, or else the current one, if ``ctl up`` created its cluster."""
-        config = self._read(files)
-        name = self._name or config.get("current-context") or ""
-        entry = entries(config, "contexts").get(name)
-        if entry is None:
-            return None
-        source = Source(tuple(files), config, name)
-        if _supports_grpc(config, entry):
-            return source
-        managed = [
-            context_name for context_name, entry in entries(config, "contexts").items() if _supports_grpc(config, entry)
-        ]
-        self.refusals.append(ExternalClusterError(source, managed))
-        return None
-
-    def of_cluster(self, state_dir: Path) -> Source | None:
-        """The context that ``ctl up`` added for a cluster whose own config this user may not read."""
-        files = [*kubeconfig_env_files(), _home()]
-        config = self._read(files)
-        matching = [
-            name
-            for name, entry in entries(config, "contexts").items()
-            if mark_of(entry).get("state-dir") == str(state_dir.absolute()) and _supports_grpc(config, entry)
-        ]
-        if self._name:
-            matching = [name for name in matching if name == self._name]
-        return Source(tuple(files), config, matching[0]) if matching else None
-
-    def named(self) -> Source | None:
-        """The context from the flags, if it belongs to a cluster that ``ctl up`` did not create."""
-        sources = (error.source for error in self.refusals if isinstance(error, ExternalClusterError))
-        return next(sources, None) if self._name else None
-
-    def refuse(self) -> None:
-        """Raise the first recorded reason (Foreign or CtlError), if there is one."""
-        if self.refusals:
-            raise self.refusals[0]
-
-    def _read(self, files: Sequence[Path]) -> dict[str, Any]:
-        configs = []
-        for path in files:
-            try:
-                configs.append((path, read_config(path)))
-            except FileNotFoundError:
-                pass
-            except (OSError, ValueError) as err:
-                self.refusals.append(CtlError(f"the config {path} cannot be used: {err}"))
-        return merge(configs)
+def _merged_source(files: Sequence[Path], name: str) -> Source:
+    """As in kubectl, a missing file is skipped, and any other that cannot be read is an error. Raises CtlError."""
+    configs = []
+    for path in files:
+        try:
+            configs.append((path, read_config(path)))
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError) as err:
+            raise CtlError(f"the config {path} cannot be used: {text.reason(err)}") from err
+    config = merge(configs)
+    return Source(tuple(files), config, name or config["current-context"])
 
 
-def _supports_grpc(config: dict[str, Any], entry: dict[str, Any]) -> bool:
-    return "grpc" in mark_of(entries(config, "clusters").get(str(entry.get("cluster")), {}))
+def _supports_grpc(source: Source) -> bool:
+    return "grpc" in mark_of(source.cluster)
+
+
+def _external_cluster_error(source: Source) -> ExternalClusterError:
+    names = entries(source.config, "contexts")
+    return ExternalClusterError(source, [name for name in names if _supports_grpc(replace(source, name=name))])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from ctl.client.global_flags import KUBECONFIG_VARIABLE as KUBECONFIG_VARIABLE
 from ctl.client.global_flags import GlobalFlags
 from ctl.lib.defaults import RUN_DIR, STATE_DIR
 
@@ -24,8 +25,6 @@ RUNTIME_VARIABLE = "CONTAINER_RUNTIME_ENDPOINT"
 """crictl's variable. The flag takes precedence."""
 RUNTIME_CHOICES = (RUNTIME_VARIABLE, "IMAGE_SERVICE_ENDPOINT", "CRI_CONFIG_FILE")
 """All environment variables that select another runtime."""
-KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
-"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
 
 
 class Context(GlobalFlags):
@@ -81,16 +80,14 @@ class Context(GlobalFlags):
 
     def http_login(self) -> Login | None:
         """The HTTP API login of a cluster that also has gRPC; None if its address is unknown."""
-        from control.client.config import read_target
         from control.client.http.login import Login
+        from ctl.client.config_source import local_addresses
 
         target = self.target()
         url = target.http
-        if not url and self.is_own_cluster():
-            try:
-                url = read_target(self.layout.kubeconfig).http
-            except (OSError, ValueError):
-                return None
+        if not url:
+            local = local_addresses(self)
+            url = local.http if target.server == local.grpc or self.is_own_cluster() else ""
         if not url or target.tls is None:
             return None
         return Login(url, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)

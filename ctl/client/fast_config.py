@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from ctl.client.global_flags import DEFAULT_CONTEXT
 from knarr.user_files import read_file
 
 TYPE_CHECKING = False
@@ -11,6 +12,9 @@ if TYPE_CHECKING:
     from typing import Any
 
     from ctl.client.context import Context
+
+_UNUSUAL = (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration, RecursionError)
+"""The errors from a file that ``ctl up`` did not write."""
 
 
 class Access:
@@ -29,17 +33,32 @@ def access_of(context: Context) -> Access | None:
         return None
     flags = vars(context)  # the raw strings: converting them to Paths would import pathlib
     path, state_dir = flags.get("config"), flags.get("state_dir")
-    if path is None and state_dir is None and os.environ.get("KUBECONFIG"):
+    if state_dir == "":
         return None
     from ctl.client.context import DEFAULT_STATE_DIR
 
+    if context.heeds_kubeconfig_variable() and not _has_default_kubeconfig(
+        f"{state_dir or DEFAULT_STATE_DIR}/kubeconfig"
+    ):
+        return None
     path = path or f"{state_dir or DEFAULT_STATE_DIR}/config"
     if not os.path.isfile(path):  # noqa: PTH113 - the full path could not read a pipe again
         return None
     try:
         return _read(_parse(read_file(path).decode().strip()))
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, StopIteration):  # ``target()`` reports it
+    except _UNUSUAL:  # ``target()`` reports it
         return None
+
+
+def _has_default_kubeconfig(path: str) -> bool:
+    """Whether $KUBECONFIG is ``path``, the cluster's file for kubectl, and selects what ``ctl up`` wrote there."""
+    if os.environ.get("KUBECONFIG") != path:
+        return False
+    try:
+        config = _parse(read_file(path).decode().strip())
+        return bool(_entry(config, "contexts", "context", config["current-context"]) == DEFAULT_CONTEXT)
+    except _UNUSUAL:
+        return False
 
 
 def has_more_servers(context: Context) -> bool:

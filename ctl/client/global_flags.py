@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import os
+
+from ctl.lib.errors import CtlError
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
-    from typing import Any
+    from typing import Any, TypeVar
 
     from ctl.local.state.layout import Layout
+
+    T = TypeVar("T")
+
+KUBECONFIG_VARIABLE = "KNARR_KUBECONFIG"
+"""The value ``no`` implies ``--no-kubeconfig`` for every ``ctl up``. For programs that start their own clusters."""
+DEFAULT_CONTEXT = {"cluster": "knarr", "user": "kubernetes-admin", "namespace": "default"}
+"""The context that ``ctl up`` writes to both configs in the state directory."""
 
 
 class PathFlag:
@@ -24,7 +35,7 @@ class PathFlag:
             return value
         from pathlib import Path
 
-        return Path(value)
+        return Path(value) if value or self._name != "config" else None  # as in kubectl, an empty one is not set
 
     def __set__(self, flags: object, value: Path | str | None) -> None:
         vars(flags)[self._name] = value
@@ -56,6 +67,32 @@ class GlobalFlags:
 
     def __init__(self, **flags: Any) -> None:
         self.__dict__.update(flags)
+        self._resolved: dict[str, Any] = {}
+
+    def resolve_once(self, key: str, resolve: Callable[[GlobalFlags], T]) -> T:
+        """The first result or CtlError of ``resolve``, so that all parts of a command use the same configuration."""
+        if key not in self._resolved:
+            try:
+                self._resolved[key] = resolve(self)
+            except CtlError as err:
+                self._resolved[key] = err
+        result: T | CtlError = self._resolved[key]
+        if isinstance(result, CtlError):
+            raise result
+        return result
+
+    def heeds_kubeconfig_variable(self) -> bool:
+        """Whether $KUBECONFIG is set and matters: no flag selects the cluster, nor does a program that owns one."""
+        from knarr.user_files import is_pipe
+
+        files, state_dir = os.environ.get("KUBECONFIG"), vars(self).get("state_dir")
+        if not files or vars(self).get("config"):
+            return False
+        if state_dir is None:
+            return True
+        if os.fspath(state_dir) != os.environ.get("KNARR_STATE_DIR"):
+            return False
+        return os.environ.get(KUBECONFIG_VARIABLE) != "no" or any(map(is_pipe, files.split(":")))
 
     @property
     def layout(self) -> Layout:

@@ -18,7 +18,7 @@ from control.client.kubeconfig import SECTIONS, entries, merge
 from ctl.lib.errors import CtlError
 from knarr.files import make_directory, replacing
 from knarr.text import decode_text
-from knarr.user_files import read_file
+from knarr.user_files import is_pipe, read_file
 
 Config = dict[str, Any]
 
@@ -86,6 +86,7 @@ def change(path: Path, edit: Callable[[Config], None]) -> None:
 
     A symlink is preserved, and the file keeps its mode and owner; a new file is readable only by its owner.
     """
+    _require_regular(path)
     path = path.resolve()
     make_directory(path.parent)
     with _locked(path):
@@ -111,6 +112,8 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
     if len(existing) == 1:
         change(existing[0], edit)
         return existing[0]
+    for path in filter(is_pipe, existing):  # the command has already drained it
+        _require_regular(path)
     configs = {path: parse(decode_text(read_file(path))) for path in existing}
     before, after = merge([*configs.items()]), merge([*configs.items()])
     edit(after)
@@ -131,6 +134,11 @@ def put(config: Config, section: str, name: str, value: Config | None) -> None:
     index = names.index(name) if name in names else len(names)
     added = [] if value is None else [{"name": name, SECTIONS[section]: value}]
     config[section] = [*others[:index], *added, *others[index + 1 :]]
+
+
+def _require_regular(path: Path) -> None:
+    if path.exists() and not path.is_file():
+        raise CtlError(f"the config {path} cannot be changed, because it is not a regular file")
 
 
 def _replace(path: Path, text: str) -> None:

@@ -1,7 +1,8 @@
 """Hands a command line to the warm process of the local cluster (``ctl.warm``), which has the modules loaded.
 
-The client sends its standard streams with one byte, then a :data:`Request`. The process that runs the command responds
-with its pid, and later with the exit code. If it closes the connection instead, the client runs the command itself.
+The client sends its open descriptors with one byte, then a :data:`Request`, then the descriptors' numbers. The process
+that runs the command responds with ``ACCEPTED``, and later with the exit code. If it closes the connection instead, the
+client runs the command itself.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ VARIABLE = "KNARR_WARM"
 """The value ``no`` makes every command run in its own process."""
 SOCKET, SUPERVISOR = "warm.sock", "supervisor.pid"
 ACCEPTED, INTERRUPT = b"+", b"!"
+DESCRIPTORS_MAX = 253
+"""The most that the kernel passes in one message."""
 START_VARIABLES = (
     b"HOME",
     b"XDG_DATA_HOME",
@@ -61,6 +64,8 @@ def directory_for(words: Sequence[str], commands: Container[str]) -> str:
     This is a guess from a look at the words. The warm process parses them, and decides.
     """
     if next((word for word in words if word in commands), "") not in COMMANDS or os.environ.get(VARIABLE) == "no":
+        return ""
+    if None in (sys.stdin, sys.stdout, sys.stderr):  # closed, so the connection would take its number
         return ""
     if any(path in word for word in words for path in OWN_FILES):
         return ""
@@ -101,21 +106,36 @@ def _hand_over(connection: _socket.socket, directory: str, words: Sequence[str])
     """Send the request, and return whether it is accepted."""
     import _socket
 
-    streams = b"".join(number.to_bytes(4, sys.byteorder) for number in range(3))
     request: Request = (installation(), [*words], dict(os.environb))
     try:
         connection.connect(f"{directory}/{SOCKET}")
         _, uid, _ = memoryview(connection.getsockopt(_socket.SOL_SOCKET, _socket.SO_PEERCRED, 12)).cast("I")
         if uid != os.geteuid():  # the environment may hold secrets
             return False
-        connection.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, streams)])
-        connection.sendall(marshal.dumps(request))
+        numbers = [number for number in open_descriptors() if number != connection.fileno()]
+        descriptors = b"".join(number.to_bytes(4, sys.byteorder) for number in numbers)
+        connection.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, descriptors)])
+        connection.sendall(marshal.dumps(request) + marshal.dumps(numbers))
         return connection.recv(1) == ACCEPTED
     except (FileNotFoundError, ConnectionRefusedError):
         _start(directory)
-    except OSError:  # declined before the whole request was read, or one of the streams is closed
+    except OSError:  # declined before the whole request was read, or there are too many descriptors
         pass
     return False
+
+
+def open_descriptors() -> list[int]:
+    """The descriptors of this process, without the one that lists them."""
+    names = os.listdir("/proc/self/fd")  # noqa: PTH208
+    return [int(name) for name in names if os.path.lexists(f"/proc/self/fd/{name}")]
+
+
+def _session_leader() -> int:
+    """A process that exits at logout at the latest: usually the terminal's shell; for 'ssh HOST ctl ...', sshd."""
+    leader = os.getsid(0)
+    if leader == os.getpid():
+        leader = os.getsid(os.getppid())
+    return leader if os.access(f"/proc/{leader}", os.F_OK) else os.getppid()
 
 
 def _start(directory: str) -> None:
@@ -125,7 +145,7 @@ def _start(directory: str) -> None:
     null = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
     argv = [sys.executable, "-P", "-m", "ctl.warm", os.path.abspath(directory)]  # noqa: PTH100
     try:
-        spawn_session(argv, variables, null)
+        spawn_session([*argv, str(_session_leader())], variables, null)
     except OSError:  # too many processes: commands work without it
         return
 

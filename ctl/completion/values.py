@@ -195,11 +195,11 @@ def section(name: str) -> Source:
 
     def source(cursor: Cursor) -> Iterator[Candidate]:
         from control.client.kubeconfig import entries
-        from ctl.client.config_source import ExternalClusterError, source_of
+        from ctl.client.config_source import UnusableContext, source_of
 
         try:
             config = source_of(context_of(cursor)).config
-        except ExternalClusterError as err:
+        except UnusableContext as err:
             config = err.source.config
         yield from ((key, str(entry.get("cluster", ""))) for key, entry in entries(config, name).items())
 

@@ -78,7 +78,11 @@ def _endpoint(context: Context, flags: dict[str, Any], configured: str) -> str:
     cluster_endpoint = context.runtime_endpoint
     if flag or not configured:
         return flag or cluster_endpoint
-    is_explicit = context.of_cri.get("file") is not None
-    return (
-        cluster_endpoint if not is_explicit and Path(cluster_endpoint.removeprefix("unix://")).exists() else configured
-    )
+    if context.of_cri.get("file") is not None:
+        return configured
+    if Path(cluster_endpoint.removeprefix("unix://")).exists():
+        return cluster_endpoint
+    if configured != cluster_endpoint and (context.state_dir or os.access(context.layout.settings, os.F_OK)):
+        warning = f"Warning: the runtime of {context.layout.state_dir} is stopped: using {configured} of {DEFAULT_PATH}"
+        context.resolve_once("runtime warning", lambda _: cli.echo(warning, err=True))
+    return configured

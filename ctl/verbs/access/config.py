@@ -7,7 +7,7 @@ from typing import Any
 
 from control.client.kubeconfig import entries
 from ctl.client.config import NoCluster
-from ctl.client.config_source import ExternalClusterError, Source, source_of
+from ctl.client.config_source import Source, UnusableContext, source_of, warn_about_source
 from ctl.client.context import Context
 from ctl.client.objects.output import format_document, parse_output
 from ctl.lib.errors import CtlError
@@ -28,8 +28,9 @@ HIDDEN = {
 def config_source(context: Context) -> Source:
     """The config files that commands use."""
     try:
+        warn_about_source(context)
         return source_of(context)
-    except ExternalClusterError as err:
+    except UnusableContext as err:
         return err.source
     except FileNotFoundError:
         path = context.config or context.layout.config
@@ -166,7 +167,7 @@ def set_context(
         nonlocal name, word
         name = name or config["current-context"]
         if name not in entries(config, "contexts"):
-            config["contexts"].append({"name": name, "context": {}})
+            config["contexts"] = [*(config.get("contexts") or ()), {"name": name, "context": {}}]
             word = "created"
         _require(config, name).update({key: value for key, value in fields.items() if value})
 

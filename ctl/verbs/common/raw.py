@@ -2,10 +2,8 @@
 
 import sys
 from collections.abc import Sequence
-from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING
+from contextlib import aclosing
 
-from control.client.config import read_target
 from control.client.http.blocking_transport import BlockingTransport
 from control.client.http.login import Login
 from control.client.http.messages import Call
@@ -15,9 +13,6 @@ from ctl.lib.console.text_files import read_stdin
 from ctl.lib.errors import CtlError
 from knarr.rpc.blocking_client import run_blocking
 from knarr.user_files import read_file
-
-if TYPE_CHECKING:
-    from control.client.config import Target
 
 
 def send_raw(context: Context, method: str, path: str, files: Sequence[str]) -> None:
@@ -48,21 +43,15 @@ async def _print(transport: BlockingTransport, call: Call) -> None:
 
 
 def _login(context: Context) -> Login:
-    """The address of the HTTP API, from kubectl's config, and the credentials for it. Raises CtlError."""
-    path = context.config or context.layout.kubeconfig
-    with suppress(OSError, ValueError):  # the cluster's own config has only the gRPC address
-        if login := _http_login(configured_target(context)):
-            return login
-    try:
-        login = _http_login(read_target(path, context.context_name))
-    except FileNotFoundError:
-        raise CtlError("Kubernetes' HTTP API is not served: 'ctl down' and 'ctl up --rest' start it") from None
-    if login is None:
-        raise CtlError(f"{path} is for gRPC: --raw needs the config of Kubernetes' HTTP API, the file kubeconfig")
+    """The address of the HTTP API, with the credentials that other commands use. Raises CtlError."""
+    target = context.target()
+    if target.login is not None:
+        return target.login
+    login = context.http_login()
+    if login is None and context.is_own_cluster():
+        raise CtlError("Kubernetes' HTTP API is not served: 'ctl down' and 'ctl up --rest' start it")
+    if login is None or target.server not in (configured_target(context).server, login.server.removeprefix("https://")):
+        raise CtlError(
+            f"{target.server} is for gRPC: --raw needs the config of Kubernetes' HTTP API, the file kubeconfig"
+        )
     return login
-
-
-def _http_login(target: "Target") -> Login | None:
-    if target.http and target.tls:
-        return Login(target.http, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
-    return target.login

@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -120,9 +119,11 @@ async def _writes(context: Context, client: Client, request: pb.ChangesRequest) 
     """The latest writes, newest first. Each API server knows its own immediately, and those of the others later."""
     versions = [*(await client.changes(request)).versions]
     for server in context.servers():
-        with suppress(errors.ApiError):  # the records of an unreachable server are unavailable
+        try:
             async with context.client(True, server, RESPONSE_TIMEOUT_S) as other:
                 versions += (await other.changes(request)).versions
+        except errors.ApiError as err:
+            cli.echo(f"Warning: your latest changes through the API server {server} may be missing: {err}", err=True)
     unique = {(str(version.object), version.resource_version): version for version in versions}
     return sorted(unique.values(), key=lambda version: int(version.resource_version), reverse=True)
 

@@ -718,6 +718,32 @@ def changes(text: str) -> list[str]:
     return [line for line in text.splitlines() if re.match(r"[-+](?![-+])", line)]
 
 
+@pytest.mark.parametrize("name", ["kubeconfig", "config"])
+def test_a_token_user_has_its_own_permissions(populated: Any, tmp_path: Path, name: str) -> None:
+    flag = f"--kubeconfig={shutil.copy(populated.state_dir / name, tmp_path)}"
+    populated.ctl(flag, "config", "set-credentials", "robot", "--token", populated.ctl("create", "token", "default"))
+    populated.ctl(flag, "config", "set-context", "--current", "--user=robot")
+    assert "system:serviceaccount:default:default" in populated.ctl(flag, "auth", "whoami")
+    assert "Forbidden" in populated.run(flag, "get", "secrets").stderr
+
+
+def test_a_raw_request_has_the_user_of_ctls_current_context(populated: Any) -> None:
+    populated.ctl("config", "add-user", "visitor")
+    populated.ctl("config", "use-context", "visitor")
+    try:
+        assert "Forbidden" in populated.run("get", "--raw=/api/v1/secrets").stderr
+    finally:
+        populated.ctl("config", "use-context", "knarr")
+
+
+def test_undo_warns_about_an_api_server_that_it_cannot_ask(populated: Any) -> None:
+    populated.layout.servers.write_text("127.0.0.1:1\n")
+    try:
+        assert "127.0.0.1:1 may be missing" in populated.run("undo", stdin="n\n").stderr
+    finally:
+        populated.layout.servers.unlink()
+
+
 def test_up_adds_a_kubeconfig_context_unless_disabled(
     populated: Any, kubectl: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -16,6 +16,7 @@ from support.waiting import until
 from ctl.client import warm
 from ctl.local.host.processes import identify
 
+REST = True
 CTL = [sys.executable, "-X", "importtime", "-m", "ctl"]
 MANIFEST = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {greeting: grüß}}"
 DRY_RUN = ("--dry-run=server", "-o", "jsonpath={.data}")
@@ -52,19 +53,42 @@ def run(cluster, *words, prefix=(), env=None, **options):
     return "control.api" not in done.stderr, done.returncode, done.stdout, errors
 
 
-@pytest.mark.parametrize(
-    ("line", "code"),
-    [
-        ("scale deployment/web --replicas=0 --cache-dir=x", 0),
-        ("-n kube-system label deployment/web a=b", 1),
-        ("rollout history deployment/web", 0),
-        ("wait deployment/web --for=jsonpath={.spec.replicas}=0", 0),
-        ("explain pod.spec.dnsPolicy", 0),
-        ("auth can-i get pods --as=nobody", 1),
-        (f"create -f here.yaml {' '.join(DRY_RUN)}", 0),
-        (f"create -f - {' '.join(DRY_RUN)}", 0),
-    ],
-)
+LINES = [
+    ("annotate deployment/web a=b --dry-run=server", 0),
+    ("api-resources", 0),
+    ("api-versions", 0),
+    ("auth can-i get pods --as=nobody", 1),
+    ("autoscale deployment/web --max=2 --dry-run=server", 0),
+    ("cordon -l kubernetes.io/os=linux --dry-run=server", 0),
+    (f"create -f here.yaml {' '.join(DRY_RUN)}", 0),
+    (f"create -f - {' '.join(DRY_RUN)}", 0),
+    ("events --for=pod/absent", 0),
+    ("exec absent -- true", 1),
+    ("explain pod.spec.dnsPolicy", 0),
+    ("expose deployment/web --port=80 --dry-run=server", 0),
+    ("-n kube-system label deployment/web a=b", 1),
+    ('patch deployment/web -p {"spec":{"paused":true}} --dry-run=server', 0),
+    ("replace -f here.yaml", 1),
+    ("rollout history deployment/web", 0),
+    ("scale deployment/web --replicas=0 --cache-dir=x", 0),
+    ("set env deployment/web A=b --dry-run=server", 0),
+    ("taint nodes --all a=b:NoSchedule --dry-run=server", 0),
+    ("top pod absent", 1),
+    ("uncordon -l kubernetes.io/os=linux", 0),
+    ("wait deployment/web --for=jsonpath={.spec.replicas}=0", 0),
+]
+
+
+def in_shell(script):
+    """A prefix that runs the command as "$@" of a script."""
+    return ["bash", "-c", script, "bash"]
+
+
+def test_every_command_is_compared():
+    assert {next(word for word in line.split() if word in warm.COMMANDS) for line, _ in LINES} == warm.COMMANDS
+
+
+@pytest.mark.parametrize(("line", "code"), LINES)
 def test_a_command_has_the_same_result(cluster, tmp_path, line, code):
     (tmp_path / "here.yaml").write_text(MANIFEST)
     (was_warm, *ours), (was_also_warm, *expected) = (
@@ -111,8 +135,50 @@ def test_files_and_terminals_of_the_client_are_read_by_the_client(cluster):
         assert run(cluster, "api-versions", stdin=stdin)[0]
 
 
-@pytest.mark.parametrize("prefix", ["unshare --mount", "setpriv --bounding-set=-sys_admin", "setpriv --no-new-privs"])
-def test_a_client_in_a_sandbox_runs_its_command_itself(cluster, prefix):
+@pytest.mark.parametrize("number", [0, 1, 2])
+def test_a_closed_stream_does_not_change_the_result(cluster, number):
+    words, prefix = ("scale", "deployment/web", "--replicas=0", "--cache-dir=x"), in_shell(f'exec "$@" {number}>&-')
+    ours, expected = (run(cluster, *words, prefix=prefix, env=env) for env in ({}, {"KNARR_WARM": "no"}))
+    assert ours == expected and ours[1] == 0
+
+
+def test_a_link_to_a_descriptor_leads_to_the_clients_file(cluster, tmp_path):
+    (tmp_path / "link").symlink_to("/dev/fd/5")
+    result = run(cluster, "create", "-f", tmp_path / "link", *DRY_RUN, prefix=in_shell('"$@" 5<&0'), input=MANIFEST)
+    assert result == (True, 0, '{"greeting":"grüß"}', [])
+
+
+@pytest.mark.parametrize("script", ['KUBECONFIG=<(cat) "$@"', '"$@" --kubeconfig=/dev/stdin'])
+def test_a_config_in_a_pipe_is_left_to_the_client(cluster, script):
+    config = cluster.layout.kubeconfig.read_text().replace('"default"', '"elsewhere"')
+    _, code, _, errors = run(cluster, "create", "cm", "a", "--dry-run=server", prefix=in_shell(script), input=config)
+    assert code == 1 and "elsewhere" in errors[0]
+
+
+def test_the_warm_process_exits_with_the_session_that_started_it(cluster):
+    env = {"LC_SESSION": "1"}  # the current warm process does not suit these commands
+    script = 'while read -r; do "$@" 2>&1 >/dev/null </dev/null | grep -c control.api; done'
+    with subprocess.Popen(
+        [*in_shell(script), *CTL, "api-versions"],
+        env=environment(cluster, **env),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+        start_new_session=True,
+    ) as shell:
+        until(lambda: shell.stdin.write(b"\n") and shell.stdout.readline() == b"0\n", "the session's warm process")
+        server = identify(server_pid(cluster))
+    until(lambda: not server.alive(), "the warm process to exit")
+
+
+@pytest.mark.parametrize(
+    "prefix",
+    [
+        *("unshare --mount", "setpriv --bounding-set=-sys_admin", "setpriv --no-new-privs"),
+        *("prlimit --fsize=1000000000", "nice -n 1", "ionice -c 2 -n 6"),
+    ],
+)
+def test_a_client_with_other_privileges_or_limits_runs_its_command_itself(cluster, prefix):
     assert run(cluster, "api-versions", prefix=prefix.split())[:2] == (False, 0)
 
 

@@ -326,13 +326,11 @@ def test_kubeconfig_overrides_the_local_cluster_if_it_names_a_knarr_cluster(
     assert tls is not None and tls.key.read_bytes() == b"pem"
 
 
-def test_an_unrelated_or_invalid_kubeconfig_does_not_override_the_local_cluster(
+def test_an_unrelated_kubeconfig_does_not_override_the_local_cluster(
     files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    (files / "broken").write_text("{")
-    for name in ("prod", "broken", "missing"):
-        monkeypatch.setenv("KUBECONFIG", str(files / name))
-        assert server() == "local:7443"
+    monkeypatch.setenv("KUBECONFIG", str(files / "prod"))
+    assert server() == "local:7443"
     (files / "home/.kube/config").write_text((files / "far").read_text())
     assert server() == "local:7443"
     assert server(context_name="far") == "far.test:7443"

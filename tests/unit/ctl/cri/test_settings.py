@@ -116,6 +116,14 @@ def test_the_runtime_endpoint_comes_from_flag_variable_or_config(
     assert (flag.runtime_endpoint, flag.debug, flag.max_retries) == ("unix:///flag.sock", True, 1)
 
 
+def test_another_runtime_in_place_of_a_stopped_one_causes_a_warning(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "default.yaml").write_text("runtime-endpoint: unix:///default.sock")
+    effective_settings(Context(state_dir=tmp_path))
+    assert "is stopped: using unix:///default.sock" in capsys.readouterr().err
+
+
 def test_an_explicit_config_file_must_exist(tmp_path: Path) -> None:
     with pytest.raises(CtlError, match="does not exist"):
         effective_settings(Context(), "-c", str(tmp_path / "none.yaml"))

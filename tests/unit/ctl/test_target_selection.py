@@ -1,0 +1,209 @@
+"""A command never uses another cluster, namespace or user than the specified one without an error or a warning.
+
+Which lists in $KUBECONFIG are usable is as in kubectl 1.32.
+"""
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.pipes import pipe_with
+
+from control.client.config import read_target
+from control.client.flags import client_tls
+from control.client.kubeconfig import extension
+from ctl.client.config import render_config
+from ctl.client.context import Context
+from ctl.client.fast_config import access_of
+from ctl.client.kubeconfig import change
+from ctl.lib.errors import CtlError
+from ctl.main import run
+from ctl.verbs.common.raw import print_raw
+
+GRPC, URL = "127.0.0.1:1", "https://127.0.0.1:2"
+
+
+def config(server: str = URL, namespace: str = "default", is_marked: bool = True, ca: str = "ca.crt") -> str:
+    state = Path("state").absolute()
+    pems = (state / "pki" / name for name in (ca, "admin.crt", "admin.key"))
+    document = render_config(server, *pems, marks=extension(GRPC, state) if is_marked else ())
+    document["contexts"][0]["context"]["namespace"] = namespace
+    return json.dumps(document)
+
+
+@pytest.fixture(autouse=True)
+def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The default state directory. The working directory has configs that differ from its own."""
+    state = tmp_path / "state"
+    (state / "pki").mkdir(parents=True)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("KUBECONFIG", "KNARR_STATE_DIR", "KNARR_KUBECONFIG"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("ctl.local.state.layout.DEFAULT_STATE_DIR", state)
+    monkeypatch.setattr("ctl.client.context.DEFAULT_STATE_DIR", str(state))
+    files = {
+        **{f"state/pki/{name}": name for name in ("ca.crt", "other.crt", "admin.crt", "admin.key")},
+        "state/config": config(GRPC, is_marked=False),
+        "state/kubeconfig": config(),
+        "copy": config(),
+        "team": config(namespace="team"),
+        "by-hand": config(namespace="team", is_marked=False),
+        "foreign": config(namespace="foreign", is_marked=False, ca="other.crt"),
+        "overlay": "{current-context: o, contexts: [{name: o, context: {cluster: knarr, namespace: team}}]}",
+        "empty": "",
+        "broken": "{",
+        "dangling": "current-context: gone",
+        "misshapen": "clusters: [a]",
+        "pod": "{apiVersion: v1, kind: Pod}",
+    }
+    for name, text in files.items():
+        Path(name).write_text(text)
+    return state
+
+
+def namespace(**flags: Any) -> str:
+    """The namespace of a command that tries the fast path first, and then needs its target twice."""
+    context = Context(**flags)
+    access = access_of(context)
+    assert context.target() == context.target()
+    assert access is None or access.namespace == context.target().namespace
+    return context.target().namespace
+
+
+@pytest.mark.parametrize("files", ["missing:team", "empty:team", "team::team", "by-hand", "overlay:STATE/kubeconfig"])
+def test_a_usable_list_is_used(state, monkeypatch, capsys, files):
+    monkeypatch.setenv("KUBECONFIG", files.replace("STATE", str(state)))
+    assert (namespace(), capsys.readouterr().err) == ("team", "")
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        *("missing", "empty", ":", "overlay", "dangling:team", "/dev/zero"),
+        *(f"team:{name}" for name in ("broken", "state", "team/x", "misshapen", "pod")),
+    ],
+)
+def test_an_unusable_list_is_an_error(monkeypatch, files):
+    monkeypatch.setenv("KUBECONFIG", files)
+    with pytest.raises(CtlError, match=r"KUBECONFIG|cannot be used"):
+        namespace()
+
+
+@pytest.mark.parametrize("name", ["missing", "empty", "broken", "state", "misshapen", "dangling"])
+def test_an_unusable_file_of_the_flag_is_an_error(name):
+    with pytest.raises(CtlError, match=name):
+        namespace(config=name)
+
+
+def test_an_empty_flag_is_not_set(monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", "team")
+    assert namespace(config="") == "team"
+
+
+def test_a_server_does_not_hide_an_unusable_config(state, monkeypatch):
+    (state / "config").unlink()
+    with pytest.raises(CtlError):
+        namespace(server=GRPC, context_name="gone")
+    monkeypatch.setenv("KUBECONFIG", "broken")
+    with pytest.raises(CtlError):
+        namespace(server=GRPC)
+
+
+def test_a_named_context_is_looked_up_in_the_variable_first(monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", "foreign")
+    assert namespace(context_name="knarr") == "foreign"
+
+
+@pytest.mark.parametrize("has_state_dir", [False, True])
+def test_a_pipe_is_used_or_refused(state, monkeypatch, has_state_dir):
+    monkeypatch.setenv("KNARR_STATE_DIR", str(state))
+    flags = {"state_dir": state} if has_state_dir else {}
+    with pipe_with(config(namespace="team")) as path:
+        assert namespace(config=path, **flags) == "team"
+    with pipe_with(config(namespace="team")) as path:
+        monkeypatch.setenv("KUBECONFIG", str(path))
+        assert namespace(**flags) == "team"
+    for name in ("empty", "broken", "foreign"):
+        with pipe_with(Path(name).read_text()) as path, pytest.raises(CtlError):
+            monkeypatch.setenv("KUBECONFIG", str(path))
+            namespace(**flags)
+
+
+def test_a_component_reads_a_pipe_once():
+    with pipe_with(config()) as path:
+        args = argparse.Namespace(kubeconfig=path)
+        assert client_tls(args) == client_tls(args)
+
+
+def test_a_command_keeps_its_target_when_the_config_changes(state):
+    context = Context()
+    before = context.target()
+    (state / "config").write_text(config(namespace="team"))
+    assert context.target() == before
+
+
+@pytest.mark.parametrize(
+    ("file", "has_state_dir", "warnings"),
+    [("foreign", False, 1), ("team", True, 1), ("missing", True, 1), ("copy", True, 0)],
+)
+def test_an_overridden_variable_causes_one_warning(state, monkeypatch, capsys, file, has_state_dir, warnings):
+    monkeypatch.setenv("KUBECONFIG", file)
+    monkeypatch.setenv("KNARR_STATE_DIR", str(state))
+    flags = {"state_dir": state} if has_state_dir else {}
+    assert namespace(**flags) == "default" and access_of(Context(**flags)) is None
+    assert capsys.readouterr().err.count("instead of $KUBECONFIG") == warnings
+
+
+def test_the_clusters_file_for_kubectl_causes_a_warning_only_after_a_change(state, monkeypatch, capsys):
+    monkeypatch.setenv("KUBECONFIG", str(state / "kubeconfig"))
+    run(["config", "set-context", "--current", "--namespace=mine"])
+    assert (namespace(), capsys.readouterr().err) == ("mine", "") and access_of(Context())
+    (state / "kubeconfig").write_text(config(namespace="team"))
+    assert namespace() == "mine" and "instead of $KUBECONFIG" in capsys.readouterr().err and not access_of(Context())
+
+
+def test_config_commands_create_the_file_of_the_variable(monkeypatch):
+    monkeypatch.setenv("KUBECONFIG", "new")
+    for line in (f"set-cluster c --server={URL}", "set-context c --cluster=c -n team", "use-context c"):
+        run(["config", *line.split()])
+    assert read_target(Path("new")).namespace == namespace() == "team"
+
+
+def test_a_pipe_is_not_replaced_by_a_file():
+    os.mkfifo("fifo")
+    with pytest.raises(CtlError, match="not a regular file"):
+        change(Path("fifo"), dict.clear)
+
+
+@pytest.mark.parametrize("flag", ["--kubeconfig", "--server"])
+def test_a_command_for_this_host_warns_about_a_cluster_flag(capsys, flag):
+    run(["env", "--docker", f"{flag}=team"])
+    assert f"{flag} has no effect" in capsys.readouterr().err
+
+
+def test_a_raw_request_does_not_ignore_the_server_flag():
+    with pytest.raises(CtlError, match="is for gRPC"):
+        print_raw(Context(server="127.0.0.1:3"), "/x")
+
+
+def test_a_plugin_without_the_clusters_config_causes_a_warning(tmp_path):
+    (tmp_path / "kubectl-who").symlink_to("/bin/true")
+    environment = {**os.environ, "PATH": str(tmp_path), "KNARR_STATE_DIR": str(tmp_path)}
+    result = subprocess.run([sys.executable, "-m", "ctl", "who"], env=environment, capture_output=True, text=True)
+    assert "the plugin uses kubectl's current context" in result.stderr
+
+
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+def test_env_for_a_profile_replaces_dockers_variables_and_keeps_kubectls(state, capsys, shell):
+    run(["env", "--docker", f"--state-dir={state}/it's new"])
+    stale = ("DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH", "DOCKER_CONTEXT", "BUILDX_BUILDER", "DOCKER_HOST")
+    script = f'{capsys.readouterr().out}echo "${"$".join(stale)} $KUBECONFIG"'
+    environment = {**os.environ, **dict.fromkeys(stale, "1"), "KUBECONFIG": "mine"}
+    output = subprocess.check_output([shell, "-c", script], env=environment, text=True)
+    assert output == f"unix://{state}/it's new/run/docker.sock mine\n"
