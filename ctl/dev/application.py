@@ -13,7 +13,7 @@ from ctl.lib.errors import fail
 from ctl.projects.build.context import find_dockerfile
 from ctl.projects.compose.build_order import base_images, bases_of, full_name
 from ctl.projects.compose.convert import SEEDER_SUFFIX, object_name
-from ctl.projects.compose.loader import NAMES, Options, load
+from ctl.projects.compose.loader import NAMES, Options, first_file, load
 from ctl.projects.compose.local import LocalConversion
 from ctl.projects.compose.model import Service, model_of
 from ctl.projects.compose.progress import warn
@@ -76,7 +76,7 @@ def load_application(
     if not selection.files:
         sources.update(directory / name for name in NAMES)
     project = None
-    if compose_files or os.environ.get("COMPOSE_FILE") or any((directory / name).is_file() for name in NAMES):
+    if compose_files or os.environ.get("COMPOSE_FILE") or first_file(directory, NAMES, warn):
         project = load(Options(compose_files, profiles=selection.profiles), directory, os.environ, warn, (), sources)
     elif selection.profiles:
         fail(f"--profile needs a compose.yaml, and {directory} has none")

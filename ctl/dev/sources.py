@@ -1,11 +1,13 @@
 """Finds and reads the manifests and charts of an application, and lists the files that must be watched for them."""
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
 from ctl.client.objects.charts import CHART_FILE, Release, is_chart, read_chart
 from ctl.client.objects.manifests import HEAD_BYTES, Kustomization, has_objects, manifest_paths, read_manifests
 from ctl.dev.workloads import CHART, add_metadata
+from ctl.lib.console.text_files import SUFFIXES
 from ctl.lib.errors import fail
 from ctl.lib.kustomize.files import NAMES as KUSTOMIZATIONS
 from ctl.projects.build.context import find_dockerfile
@@ -26,7 +28,7 @@ def find_manifests(directory: Path, sources: set[Path]) -> list[str]:
         sources.update(candidate / name for name in (*KUSTOMIZATIONS, FILES_WITH_OBJECTS))
         if any((candidate / name).is_file() for name in KUSTOMIZATIONS):
             return [Kustomization(candidate)]
-        if candidate != directory and any(map(has_objects, candidate.glob("*"))):
+        if candidate != directory and _files_with_objects(candidate):
             return [str(candidate)]
     remedy = "change to the application's directory, or specify its manifests or its Helm chart with -f or -k"
     if find_dockerfile(directory, None).is_file():
@@ -34,7 +36,7 @@ def find_manifests(directory: Path, sources: set[Path]) -> list[str]:
             "specify manifests or a Helm chart with -f or -k. To run only its Dockerfile, create a compose.yaml with "
             'your port:\n  services: {app: {build: ., ports: ["8080:8080"]}}'
         )
-    files = [str(path) for path in sorted(directory.iterdir()) if has_objects(path) and not _is_data(path)]
+    files = [str(path) for path in _files_with_objects(directory) if not _is_data(path)]
     return (
         files
         or find_charts(directory)
@@ -42,6 +44,15 @@ def find_manifests(directory: Path, sources: set[Path]) -> list[str]:
             f"{directory} has no compose.yaml, and no manifests in it or in {', '.join(MANIFEST_DIRECTORIES)}: {remedy}"
         )
     )
+
+
+def _files_with_objects(directory: Path) -> list[Path]:
+    """Raises CtlError or OSError for what cannot be read, because its objects would be deleted from the cluster."""
+    paths = sorted(directory.iterdir()) if directory.is_dir() else []
+    for path in paths:
+        if path.suffix.lower() in SUFFIXES and path.is_file() and not os.access(path, os.R_OK, effective_ids=True):
+            fail(f"cannot read {path}, which may be a manifest: change its permissions, or select the files with -f")
+    return [*filter(has_objects, paths)]
 
 
 def find_charts(directory: Path) -> list[str]:

@@ -3,18 +3,22 @@
 import asyncio
 import json
 import random
+import re
 import shutil
 import subprocess
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 
 import pytest
+from support.reservations import free_port
 from support.waiting import until_async
 
 from control.api.kinds import by_name, define
 from control.api.serialization.documents import from_json
 from control.api.serialization.encode import to_json
 from control.client import Client, errors
+from ctl.client.objects.charts import Release, _render
 from ctl.dev.application import Selection, load_application
 from ctl.dev.objects import Objects
 from ctl.dev.origin import Origin, project_id
@@ -264,12 +268,38 @@ def test_the_fixture_applies_a_packaged_chart_with_its_own_kind(cluster, tmp_pat
         (tmp_path / "chart" / name).write_text(text)
     subprocess.run(["helm", "package", "chart"], cwd=tmp_path, check=True)
     with cluster.namespace() as namespace:
-        namespace.apply(tmp_path / "shop-1.0.0.tgz", values={"b": 2}, set={"c": "x,y"})
+        with pytest.warns(UserWarning, match="rendered without the cluster"):
+            namespace.apply(tmp_path / "shop-1.0.0.tgz", values={"b": 2}, set={"c": "x,y"})
         assert namespace.get("note/shop")["spec"] == {"a": 1, "b": 2, "c": "x,y"}
         first_run = namespace.get("job/migrate")["metadata"]["uid"]
         namespace.apply(tmp_path / "chart", set="a=3")
         assert namespace.get("note/shop")["spec"] == {"a": 3, "b": 1, "c": 1}
         assert namespace.get("job/migrate")["metadata"]["uid"] != first_run
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("helm"), reason="needs helm")
+def test_a_chart_is_not_silently_rendered_without_the_cluster(cluster, tmp_path):
+    def render(template, kubeconfig=cluster.kubeconfig):
+        (tmp_path / "templates/a.yaml").write_text(template)
+        warnings = []
+        return _render(tmp_path, Release(kubeconfig, "default"), warnings.append), warnings
+
+    (tmp_path / "templates").mkdir()
+    (tmp_path / "Chart.yaml").write_text("apiVersion: v2\nname: shop\nversion: 1.0.0\nicon: !custom x\n")
+    if_found = '{{ if lookup "v1" "Namespace" "" "default" }}'
+    name = "{{ .Release.Name }}" + if_found + "-found{{ end }}"
+    template = f"apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: {name}\n"
+    text, warnings = render(template)
+    assert "name: shop-found" in text and not warnings
+    text, [warning] = render(template.replace("ConfigMap", "Unknown"))
+    assert "name: shop\n" in text and "lookup finds nothing" in warning and '"Unknown"' in warning
+    with pytest.raises(CtlError, match="pass the old password"):
+        render(template + if_found + '{{ fail "pass the old password" }}{{ end }}')
+    config = re.sub(r"https://[\w.:]+", f"https://127.0.0.1:{free_port()}", cluster.kubeconfig.read_text())
+    (stopped := tmp_path / "kubeconfig").write_text(config)
+    with pytest.raises(CtlError, match="connection refused"):
+        render(template, stopped)
 
 
 @pytest.fixture
@@ -314,6 +344,24 @@ async def test_images_of_objects_without_pods_are_in_use(project, sleepers):
     assert {*await project.client.workload_images()} >= {*expected, "own:1"}
     await project.objects.delete_all(False)
     assert await project.objects.images_in_use() & {*expected, "own:1"} == expected
+
+
+async def test_a_kind_that_cannot_be_listed_is_reported_and_keeps_its_images(project, sleepers, capsys):
+    await create(project, manifest("Sleeper", "a", "example.test/v1", spec={"image": "custom:1"}))
+    [version] = to_json(sleepers)["spec"]["versions"]
+    webhook = {"clientConfig": {"url": f"https://127.0.0.1:{free_port()}"}, "conversionReviewVersions": ["v1"]}
+    spec = {"versions": [version, version | {"name": "v2", "storage": False}]}
+    spec["conversion"] = {"strategy": "Webhook", "webhook": webhook}
+    patch = partial(project.client.patch, type(sleepers), sleepers.metadata.name, patch_type="merge")
+    await patch({"spec": spec})
+
+    async def is_reported():
+        await project.objects.delete_all(False)
+        return "Warning: cannot list sleepers" in capsys.readouterr().err
+
+    await until_async(is_reported)
+    assert "custom:1" in await project.objects.images_in_use()
+    await patch({"spec": {"conversion": {"strategy": "None", "webhook": None}}})
 
 
 async def test_a_watch_of_a_kind_without_objects_survives_an_update_of_its_definition(project, sleepers):

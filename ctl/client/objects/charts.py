@@ -5,9 +5,11 @@ work, and a chart that looks up its generated password keeps it.
 """
 
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -25,6 +27,8 @@ INSTALL_HINT = (
     "and put it on your PATH"
 )
 TIMEOUT_S = 120
+_FINAL_ERROR = re.compile("cluster unreachable|connection refused|error calling lookup|execution error at")
+"""The cluster is down, or a template has rejected what it found there. Rendering without it would hide that."""
 
 Document = dict[str, Any]
 
@@ -46,7 +50,7 @@ def is_chart(path: Path) -> bool:
 
 def read_chart(path: Path, release: Release, warn: Callable[[str], object]) -> list[Document]:
     """The objects of a chart with its install hooks, in order. The other hooks are named. Raises CtlError."""
-    text = Rendered(f"the chart {path}", _render(path, release))
+    text = Rendered(f"the chart {path}", _render(path, release, warn))
     documents = [manifest.known_fields() for manifest in read_manifests([text], validation="warn")]
     skipped = [document for document in documents if _events(document) and not hook_position(document)[0]]
     if skipped:
@@ -83,28 +87,44 @@ def _name(document: Document) -> str:
     return f"{document['kind'].lower()}/{document['metadata'].get('name', '')}"
 
 
-def _render(path: Path, release: Release) -> str:
+def _render(path: Path, release: Release, warn: Callable[[str], object]) -> str:
     if not shutil.which("helm"):
         fail(f"{path} is a Helm chart, which needs helm: {INSTALL_HINT}")
     chart = str(path.absolute())  # helm would take a relative one for REPOSITORY/NAME
     command = ["template", f"--namespace={release.namespace}", "--include-crds", *release.flags]
     positionals = ["--", release.name or _chart_name(chart, release), chart]
     result = _helm([*command, "--dry-run=server", "--take-ownership", *positionals], release)
-    if result.returncode:  # the cluster may lack the chart's own CRDs, or helm may be too old for these flags
-        result = _helm([*command, *positionals], release)
+    if result.returncode and "unknown flag: --take-ownership" in result.stderr:  # before Helm 3.17
+        result = _helm([*command, "--dry-run=server", *positionals], release)
+    if result.returncode and not _FINAL_ERROR.search(cause := _error_of(result)):
+        result = _helm([*command, *positionals], release)  # the cluster may lack the chart's own CRDs
+        if not result.returncode:
+            warn(
+                f"{path} is rendered without the cluster, so lookup finds nothing, generated passwords may change, and "
+                f".Capabilities has helm's defaults. The dry run failed: {cause}"
+            )
     if result.returncode:
-        lines = [line for line in result.stderr.splitlines() if line and not line.startswith("Use --debug")]
-        fail(f"helm cannot render {path}: " + "\n".join(lines).removeprefix("Error: "))
+        fail(f"helm cannot render {path}: {_error_of(result)}")
     return result.stdout
 
 
+def _error_of(result: "subprocess.CompletedProcess[str]") -> str:
+    lines = [line for line in result.stderr.splitlines() if line and not line.startswith(("Use --debug", "level="))]
+    return "\n".join(lines).removeprefix("Error: ")
+
+
 def _chart_name(chart: str, release: Release) -> str:
-    file = Path(chart, CHART_FILE)
-    text = read_text(file) if file.is_file() else _helm(["show", "chart", chart], release).stdout
-    try:
-        return str(yaml_documents(text)[0]["name"]).lower().replace("_", "-")
-    except (DecodeError, LookupError, TypeError):  # rendering reports it
-        return "release"
+    """Objects are named after the release, so helm reads the name if our stricter parser cannot."""
+    with suppress(DecodeError, LookupError, TypeError):
+        if (file := Path(chart, CHART_FILE)).is_file():
+            return _name_in(read_text(file))
+    if (result := _helm(["show", "chart", chart], release)).returncode:
+        fail(f"helm cannot render {chart}: {_error_of(result)}")
+    return _name_in(result.stdout)
+
+
+def _name_in(metadata: str) -> str:
+    return str(yaml_documents(metadata)[0]["name"]).lower().replace("_", "-")
 
 
 def _helm(args: Sequence[str], release: Release) -> "subprocess.CompletedProcess[str]":

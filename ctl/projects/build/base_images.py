@@ -58,9 +58,14 @@ async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
     """Write the image to ``archive``, from the first node that has it. Returns that node; empty if none has."""
     try:
         nodes = await other_nodes(LocalCluster.load(layout), timeout_s=RESPONSE_TIMEOUT_S)
-    except (errors.ApiError, OSError):  # the cluster is down, or this user has no access to it
+    except (errors.ApiError, OSError) as err:  # the cluster is down, or this user has no access to it
+        _warn_unchecked(name, f"other nodes ({err})")
         return ""
-    for node in (node for node in nodes if condition_is(node.status.conditions, "Ready")):
+    unchecked = []
+    for node in nodes:
+        if not condition_is(node.status.conditions, "Ready"):
+            unchecked.append(node.metadata.name)
+            continue
         archive.seek(0)
         archive.truncate()
         async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
@@ -70,7 +75,15 @@ async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
                 while chunk is not grpc.aio.EOF:
                     archive.write(chunk.data)
                     chunk = await call.read()
-            except (grpc.aio.AioRpcError, TimeoutError):
+            except (grpc.aio.AioRpcError, TimeoutError) as err:
+                if isinstance(err, TimeoutError) or err.code() != grpc.StatusCode.NOT_FOUND:
+                    unchecked.append(node.metadata.name)
                 continue
         return str(node.metadata.name)
+    if unchecked:
+        _warn_unchecked(name, f"unavailable nodes ({', '.join(unchecked)})")
     return ""
+
+
+def _warn_unchecked(name: str, where: str) -> None:
+    cli.echo(f"Warning: cannot look for {name} on {where}, so it is pulled from its registry", err=True)

@@ -11,6 +11,7 @@ from cri_runtime.build.context.ignore import Ignore
 from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
 from ctl.client.images.client import pb
 from ctl.lib.errors import CtlError
+from ctl.lib.parsing import cli
 from ctl.projects.build.context import read_ignore
 from knarr.rpc.blocking_client import CallFailed
 
@@ -58,6 +59,9 @@ def is_image(source: str) -> bool:
         return False
     if source.startswith((".", "/", "~")) or "://" in source:
         raise CtlError(f"--build-context: there is no directory {source}")
+    if ":" not in source:
+        advice = f"so the image of that name is used: write {IMAGE}{source} if you mean it"
+        cli.echo(f"Warning: --build-context: there is no directory {source}, {advice}", err=True)
     return True
 
 

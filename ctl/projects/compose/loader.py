@@ -89,7 +89,7 @@ def load(
     compose_files = reader.variables.get("COMPOSE_FILE", "").split(reader.variables.get("COMPOSE_PATH_SEPARATOR", ":"))
     files = [STDIN if name == "-" else _absolute(cwd, name) for name in options.files or compose_files if name]
     if not files:
-        files = _find_files(start)
+        files = _find_files(start, warn)
         reader.sources.update(files[0].with_name(name) for name in OVERRIDES)
     directory = start if options.project_directory or files[0] == STDIN else files[0].parent
     if directory != start and reads_dot_env:
@@ -132,13 +132,23 @@ def _absolute(cwd: Path, name: str) -> Path:
     return Path(os.path.normpath(cwd / name))
 
 
-def _find_files(start: Path) -> list[Path]:
+def _find_files(start: Path, warn: Warn) -> list[Path]:
     """The Compose file of the nearest directory that has one, and its override file."""
     for directory in (start, *start.parents):
-        main, override = ([directory / n for n in names if (directory / n).is_file()] for names in (NAMES, OVERRIDES))
-        if main:
-            return [main[0], *override[:1]]
+        if main := first_file(directory, NAMES, warn):
+            return [*filter(None, (main, first_file(directory, OVERRIDES, warn)))]
     fail(f"there is no compose.yaml in {start} or its parents: change to the project directory, or use -f")
+
+
+def first_file(directory: Path, names: Sequence[str], warn: Warn) -> Path | None:
+    """The first of ``names`` that is a file in ``directory``. Raises CtlError if a broken link precedes it."""
+    first = None
+    for path in (directory / name for name in names):
+        if first is None and path.is_symlink() and not path.exists():
+            fail(f"{path} is a broken symbolic link: repair or remove it")
+        if path.is_file() and not path.samefile(first := first or path):
+            warn(f"{path} is ignored, because {first.name} takes precedence")
+    return first
 
 
 def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") -> str:
@@ -197,8 +207,11 @@ class _Reader:
     def with_env_files(self, directory: Path, files: Sequence[Path] = ()) -> "_Reader":
         """A reader for ``directory`` that also has the variables of ``files``, or else of the directory's ``.env``."""
         added: dict[str, str] = {}
-        self.sources.update(files or [directory / ".env"])
-        for file in files or [path for path in [directory / ".env"] if path.is_file()]:
+        default = directory / ".env"
+        self.sources.update(files or [default])
+        if not files and (default.is_fifo() or (default.is_symlink() and not default.exists())):
+            self.warn(f"{default} is ignored, because it is a pipe or a broken symbolic link: replace it with a file")
+        for file in files or filter(Path.is_file, [default]):
             added |= self.env_file(file, added | self.variables)
         return replace(self, directory=directory, variables=added | self.variables, _bases={})
 

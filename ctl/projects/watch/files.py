@@ -8,7 +8,7 @@ renamed as a whole, and only a file that existed on the host can count as delete
 import os
 import stat
 import threading
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -16,6 +16,7 @@ from typing import NamedTuple
 import watchfiles
 
 from ctl.lib.errors import CtlError
+from ctl.projects.compose.progress import warn
 from ctl.projects.watch.rules import Rule
 
 QUIET_MS = 20
@@ -71,12 +72,12 @@ class Index:
             known = [other for other in self.stamps if other.is_relative_to(path)]
             self.directories -= {other for other in self.directories if other.is_relative_to(path)}
         old = {other: self.stamps.pop(other) for other in known if other in self.stamps}
-        new = dict(self._scan(path))
+        new = dict(self._scan(path, old))
         self.stamps |= new
         changed = sorted(other for other in old.keys() | new.keys() if old.get(other) != new.get(other))
         return [Change(self.rule, other, old.get(other), new.get(other)) for other in changed]
 
-    def _scan(self, path: Path) -> Iterator[tuple[Path, Stamp]]:
+    def _scan(self, path: Path, old: Mapping[Path, Stamp]) -> Iterator[tuple[Path, Stamp]]:
         try:
             status = path.lstat()
             if not stat.S_ISDIR(status.st_mode):
@@ -87,13 +88,20 @@ class Index:
             if self.rule.skips(path):
                 return
             children = list(path.iterdir())
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        except PermissionError:  # its files still exist, so a sync must not delete them
+            if kept := {other: stamp for other, stamp in old.items() if other.is_relative_to(path)}:
+                warn(f"cannot read {path}, so its changes are not noticed: check its permissions")
+            if kept.keys() - {path}:
+                self.directories.add(path)
+            yield from kept.items()
             return
         self.directories.add(path)
         if path != self.rule.path and self.rule.matches(path):
             yield path, Stamp(stat.S_IFDIR)
         for child in children:
-            yield from self._scan(child)
+            yield from self._scan(child, old)
 
 
 def _is_own_output(status: os.stat_result) -> bool:
