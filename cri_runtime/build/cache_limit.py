@@ -36,7 +36,7 @@ def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
 
     An entry that alone exceeds the limit is removed without displacing the older ones.
     """
-    total, names = 0, set()
+    total, names = 0, set[str]()
     for index, entry in enumerate(sorted(entries, reverse=True)):
         if entry.size_bytes <= bytes_max:
             total += entry.size_bytes

@@ -15,7 +15,7 @@ EVERY_S = 15.0
 MEMORY_MAX_KIB, DESCRIPTORS_MAX = 32 << 10, 32
 """How much a component may grow from the first third of a run to its end."""
 HISTORIAN, HISTORY_MAX_KIB = "apiserver", 256 << 10
-"""The apiserver records the author of each write for three hours, so it grows with the writes of a run."""
+"""The apiserver keeps recent changes and an hour of events, so it grows with the writes of a run."""
 
 Samples = dict[tuple[str, int], list[tuple[int, int]]]
 """By component and pid: a time series of anonymous memory in KiB and the number of descriptors."""

@@ -146,7 +146,9 @@ def first_file(directory: Path, names: Sequence[str], warn: Warn) -> Path | None
     for path in (directory / name for name in names):
         if first is None and path.is_symlink() and not path.exists():
             fail(f"{path} is a broken symbolic link: repair or remove it")
-        if path.is_file() and not path.samefile(first := first or path):
+        if first is None and path.is_file():
+            first = path
+        elif first and path.is_file() and not path.samefile(first):
             warn(f"{path} is ignored, because {first.name} takes precedence")
     return first
 

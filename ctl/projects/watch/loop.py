@@ -144,16 +144,14 @@ class Loop:
             while True:
                 if changes := self._watcher.changes(paths) if (paths := self._wait()) else []:
                     self._handle(changes)
-                    gc.collect()  # ctl has the collector's threshold of a short command
                 self._run_calls()
                 self._poll()
                 self.on_change()
-                if self._prunes and time.monotonic() > pruned_at + PRUNE_S:
+                if time.monotonic() > pruned_at + PRUNE_S:
                     self._prune()
                     pruned_at = time.monotonic()
         except KeyboardInterrupt:
-            if self._prunes:
-                self._prune()
+            self._prune()
             raise
         finally:
             self._watcher.close()
@@ -168,8 +166,10 @@ class Loop:
             self._converge()
 
     def _prune(self) -> None:
-        self.on_prune()
-        self.images.prune()
+        if self._prunes:
+            self.on_prune()
+            self.images.prune()
+        gc.collect()  # ctl sets a threshold for short commands, at which garbage would stay for hours
 
     def _wait(self) -> set[Path]:
         """The paths of all events that have arrived, or that arrive within POLL_S."""
