@@ -143,6 +143,11 @@ NOTES = (
         "mounts below a read-only mount are read-only, --privileged has a private cgroup namespace on cgroup v2, and "
         "conditions in seccomp profiles apply: see bind-recursive=writable, --cgroupns=host and --cap-add",
     ),
+    Note(
+        "An unusable KUBECONFIG is an error",
+        _has_cluster,
+        "if its files are missing, empty or damaged, ctl no longer uses the local administrator: correct or unset it",
+    ),
 )
 
 
