@@ -45,7 +45,7 @@ class Plugins(Hooks):
         self._plugins: list[Plugin] = []
         self._connected = 0
         self._gate = Gate()
-        self._notifications: dict[str, asyncio.Task[None]] = {}
+        self._notifications: dict[str, asyncio.Future[None]] = {}
 
     @asynccontextmanager
     async def serving(self, path: Path) -> AsyncIterator[None]:
@@ -72,7 +72,8 @@ class Plugins(Hooks):
             log.warning("too many NRI plugins: connection refused", extra={"limit": PLUGINS_MAX})
             writer.close()
             return
-        self._runtime.spawn(self._serve_connection(reader, writer))
+        if self._runtime.spawn(self._serve_connection(reader, writer)) is None:
+            writer.close()
 
     async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one connection until it closes."""
@@ -291,6 +292,8 @@ class Plugins(Hooks):
         if task := self._runtime.spawn(_after(self._notifications.get(pod), work)):
             self._notifications[pod] = task
             task.add_done_callback(lambda _: self._notifications.get(pod) is task and self._notifications.pop(pod))
+        else:
+            work.close()
 
     async def _wait_for_notifications(self, pod: str) -> None:
         """Wait until plugins have received all events of the pod's containers."""
@@ -305,7 +308,7 @@ class Plugins(Hooks):
         await self._apply("", updates)
 
 
-async def _after(before: "asyncio.Task[None] | None", work: Coroutine[Any, Any, None]) -> None:
+async def _after(before: "asyncio.Future[None] | None", work: Coroutine[Any, Any, None]) -> None:
     if before is not None:
         await asyncio.wait([before])
     await work
