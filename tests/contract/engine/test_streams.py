@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -64,10 +65,18 @@ def test_clients_that_attach_before_the_start_get_every_byte_even_after_the_remo
 
 
 def test_a_running_container_waits_for_a_slow_client(client: docker.DockerClient) -> None:
-    container = run(client, "read x; head -c 30000000 /dev/zero", stdin_open=True)
+    container = run(client, "read x; exec head -c 30000000 /dev/zero", stdin_open=True)
     connection = attach(container, stdin=1)
     connection._sock.sendall(b"\n")
-    time.sleep(0.5)
+    counters = Path("/proc", str(client.api.inspect_container(container.id)["State"]["Pid"]), "io")
+    samples: deque[str] = deque(maxlen=15)
+
+    def is_blocked() -> bool:
+        samples.append(counters.read_text())
+        return samples.count(samples[-1]) == samples.maxlen
+
+    connection._sock.recv(1, socket.MSG_PEEK)
+    until(is_blocked, "the container to stop writing")
     assert client.api.inspect_container(container.id)["State"]["Running"]
     assert len(outputs(connection)[0]) == 30_000_000
 

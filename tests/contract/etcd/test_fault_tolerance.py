@@ -12,9 +12,10 @@ from typing import Any
 
 import grpc
 import pytest
-from support.waiting import until
+from support.clocks import stopped_clock
+from support.waiting import run_ready_tasks, until
 
-from knarr.rpc.http2 import Server
+from knarr.rpc.http2 import Server, frames
 from knarr.rpc.serving import open_channel
 from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
@@ -133,23 +134,35 @@ async def test_half_open_clients_block_no_other_client(start_knarr: Any) -> None
 
 @pytest.mark.parametrize("acknowledges", [True, False])
 async def test_a_client_that_ignores_pings_is_disconnected(acknowledges: bool) -> None:
-    server = Server(1 << 20, keepalive_interval_s=0.05, keepalive_timeout_s=3 if acknowledges else 0.05)
+    server = Server(1 << 20, keepalive_interval_s=100, keepalive_timeout_s=50)
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(PREFACE + SETTINGS)
-    pings = 0
-    async with asyncio.timeout(60):
-        while not reader.at_eof() and pings < 2:
-            try:
-                head = await reader.readexactly(9)
-            except asyncio.IncompleteReadError:
-                break
+
+    async def read_ping(is_ack: bool) -> bytes:
+        while True:
+            head = await reader.readexactly(9)
             payload = await reader.readexactly(int.from_bytes(head[:3], "big"))
-            if head[3] == 6 and not head[4]:
-                pings += 1
-                writer.write(head[:4] + b"\x01" + head[5:] + payload if acknowledges else b"")
-    assert pings == (2 if acknowledges else 1)
+            if (head[3], head[4]) == (frames.PING, is_ack):
+                return payload
+
+    async def wait_until_received() -> None:
+        writer.write(frames.frame(frames.PING, 0, 0, bytes(8)))
+        await read_ping(is_ack=True)
+
+    await wait_until_received()
+    with stopped_clock() as advance:
+        advance(101)
+        payload = await read_ping(is_ack=False)
+        if acknowledges:
+            writer.write(frames.frame(frames.PING, 1, 0, payload))
+        await run_ready_tasks()
+        advance(51)
+        await run_ready_tasks()
+        advance(101)
+        with contextlib.nullcontext() if acknowledges else pytest.raises(asyncio.IncompleteReadError):
+            await read_ping(is_ack=False)
     writer.close()
     await server.stop(0)
 

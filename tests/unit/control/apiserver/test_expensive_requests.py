@@ -21,6 +21,8 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 BLOCKED_S_MAX = 0.05
+REFERENCE_S = 0.007
+"""The CPU time of the work in ``slowness`` on the kind of CPU for which ``BLOCKED_S_MAX`` holds."""
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 CORE, THINGS = "/api/v1/namespaces/default", "/apis/g.example/v1/namespaces/default/things"
 MAPS, PODS = f"{CORE}/configmaps", f"{CORE}/pods"
@@ -147,10 +149,18 @@ def cases() -> Iterator[Case]:
     yield Case(200, "swagger", "GET", "/openapi/v2")
 
 
+def slowness() -> float:
+    """How many times slower than the reference this CPU is at the moment; at least 1."""
+    started_s = time.thread_time()
+    json.dumps([{"name": str(number)} for number in range(10_000)])
+    return max(1.0, (time.thread_time() - started_s) / REFERENCE_S)
+
+
 async def check_case(http: aiohttp.ClientSession, case: Case, stores: bool = False) -> float:
     """Send a request, check its response, and return the longest CPU time of one event loop iteration in between.
 
-    Only the CPU time of the loop's thread is measured, so other load on the host has no effect.
+    Only the CPU time of the loop's thread is measured. It is scaled to the reference CPU, because the same work takes
+    more CPU time on a slower core, or on one that is shared with other virtual machines.
     """
     data = case.body if isinstance(case.body, str | None) else json.dumps(case.body)
     url = URL(case.path if stores or case.method == "GET" else f"{case.path}?dryRun=All", encoded=True)
@@ -166,7 +176,7 @@ async def check_case(http: aiohttp.ClientSession, case: Case, stores: bool = Fal
         blocked_s, last_s = max(blocked_s, time.thread_time() - last_s), time.thread_time()
     code, text = task.result()
     assert code == case.code and case.text in text, (case.text, code, text[:300])
-    return blocked_s
+    return blocked_s / min(slowness() for _ in range(3))
 
 
 @pytest.mark.filterwarnings("ignore:Sending a large body")

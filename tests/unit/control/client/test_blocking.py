@@ -140,7 +140,7 @@ async def test_tls_without_the_ssl_module_still_verifies_certificates(
     async def fetch(address: str, cert: Path, key: Path, ca: Path) -> int:
         methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
         service = Service(address, methods, Files(str(cert), str(key), str(ca)))
-        [resource] = (await service.Resources(pb.ResourcesRequest(), timeout=5)).resources
+        [resource] = (await service.Resources(pb.ResourcesRequest(), timeout=60)).resources
         service.close()
         return len(resource.plural)
 

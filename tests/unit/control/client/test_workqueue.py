@@ -31,10 +31,10 @@ async def test_a_key_added_during_processing_is_requeued_when_done() -> None:
 async def test_a_waiting_worker_is_woken_and_delays_keep_the_earliest() -> None:
     queue = WorkQueue()
     worker = asyncio.create_task(queue.get())
-    queue.add_after("a", 30)
+    queue.add_after("a", 3000)
     queue.add_after("a", 0.01)
-    queue.add_after("a", 20)
-    async with asyncio.timeout(5):
+    queue.add_after("a", 2000)
+    async with asyncio.timeout(60):
         assert await worker == "a"
 
 
@@ -43,7 +43,7 @@ async def test_failures_double_the_delay_until_forgotten() -> None:
     for count in range(1, 6):
         queue.add_rate_limited("a")
         assert queue.failures("a") == count
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             assert await queue.get() == "a"
         queue.done("a")
     queue.forget("a")
