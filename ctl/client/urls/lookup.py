@@ -113,6 +113,8 @@ async def find_type(context: Context, name: str) -> str:
     with suppress(CtlError, OSError):
         if context.layout.settings.exists() or context.listening_engine_socket():
             connect(context).get(f"{path_of(name)}/json")
+            if cause and (context.layout.config.exists() or context.config or context.context_name):
+                cli.echo(f"Warning: using the container {name}, but a Service may have that name too{cause}", err=True)
             return "container"
     raise CtlError(f"no Service, Ingress or container is named {name}{cause}; for other types, use TYPE/NAME")
 
@@ -144,7 +146,7 @@ async def object_urls(context: Context, words: Sequence[str], every: bool, timeo
         )
         return await wait_for_urls(
             subject,
-            lambda: Shell(report_dir, bool(state_dir), is_remote),
+            lambda: Shell(report_dir, bool(state_dir), is_remote, state_dir=state_dir),
             f"{kind.kind} {name}",
             advice,
             every,

@@ -57,6 +57,8 @@ class Target:
         is_provisional: whether a better socket is expected soon, such as the address of a load balancer.
         internal_remedy: for a cluster IP, what to do if the shell has no route to it.
         is_listening: for a host port, which must not be checked with a connection: whether its server listens.
+        cluster_ips: the addresses of those sockets that are a Service's cluster IPs.
+        external_ips: those that a manifest has chosen, and that another cluster may therefore have too.
     """
 
     scheme: str
@@ -73,6 +75,8 @@ class Target:
     is_provisional: bool = False
     internal_remedy: str = ""
     is_listening: bool | None = None
+    cluster_ips: tuple[str, ...] = ()
+    external_ips: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -11,8 +11,9 @@ from ctl.lib.errors import CtlError
 from ctl.local.host.port_forwarder import service_ports
 from ctl.local.host.port_forwarder.plan import ANY, LOCALHOST, Port, is_loopback
 from ctl.local.host.port_forwarder.start import accepts_requests, forwarded_ports, wait_for_request
-from ctl.local.host.ports import find_node_port_conflict, have_same_listener, is_shadowed
+from ctl.local.host.ports import find_node_port_conflict, find_other_cluster, have_same_listener, is_shadowed
 from knarr.linux.addresses import source_address
+from knarr.linux.port_holder import servers
 
 CONNECT_S = 1.0
 RESET_S = 0.05
@@ -37,26 +38,31 @@ class Shell:
     """The network of the user's shell at one moment. It connects to each socket at most once."""
 
     def __init__(
-        self, report_dir: Path | None = None, is_member: bool = False, is_remote: bool = False, is_quick: bool = False
+        self,
+        report_dir: Path | None = None,
+        is_member: bool = False,
+        is_remote: bool = False,
+        is_quick: bool = False,
+        state_dir: Path | None = None,
     ) -> None:
         """``report_dir`` has the port forwarder's report, if the shell is outside of a cluster without root.
 
         ``is_member``: this host runs a proxy of the cluster. ``is_remote``: it is known not to be part of the cluster,
         so an address that it has belongs to another cluster. ``is_quick``: do not wait for a slow proxy to reset a
-        connection.
+        connection. ``state_dir``: that of a member's cluster, which distinguishes its proxy from those of others.
         """
         self._forwarded = forwarded_ports(report_dir) if report_dir else None
         self._report_dir, self._is_member, self._is_remote = report_dir, is_member, is_remote
-        self._is_quick = is_quick
+        self._is_quick, self._state_dir = is_quick, state_dir
         self._failures: dict[Socket, Unreachable | None] = {}
 
     def can_open(self, target: Target) -> bool:
         """Whether a target is a cluster IP for which the port forwarder can open a port."""
-        return bool(self._report_dir and _cluster_port(target) and accepts_requests(self._report_dir))
+        return bool(self._report_dir and self._cluster_port(target) and accepts_requests(self._report_dir))
 
     def open(self, target: Target) -> None:
         """Have the port forwarder open a port for a target, if ``can_open``. Raises CtlError, OSError."""
-        if self._report_dir is None or (port := _cluster_port(target)) is None or not self.can_open(target):
+        if self._report_dir is None or (port := self._cluster_port(target)) is None or not self.can_open(target):
             return
         if not service_ports.request(self._report_dir, port):
             raise CtlError(
@@ -111,7 +117,35 @@ class Shell:
     def _places(self, target: Target, inside: Socket) -> list[Socket]:
         places = self._translate(inside)
         self._check_owner(inside, inside.port == target.node_port)
+        self._check_cluster(target, inside)
         return places
+
+    def _cluster_port(self, target: Target) -> Port | None:
+        """The IPv4 socket at the cluster IP, if the target has no other, or if its node port is taken on the host."""
+        places = [place for place in target.sockets if target.internal_remedy or place.host in target.cluster_ips]
+        if not target.internal_remedy and not self._is_taken(target.node_port):
+            return None
+        return next((Port(socket.IPPROTO_TCP, *place) for place in places if ":" not in place.host), None)
+
+    def _is_taken(self, port: int) -> bool:
+        """Whether something other than this cluster's port forwarder listens on a port of the host."""
+        is_own = any(item["machine"] == f"{ANY}:{port}" and not item["problem"] for item in self._forwarded or ())
+        return not is_own and any(server.port == port for server in servers(socket.IPPROTO_TCP))
+
+    def _check_cluster(self, target: Target, inside: Socket) -> None:
+        """The clusters of a host share node ports and external IPs, and the first one to listen gets them.
+
+        Without root, the port forwarder's report already shows which ports are this cluster's.
+        """
+        is_node_port = inside.port == target.node_port and inside.host not in target.cluster_ips
+        if (
+            self._state_dir is None
+            or self._forwarded is not None
+            or not (is_node_port or inside.host in target.external_ips)
+        ):
+            return
+        if other := find_other_cluster(*inside, self._state_dir):
+            raise Unreachable(f"{inside} leads to another cluster, the one in {other}", is_refused=True)
 
     def _translate(self, inside: Socket) -> list[Socket]:
         """The sockets of this host that lead to one of the cluster, the most stable first. Raises Unreachable."""
@@ -167,12 +201,6 @@ class Shell:
             self._failures[place] = _connect(place, self._is_quick)
         if failure := self._failures[place]:
             raise failure
-
-
-def _cluster_port(target: Target) -> Port | None:
-    """The IPv4 socket of a target that has only a cluster IP."""
-    places = (place for place in target.sockets if target.internal_remedy and ":" not in place.host)
-    return next((Port(socket.IPPROTO_TCP, *place) for place in places), None)
 
 
 def _connect(place: Socket, is_quick: bool) -> Unreachable | None:

@@ -31,7 +31,7 @@ async def url_texts(context: Context, client: Client, objects: Sequence[tuple[Ki
         return [""] * len(objects)
     found = [await _find_targets(client, *obj) for obj in objects]
     report_dir = forwarder_report_dir(state_dir)
-    shell = Shell(report_dir, is_member=True, is_quick=True)
+    shell = Shell(report_dir, is_member=True, is_quick=True, state_dir=state_dir)
     shell.prefetch(found)
     return [
         _summarize(shell, targets, namespace, name, report_dir is not None)

@@ -47,7 +47,8 @@ def _target(scheme: str, addresses: Sequence[str], port: int, service: Service |
     sockets = [Socket(address, port) for address in addresses] + [
         Socket(node, node_port) for node in nodes if node_port
     ]
-    return Target(scheme, tuple(sockets), node_port=node_port)
+    chosen = (*service.spec.externalIPs, service.spec.loadBalancerIP) if service is not None else ()
+    return Target(scheme, tuple(sockets), node_port=node_port, external_ips=tuple(filter(None, chosen)))
 
 
 def _example_hostname(hostname: str) -> str:
@@ -102,6 +103,7 @@ def service_targets(service: Service, nodes: Sequence[str], is_local: bool = Tru
                 target,
                 sockets=(*target.sockets, *(Socket(ip, port.port) for ip in spec.clusterIPs or [spec.clusterIP])),
                 backends=(meta.key(service),),
+                cluster_ips=tuple(spec.clusterIPs or [spec.clusterIP]),
                 is_provisional=spec.type == "LoadBalancer" and not addresses,
                 internal_remedy=f"{remedy}, or change its type to LoadBalancer" if is_internal else "",
             )

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ctl.lib.sudo import as_typed
-from ctl.local.host.processes import command_line, pids
+from ctl.local.host.processes import command_line, parent_of, pids
 from ctl.local.state.components import Component
 from ctl.local.state.errors import AddressTaken, NetworkTaken
 from ctl.local.state.reservations import offsets
@@ -54,7 +54,7 @@ def network_owner(component: Component) -> str:
     """The root directory of another cluster's runtime that uses the same bridge; empty if there is none. A cluster on
     an external runtime is recognized by the service addresses of its proxy.
 
-    If that runtime is about to remove the bridge, wait for it.
+    If a runtime is about to remove the bridge, wait for it. This cluster's own may have outlived a killed ``ctl down``.
     """
     own_flags = _flags(component.argv)
     if "--bridge" not in own_flags:
@@ -63,7 +63,7 @@ def network_owner(component: Component) -> str:
         other_flags = _flags(command_line(pid))
         if (
             other_flags.get("--bridge") == own_flags["--bridge"]
-            and other_flags.get("--root") != own_flags["--root"]
+            and (other_flags.get("--root") != own_flags["--root"] or "--teardown" in other_flags)
             and _shares_network_namespace(pid)
         ):
             if "--teardown" not in other_flags:
@@ -170,6 +170,20 @@ def find_node_port_conflict(port: int) -> str:
     inodes = {server.inode for server in servers(TCP) if server.port == port and server.address in WILDCARDS}
     holder = find_holder(TCP, ANY, port) if process_of(inodes) else None
     return holder.name if holder and not holder.module.startswith("proxy.") else ""
+
+
+def find_other_cluster(address: str, port: int, state_dir: Path) -> str:
+    """The state directory of the cluster whose proxy gets the connections to an IPv4 address and a TCP port; empty if
+    that is ``state_dir``, or if no proxy is visible there."""
+    port = (_redirected_ports() or {}).get((address, port), port)
+    inodes = {
+        server.inode for server in servers(TCP) if server.port == port and server.address in (address, *WILDCARDS)
+    }
+    worker = process_of(inodes)
+    if not any(word.startswith("proxy.") for word in command_line(worker)):
+        return ""
+    owner = _state_dir(_flags(command_line(parent_of(worker))))
+    return owner if owner and Path(owner).resolve() != state_dir.resolve() else ""
 
 
 def have_same_listener(*sockets: tuple[str, int]) -> bool:

@@ -61,6 +61,7 @@ class Process:
 @dataclass(frozen=True)
 class _Stat:
     state: str
+    parent: int
     started_ticks: int
 
 
@@ -70,7 +71,12 @@ def _stat(pid: int) -> _Stat | None:
     except OSError:
         return None
     fields = text[text.rindex(")") + 2 :].split()  # the name in parentheses may hold anything
-    return _Stat(state=fields[0], started_ticks=int(fields[19]))
+    return _Stat(state=fields[0], parent=int(fields[1]), started_ticks=int(fields[19]))
+
+
+def parent_of(pid: int) -> int:
+    """The pid of a process's parent; 0 if the process has exited."""
+    return stat.parent if (stat := _stat(pid)) else 0
 
 
 def identify(pid: int) -> Process | None:
