@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from ctl.client import cluster_kubeconfig
-from ctl.client.context import Context
+from ctl.client.context import Context, is_listening
 from ctl.client.docker.activation import ensure_engine
 from ctl.client.docker.engine import Client
 from ctl.lib.console.spinner import spinner
@@ -60,7 +60,8 @@ def down(
     The state directory is kept, so that the next 'ctl up' has every object and image; --purge removes it, except for
     files that knarr did not create. Objects in an external etcd cluster ('ctl up --store-endpoints') are always kept.
     Containers of 'ctl container' are stopped, and keep their data: 'ctl container start' starts them again, and the
-    next 'ctl up' starts those with a restart policy. --purge removes them and their volumes.
+    next 'ctl up' starts those with a restart policy. --purge removes them and their volumes;
+    'ctl backup create --full' saves images and volumes beforehand.
     """
     layout = context.layout
     timeout_s: float
@@ -156,6 +157,8 @@ def bring_down(layout: Layout, report: Reporter, keep: bool = True, timeout_s: f
     """
     settings = read_settings(layout)
     cluster = LocalCluster(layout, settings)
+    with suppress(OSError):  # nothing is running, or the disk is full
+        layout.stopping.write_text(str(math.ceil(timeout_s if keep else TIMEOUT_S)))
     supervisor_client.stop(layout)  # first, because it restarts components that stop
     running = [
         _Running(component, process)
@@ -169,6 +172,26 @@ def bring_down(layout: Layout, report: Reporter, keep: bool = True, timeout_s: f
     asyncio.run(_stop_all(cluster, running, report, keep, timeout_s))
     _sweep(cluster)
     return True
+
+
+def finish_interrupted_stop(layout: Layout, report: Reporter) -> None:
+    """Complete a ``ctl down`` that was interrupted. The caller holds the lock. Raises LocalClusterError.
+
+    A stop cannot be undone: pods have run their preStop hooks, and the engine applies no restart policy until its
+    runtime restarts. Every step of a stop can be repeated, so it does not matter how far the first attempt got.
+    """
+    if layout.purging.exists():
+        raise LocalClusterError(
+            f"'ctl down --purge' was interrupted, and has removed a part of {layout.state_dir}: run it again"
+        )
+    if not (layout.stopping.exists() and layout.settings.exists()):
+        return
+    report("the last 'ctl down' did not finish: completing it first")
+    timeout = layout.stopping.read_text()
+    try:
+        bring_down(layout, report, timeout_s=int(timeout) if timeout.isdecimal() else TIMEOUT_S)
+    except* LocalClusterError as failures:  # what prevents a clean stop must not prevent every start
+        report(f"warning: {'; '.join(map(str, failures.exceptions))}")
 
 
 def _sweep(cluster: LocalCluster) -> None:
@@ -256,6 +279,8 @@ async def _revive_runtime(layout: Layout, files: Layout, node_runtime: Component
     """Start a node's runtime once more if it was killed. Returns False if it has not run since the last stop."""
     if not (files.run / "cri").exists():
         return False
+    if not is_listening(str(files.runtime_socket)) and (process := processes.find(node_runtime, layout)):
+        await processes.stop(process, STOP_GRACE_S)  # an interrupted stop has signaled it, so it will not get healthy
     await converge(layout, [node_runtime], lambda line: None)
     return True
 
@@ -339,8 +364,11 @@ def purge_state(layout: Layout) -> list[str]:
             cleanup.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     systemd.remove(layout)
     docker_socket.remove(layout)
+    if layout.settings in entries:
+        with suppress(OSError):  # a full disk must not prevent the removal that frees it
+            layout.purging.touch()
     own_paths = set(filter(owned_files.is_owned, layout.state_dir.iterdir()))
-    last = (layout.settings, layout.rootless)  # so that a failed removal can be repeated
+    last = (layout.purging, layout.settings, layout.rootless)  # so that a failed removal can be repeated
     for path in (layout.run, *own_paths.difference(last), *last):
         remove_tree(path)
     release(layout.settings)

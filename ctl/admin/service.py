@@ -21,6 +21,7 @@ from ctl.local.host.systemd import IS_USER_UNIT, read_environment
 from ctl.local.state.cluster import LocalCluster
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
+from ctl.local.state.losses import loss_warnings
 from ctl.local.state.resolution import resolve_settings
 
 
@@ -34,6 +35,8 @@ def start(layout: Layout) -> None:
         os.environ.setdefault(name, value)
     with exclusive(layout):
         if IS_USER_UNIT or (_is_supervisor_alive() and not supervisor_client.history(layout)):
+            for warning in loss_warnings(layout):
+                print(warning)
             bring_up(
                 LocalCluster(layout, http_api.decide(LocalCluster(layout, resolve_settings(layout)), None)[0]), print
             )

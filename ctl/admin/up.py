@@ -17,6 +17,7 @@ from control.client.kubeconfig import extension
 from ctl.admin import address_change
 from ctl.admin.certificate_renewal import renew_logins
 from ctl.admin.doctor import note_logout, warn
+from ctl.admin.down import finish_interrupted_stop
 from ctl.client import cluster_kubeconfig
 from ctl.client.config import merge_config, render_config
 from ctl.client.context import Context, is_listening
@@ -50,6 +51,7 @@ from ctl.local.state.encryption import write_encryption
 from ctl.local.state.errors import LocalClusterError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
+from ctl.local.state.losses import loss_warnings
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, protect
 from ctl.local.state.resolution import resolve_settings
@@ -114,6 +116,9 @@ def up(
         ownership.check(planned, files)
     supervisor_client.interrupt(layout)
     with firewall_warnings(layout), exclusive(layout):
+        finish_interrupted_stop(layout, cli.echo)
+        for warning in loss_warnings(layout):
+            cli.echo(warning, err=True)
         settings, obstacle = http_api.decide(
             LocalCluster(layout, resolve_settings(layout, **requested)), requested["rest"]
         )
@@ -300,8 +305,12 @@ def write_configs(cluster: LocalCluster) -> None:
 def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] = ()) -> None:
     tls = layout.admin_tls()
     config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
-    with suppress(FileNotFoundError, ValueError):  # there is none yet, or it is damaged
-        config = merge_config(config, read_config(path))
+    try:
+        if path.exists():
+            config = merge_config(config, read_config(path))
+    except ValueError:
+        effect = "commands now run as the administrator, in the namespace default"
+        cli.echo(f"warning: {path} was damaged, and is replaced: {effect}", err=True)
     replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
 
 

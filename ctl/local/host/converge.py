@@ -40,6 +40,7 @@ def prepare(cluster: LocalCluster) -> None:
         layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
         for files in node_layouts:
             _prepare_node(files)
+        layout.stopping.unlink(missing_ok=True)  # what starts now is not part of an earlier stop
         write_settings(layout, settings)
         reserve(settings.bridge, layout.settings)
         write_registries(cluster)

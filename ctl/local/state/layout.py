@@ -89,6 +89,16 @@ class Layout:
         return self.state_dir / "lock"
 
     @property
+    def stopping(self) -> Path:
+        """Exists from the start of ``ctl down`` to its end, and has its timeout in seconds."""
+        return self.run / "stopping"
+
+    @property
+    def purging(self) -> Path:
+        """Exists while ``ctl down --purge`` removes the files. Every release removes a file with this prefix."""
+        return self.state_dir / ".scratch-purging"
+
+    @property
     def rootless(self) -> Path:
         """The record of the namespaces of a rootless cluster."""
         return self.state_dir / "rootless.json"

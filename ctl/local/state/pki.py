@@ -164,17 +164,30 @@ def protect(directory: Path) -> list[Path]:
     return keys
 
 
-def ensure_key(file: Path) -> None:
-    """Make sure that ``file`` has a private key. Raises OSError if it cannot be written."""
+def has_key(file: Path) -> bool:
+    """Whether ``file`` has a private key. Raises OSError if it exists but cannot be read."""
     try:
         serialization.load_pem_private_key(file.read_bytes(), None)
     except (FileNotFoundError, ValueError):
+        return False
+    return True
+
+
+def has_authority(directory: Path, name: str) -> bool:
+    """Whether the CA ``name`` has a certificate and a key, so that ``ensure_pki`` keeps it. Raises OSError."""
+    return _read_ca(directory, name) is not None
+
+
+def ensure_key(file: Path) -> None:
+    """Make sure that ``file`` has a private key. Raises OSError if it cannot be written."""
+    if not has_key(file):
         write_private(file, _pem(ec.generate_private_key(ec.SECP256R1())))
 
 
 def issue_user(directory: Path, name: str, user: str, group: str) -> None:
     """Issue a certificate and key called ``name`` for a user. Raises OSError if there is no CA that we may read."""
     (directory / "ca.key").read_bytes()  # fail here, because the cluster would not trust a new CA
+    _require_ca(directory, "ca")
     now = datetime.now(UTC)
     _issue(directory, Identity(name, user, group), _ensure_ca(directory, now), now)
 

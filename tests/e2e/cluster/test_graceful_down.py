@@ -89,3 +89,44 @@ def test_the_wait_is_shown_and_ends_at_the_second_ctrl_c_or_the_timeout(cluster:
     cluster.up()
     wait_for_start(tmp_path, "stubborn")
     assert "did not exit within 1 s; 'ctl down --timeout' allows more" in cluster.ctl("down", "--timeout=1")
+
+
+@pytest.mark.parametrize(
+    "last_line",
+    [
+        "waiting up to",
+        *(
+            pytest.param(line, marks=pytest.mark.long)
+            for line in (
+                "stopped kubelet",
+                "stopped store",
+                "stopped cri_runtime-2",
+                "which 'ctl container start'",
+                "stopped cri_runtime\n",
+            )
+        ),
+    ],
+)
+def test_up_after_a_killed_down_starts_everything_again(cluster: Any, tmp_path: Path, last_line: str) -> None:
+    cluster.up()
+    cluster.ctl("delete", "pods", "--all", "--force")
+    script = "trap 'until [ -e /marks/go ]; do busybox sleep 0.1; done; exit' TERM; echo >/marks/pod.started"
+    waiting = stoppable.container("waiting", f"{script}; busybox sleep 99999 & wait")
+    cluster.ctl("apply", "-f", "-", stdin=stoppable.pod("waiting", tmp_path, waiting))
+    policies = ("always", "unless-stopped")
+    for policy in policies:
+        cluster.ctl(*stoppable.run_words(tmp_path, policy, f"--restart={policy}"))
+    wait_for_start(tmp_path, "pod", *policies)
+    for mark in [*tmp_path.glob("*.started")]:
+        mark.unlink()
+    if last_line != "waiting up to":
+        (tmp_path / "go").touch()
+    argv, environment = [sys.executable, "-P", "-m", "ctl", "down"], environment_for(cluster.state_dir)
+    with subprocess.Popen(argv, env=environment, stdout=subprocess.PIPE, text=True) as down:
+        assert any(last_line in line for line in down.stdout)
+        down.kill()
+    (tmp_path / "go").touch()
+    assert "warning" not in cluster.up()
+    wait_for_start(tmp_path, "pod", *policies)
+    assert "already up" in cluster.up()
+    cluster.ctl("container", "rm", "--force", *policies)

@@ -1,0 +1,48 @@
+"""Detects the files whose loss makes a start create another identity or an empty store, so that it can warn."""
+
+from ctl.lib.parsing import cli
+from ctl.local.state.errors import LocalClusterError
+from ctl.local.state.layout import STORE_CA, Layout
+from ctl.local.state.pki import has_authority, has_key
+from ctl.local.state.settings import Settings, read_settings
+
+
+def _lost_keys(layout: Layout, settings: Settings) -> dict[str, str]:
+    """The keys that a control plane with these settings had, but that are missing or damaged, each with the effect of
+    replacing it. Raises OSError."""
+    lost = {}
+    if not has_authority(layout.pki, "ca"):
+        lost["ca.key or ca.crt"] = "existing kubeconfig files and other hosts no longer reach the cluster"
+    # The store of an older version had no CA of its own.
+    if any(layout.pki.glob("store-*.crt")) and not settings.store and not has_authority(layout.pki, STORE_CA):
+        lost[f"{STORE_CA}.key or {STORE_CA}.crt"] = "other control planes no longer reach the store"
+    if settings.tokens and not has_key(layout.signing_key):
+        lost[layout.signing_key.name] = "existing tokens of service accounts are rejected"
+    if settings.encrypt is not None and not layout.encryption.exists():
+        lost[layout.encryption.name] = "secrets that were encrypted cannot be read"
+    return lost
+
+
+def check_backup_keys(layout: Layout, settings: Settings, source: str) -> None:
+    """Check the keys that go into a backup or come from one. ``source`` names their origin for the user.
+
+    Raises LocalClusterError without the cluster's CA. The objects are still useful without another key, so that is only
+    a warning.
+    """
+    if not has_authority(layout.pki, "ca"):
+        raise LocalClusterError(f"ca.key or ca.crt is missing or damaged in {source}: use those of an earlier backup")
+    for name, effect in _lost_keys(layout, settings).items():
+        cli.echo(f"warning: {name} is missing or damaged in {source}: after a restore, {effect}", err=True)
+
+
+def loss_warnings(layout: Layout) -> list[str]:
+    """What the next start replaces in a cluster that has been up before. Raises LocalClusterError, OSError."""
+    if not (layout.config.exists() and layout.settings.exists()) or (settings := read_settings(layout)).joined:
+        return []
+    problems = [
+        f"{layout.pki}/{name} is missing or damaged, and is replaced: {effect}"
+        for name, effect in _lost_keys(layout, settings).items()
+    ]
+    if not settings.store and not any((store := layout.state_dir / "store").glob("*")):
+        problems.append(f"{store} is missing or empty: this host starts without the cluster's objects")
+    return [f"warning: {problem}. A backup has the original; see {layout.backups}" for problem in problems]
